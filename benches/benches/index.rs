@@ -18,7 +18,7 @@ use tresor_storage::bounds::INDEX_BATCH;
 use tresor_storage::ids::{ChunkId, ClusterId, Location, PackId, PartId, Writer};
 use tresor_storage::index::rocks::FILE_ENTRIES;
 use tresor_storage::index::slot::{SlotSet, slot_of};
-use tresor_storage::index::{ChunkIndex, Found, IndexSession, RocksIndex, Stamp};
+use tresor_storage::index::{ChunkIndex, IndexSession, RebuiltEntry, RocksIndex, Stamp};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 /// As in the program.
@@ -98,12 +98,12 @@ fn load_sorted(runtime: &Runtime, path: &Path, entries: u64) -> f64 {
             };
             let (batch, after) = rest.split_at(end);
             rest = after;
-            let found = |(_, n): &(u16, u64)| Found {
+            let found = |(_, n): &(u16, u64)| RebuiltEntry {
                 id: id(*n),
                 location: location(*n),
                 is_lost: false,
             };
-            let mut batch: Vec<Found> = batch.iter().map(found).collect();
+            let mut batch: Vec<RebuiltEntry> = batch.iter().map(found).collect();
             batch.sort_unstable_by_key(|found| found.id);
             let start = Instant::now();
             filling.add_sorted(batch).await.expect("the disk has space");

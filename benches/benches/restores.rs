@@ -19,14 +19,14 @@ use tresor_benches::measure::median;
 use tresor_benches::vault::{back_up, engine};
 use tresor_storage::backend::Memory;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::VaultReader;
 use tresor_worker::WorkerError;
 use tresor_worker::backup::Effort;
 use tresor_worker::guest_files::{GuestPath, OpenPoint, Tree, image};
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{DisksRequest, Existing, choose_disks, place_disks, run_disks};
-use tresor_worker::unfinished::Unfinished;
+use tresor_worker::unfinished::UnfinishedDisks;
 
 const MIB: usize = 1 << 20;
 const SIZE: usize = 2 << 30;
@@ -64,7 +64,7 @@ fn read(path: &Path) -> Duration {
     begun.elapsed()
 }
 
-async fn restore(reader: &Arc<VaultReader>, point: &Manifest, path: &Path, unfinished: &Unfinished) -> Duration {
+async fn restore(reader: &Arc<VaultReader>, point: &Manifest, path: &Path, unfinished: &UnfinishedDisks) -> Duration {
     forget(path);
     let begun = Instant::now();
     let disks = choose_disks(point, &[]).expect("the point has disks");
@@ -76,7 +76,7 @@ async fn restore(reader: &Arc<VaultReader>, point: &Manifest, path: &Path, unfin
         allow_damage: false,
         merge_gap: 0,
         cores: Effort::default().cores,
-        pace: Pace::default(),
+        pace: ThrottleChain::default(),
         progress: Arc::new(Progress::default()),
         cancel: CancellationToken::new(),
     };
@@ -135,7 +135,7 @@ async fn main() {
     fill(&disk, 0, SIZE, 1);
     let engine = engine(Arc::new(Memory::new()));
     let point = back_up(&engine, &path).await;
-    let unfinished = Unfinished::of(folder.path());
+    let unfinished = UnfinishedDisks::of(folder.path());
 
     println!("| | takes |\n|---|---|");
     let (mut reading, mut nothing) = (Vec::new(), Vec::new());

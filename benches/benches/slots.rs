@@ -30,13 +30,13 @@ use tresor_storage::index::rebuild::slots::rebuild_slots;
 use tresor_storage::index::rocks::FILE_ENTRIES;
 use tresor_storage::index::segment::IndexSegmentBuilder;
 use tresor_storage::index::slot::{SLOTS, SlotSet, groups_in, slot_of};
-use tresor_storage::index::{Found, RocksIndex, Stamp};
+use tresor_storage::index::{RebuiltEntry, RocksIndex, Stamp};
 use tresor_storage::keys::Keyring;
 use tresor_storage::pack::{FinishedPack, PackBuilder, PiecesBuilder};
 use tresor_storage::seal::{FrameKind, ObjectKind, compress, seal_object};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::{SessionId, VaultId};
-use tresor_worker::slots::measured::{Answering, Asking};
+use tresor_worker::slots::measured::{BenchClient, BenchOwner};
 
 /// As in the program.
 #[global_allocator]
@@ -75,8 +75,8 @@ fn pack_of(n: u64) -> PackId {
     }
 }
 
-fn found(n: u64) -> Found {
-    Found {
+fn found(n: u64) -> RebuiltEntry {
+    RebuiltEntry {
         id: id(n),
         location: Location {
             pack: pack_of(n),
@@ -123,7 +123,7 @@ async fn fill(index: &RocksIndex, slots: &SlotSet, entries: u64) {
         };
         let (batch, after) = rest.split_at(end);
         rest = after;
-        let mut batch: Vec<Found> = batch.iter().map(|(_, n)| found(*n)).collect();
+        let mut batch: Vec<RebuiltEntry> = batch.iter().map(|(_, n)| found(*n)).collect();
         batch.sort_unstable_by_key(|found| found.id);
         filling.add_sorted(batch).await.expect("the disk has space");
     }
@@ -267,7 +267,7 @@ fn questions(slots: &SlotSet, entries: u64, count: usize, size: usize) -> Vec<Ve
 }
 
 /// How many batches of a size are answered, and how fast when half as many are asked.
-async fn at_loads(asking: &Arc<Asking>, slots: &SlotSet, entries: u64, size: usize) {
+async fn at_loads(asking: &Arc<BenchClient>, slots: &SlotSet, entries: u64, size: usize) {
     const IDS: usize = 1 << 20;
     const BATCHES: usize = 8192;
     let batches = (IDS / size).min(BATCHES);
@@ -340,7 +340,7 @@ fn hurry() {
 
 /// Asks one batch at each beat, however many are on their way. Times are from the beat on, so that one that waits for another
 /// counts its waiting. A thread of its own keeps the beat: the runtime's timers are of whole milliseconds.
-async fn paced(asking: &Arc<Asking>, asked: &Arc<Vec<Vec<ChunkId>>>, pause: Duration) -> Vec<Answered> {
+async fn paced(asking: &Arc<BenchClient>, asked: &Arc<Vec<Vec<ChunkId>>>, pause: Duration) -> Vec<Answered> {
     /// After so long is looked whether the host took a core away.
     const LOOK: Duration = Duration::from_millis(50);
     let (runtime, asking, asked) = (Handle::current(), Arc::clone(asking), Arc::clone(asked));
@@ -407,7 +407,7 @@ fn runtime_on(cores: &[usize]) -> Runtime {
 fn lookups(index: RocksIndex, folder: &Path, slots: &SlotSet, entries: u64, answers_on: &[usize], asks_on: &[usize]) {
     let (answers, asks) = identities();
     let (owner, asker) = (runtime_on(answers_on), runtime_on(asks_on));
-    let start = Answering::start(index, folder, slots, &answers);
+    let start = BenchOwner::start(index, folder, slots, &answers);
     let answering = owner.block_on(start).expect("a port is free");
     // The thread that keeps the beat is started by this one, and belongs to the asker.
     sched_setaffinity(None, &set_of(asks_on)).expect("these cores are there");

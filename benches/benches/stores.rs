@@ -19,9 +19,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tresor_benches::measure::median;
 use tresor_benches::vault::{back_up, engine, engine_in};
-use tresor_storage::backend::{Backend, BackendError, Listed, Memory, StoreConfig, open};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, Memory, StoreConfig, open};
 use tresor_storage::bounds::PACK_MAX;
-use tresor_storage::copy::{Copy, Sources};
+use tresor_storage::copy::{CopyOutcome, Sources};
 use tresor_storage::ids::PackId;
 use tresor_storage::pack::TRAILER;
 use tresor_storage::vault::names;
@@ -85,7 +85,7 @@ impl Backend for Quick {
         }
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         self.rest.list(prefix)
     }
 
@@ -163,7 +163,7 @@ async fn copies(folder: &Path, disk: &Path) {
     let from = store(folder, "from");
     let engine = engine(Arc::clone(&from));
     back_up(&engine, disk).await;
-    let listed: Vec<Listed> = from.list(names::PACKS).try_collect().await.expect("it can be listed");
+    let listed: Vec<ListedObject> = from.list(names::PACKS).try_collect().await.expect("it can be listed");
     let packs: Vec<PackId> = listed
         .iter()
         .filter_map(|listed| names::parse_pack(&listed.name))
@@ -201,7 +201,7 @@ async fn copies(folder: &Path, disk: &Path) {
             let (sources, to) = (&sources, to.as_ref());
             async move {
                 let copied = sources.pack(to, pack).await.expect("it can be copied");
-                assert!(matches!(copied, Copy::Put(_)));
+                assert!(matches!(copied, CopyOutcome::Put(_)));
             }
         });
         copies.push(copying.await);

@@ -13,7 +13,7 @@ use tresor_worker::agent::{self, JobLogs};
 
 use crate::args::LogFormat;
 use crate::error::CliError;
-use crate::otlp::{Endpoint, Exporting};
+use crate::otlp::{Endpoint, SpanExport};
 use crate::screen::Screen;
 
 /// A plain log level applies to these crates. Library logs need an explicit filter.
@@ -44,7 +44,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("tresor_coordinator::store", "tresor_coordinator_raft::store"),
     ("tresor_coordinator::view", "tresor_coordinator_view"),
     ("tresor_worker::agent", "tresor_worker_lease"),
-    ("tresor_worker::agent", "tresor_worker_peers::places"),
+    ("tresor_worker::agent", "tresor_worker_peers::lease_stores"),
     ("tresor_worker::agent", "tresor_worker_peers::vaults"),
     ("tresor_worker::apart", "tresor_worker_hypervisor::processes"),
     ("tresor_worker::apart", "tresor_worker_lease::detached"),
@@ -120,7 +120,7 @@ fn names_a_module(words: &str) -> bool {
 /// The span exporter, which must finish before the process exits.
 #[derive(Default)]
 pub(crate) struct Logging {
-    exporting: Option<Exporting>,
+    exporting: Option<SpanExport>,
 }
 
 impl Logging {
@@ -150,7 +150,7 @@ pub(crate) fn start(
         ));
     }
     let exporting = otlp
-        .map(|endpoint| Exporting::begin(endpoint, service.unwrap_or("tresor")))
+        .map(|endpoint| SpanExport::begin(endpoint, service.unwrap_or("tresor")))
         .transpose()?;
     let lines = tracing_subscriber::fmt::layer::<Registry>().with_writer(screen.clone());
     let lines = match format {
@@ -163,7 +163,7 @@ pub(crate) fn start(
     let subscriber = tracing_subscriber::registry()
         .with(lines)
         .with(JobLogs::layer())
-        .with(exporting.as_ref().map(Exporting::layer));
+        .with(exporting.as_ref().map(SpanExport::layer));
     // This fails only if a subscriber exists already, and then that one logs.
     let _ = subscriber.try_init();
     Ok(Logging { exporting })

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use tresor_storage::keys::{KeyError, Unlock};
 use tresor_vocabulary::ids::{VaultId, hex};
-use tresor_worker::home::{Home, Place, StoreConfigs, UnlockSource, open_for_reading};
+use tresor_worker::home::{Home, StoreConfigs, UnlockSource, VaultSelector, open_for_reading};
 use zeroize::Zeroizing;
 
 use crate::common::node::{Node, claims, jobs, without_node};
@@ -78,7 +78,7 @@ fn secret_of(site: &Site, passphrase: &str) -> [u8; 32] {
     }
     let home = Home::open(&site.path("home"), "test").unwrap();
     let (typed, stores) = (Typed(Zeroizing::new(passphrase.to_owned())), StoreConfigs::default());
-    let opening = open_for_reading(Some(&home), Place::Named("main"), &typed, &stores);
+    let opening = open_for_reading(Some(&home), VaultSelector::Named("main"), &typed, &stores);
     let opened = tokio::runtime::Runtime::new().unwrap().block_on(opening).unwrap();
     *opened.keys.secret().expose()
 }

@@ -16,7 +16,7 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure::Kind;
 
 use crate::frame::Home;
-use crate::reply::Trouble;
+use crate::reply::PageError;
 
 /// Maximum response size, in bytes.
 const ANSWER_MAX: usize = 16 << 20;
@@ -91,7 +91,7 @@ impl Api {
         AdminClient::with_interceptor(channel, bearer).max_decoding_message_size(ANSWER_MAX)
     }
 
-    async fn repeat<T, F>(&self, within: Duration, call: impl Fn(Client) -> F) -> Result<T, Trouble>
+    async fn repeat<T, F>(&self, within: Duration, call: impl Fn(Client) -> F) -> Result<T, PageError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -104,8 +104,8 @@ impl Api {
                 Err(_) => Status::unavailable("no answer in time"),
             };
             let info = ErrorInfo::of(&status);
-            let trouble = Trouble::from(status);
-            if !matches!(trouble, Trouble::Away(_)) || begun.elapsed() > PATIENCE {
+            let trouble = PageError::from(status);
+            if !matches!(trouble, PageError::Away(_)) || begun.elapsed() > PATIENCE {
                 return Err(trouble);
             }
             self.upstream
@@ -115,7 +115,7 @@ impl Api {
     }
 }
 
-impl From<Status> for Trouble {
+impl From<Status> for PageError {
     fn from(status: Status) -> Self {
         if status.code() == Code::Unauthenticated {
             return Self::SignIn;
@@ -143,7 +143,7 @@ macro_rules! calls {
     ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
         #[allow(dead_code, reason = "the pages use only some calls")]
         impl Api {
-            $(pub(crate) async fn $name(&self, request: v1::$request) -> Result<v1::$answer, Trouble> {
+            $(pub(crate) async fn $name(&self, request: v1::$request) -> Result<v1::$answer, PageError> {
                 let call = |mut client: Client| {
                     let request = request.clone();
                     async move { client.$name(request).await }

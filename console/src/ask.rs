@@ -7,11 +7,11 @@ use tresor_vocabulary::ids::{hex, random_bytes, unhex};
 
 use crate::api::Api;
 use crate::frame::Frame;
-use crate::reply::Trouble;
+use crate::reply::PageError;
 
 /// The form field with the idempotency key.
 const KEY: &str = "key";
-/// The form field with target hosts that the plan computes. It is not part of the idempotency key: see [`Ask::key`].
+/// The form field with target hosts that the plan computes. It is not part of the idempotency key: see [`RequestContext::key`].
 const WORKED_OUT: &str = "on";
 
 /// The fields of a query or form, in order. A name may repeat.
@@ -53,12 +53,12 @@ impl Fields {
         let others = self.0.iter().filter(|(known, _)| known != name && known != "from");
         let mut fields: Vec<(&str, &str)> = others.map(|(name, value)| (name.as_str(), value.as_str())).collect();
         fields.push((name, value));
-        crate::words::url(path, &fields)
+        crate::labels::url(path, &fields)
     }
 }
 
 /// One request of a signed-in user.
-pub(crate) struct Ask {
+pub(crate) struct RequestContext {
     pub(crate) api: Api,
     pub(crate) frame: Frame,
     /// The query of a GET, or the form of a POST.
@@ -66,15 +66,15 @@ pub(crate) struct Ask {
     pub(crate) now: Timestamp,
 }
 
-impl Ask {
+impl RequestContext {
     /// The idempotency key of the submitted form: a form that is sent twice takes effect once.
     ///
     /// ◆ The cluster recognises a repeated change by its key alone, so the key covers all of the user's choices, but no computed fields.
     /// Otherwise a user who goes back and chooses differently would get the first change's result, and the second change would be lost.
-    pub(crate) fn key(&self) -> Result<Bytes, Trouble> {
+    pub(crate) fn key(&self) -> Result<Bytes, PageError> {
         if unhex::<16>(self.fields.get(KEY)).is_none() {
             let hint = "load the page again";
-            return Err(Trouble::refused(Kind::Invalid, "this form is incomplete", hint));
+            return Err(PageError::refused(Kind::Invalid, "this form is incomplete", hint));
         }
         let chosen = self.fields.0.iter().filter(|(name, _)| name != WORKED_OUT);
         Ok(digest(

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use tresor_proto::v1;
 
 use crate::clock::Clock;
-use crate::words::count;
+use crate::labels::count;
 
 /// An entry of the menu.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,14 +59,14 @@ impl Section {
 
 /// The current user and their permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Who {
+pub(crate) struct CurrentUser {
     pub(crate) name: String,
     pub(crate) role: String,
     /// Denied methods, each with the roles that may call it.
     denied: BTreeMap<String, String>,
 }
 
-impl Who {
+impl CurrentUser {
     pub(crate) fn of(answer: &v1::WhoAmIResponse) -> Self {
         let denied = answer.denied.iter();
         Self {
@@ -98,7 +98,7 @@ pub(crate) struct Frame {
     pub(crate) section: Section,
     /// The cluster's name; `home` in standalone mode.
     pub(crate) cluster: String,
-    pub(crate) who: Who,
+    pub(crate) who: CurrentUser,
     pub(crate) not_safe: u64,
     /// The number of offline workers.
     pub(crate) silent: u64,
@@ -141,7 +141,7 @@ impl Frame {
             title: String::from("Tresor"),
             section: Section::default(),
             cluster: String::from("Tresor"),
-            who: Who::default(),
+            who: CurrentUser::default(),
             not_safe: 0,
             silent: 0,
             clock: Clock::new(now, zone),
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn what_a_role_may_not_do_has_a_reason() {
-        let who = Who::of(&v1::WhoAmIResponse {
+        let who = CurrentUser::of(&v1::WhoAmIResponse {
             role: String::from("read-only"),
             denied: vec![v1::Denied {
                 method: String::from("StartBackup"),

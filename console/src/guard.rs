@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct RequestOrigin<'a> {
     /// Any method but GET and HEAD.
     pub(crate) is_change: bool,
     pub(crate) host: &'a str,
@@ -15,7 +15,7 @@ pub(crate) struct Seen<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Foreign {
+pub(crate) enum OriginError {
     /// Any domain can resolve to the loopback address.
     #[error("open this console as 127.0.0.1 or localhost")]
     Host,
@@ -32,11 +32,11 @@ fn name_of(host: &str) -> &str {
 }
 
 /// `is_local`: the console serves only this host, and its users need no token.
-pub(crate) fn check(seen: Seen<'_>, is_local: bool) -> Result<(), Foreign> {
+pub(crate) fn check(seen: RequestOrigin<'_>, is_local: bool) -> Result<(), OriginError> {
     // DNS rebinding: a foreign site can resolve its own name to 127.0.0.1, and so become same-origin. No DNS name parses as an IP address.
     let name = name_of(seen.host);
     if is_local && name != "localhost" && !name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
-        return Err(Foreign::Host);
+        return Err(OriginError::Host);
     }
     if !seen.is_change || seen.has_token {
         return Ok(());
@@ -51,7 +51,7 @@ pub(crate) fn check(seen: Seen<'_>, is_local: bool) -> Result<(), Foreign> {
     };
     match is_own {
         true => Ok(()),
-        false => Err(Foreign::Origin),
+        false => Err(OriginError::Origin),
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn check(seen: Seen<'_>, is_local: bool) -> Result<(), Foreign> {
 mod tests {
     use super::*;
 
-    const FORM: Seen<'_> = Seen {
+    const FORM: RequestOrigin<'_> = RequestOrigin {
         is_change: true,
         host: "127.0.0.1:7424",
         origin: Some("http://127.0.0.1:7424"),
@@ -72,8 +72,12 @@ mod tests {
         assert_eq!(check(FORM, true), Ok(()));
         for site in ["cross-site", "same-site", "none", ""] {
             let site = Some(site);
-            assert_eq!(check(Seen { site, ..FORM }, false), Err(Foreign::Origin), "{site:?}");
-            let looks = Seen {
+            assert_eq!(
+                check(RequestOrigin { site, ..FORM }, false),
+                Err(OriginError::Origin),
+                "{site:?}"
+            );
+            let looks = RequestOrigin {
                 site,
                 is_change: false,
                 ..FORM
@@ -87,15 +91,15 @@ mod tests {
             Some("http://evil.example"),
             Some("://"),
         ] {
-            let old = Seen {
+            let old = RequestOrigin {
                 site: None,
                 origin,
                 ..FORM
             };
-            assert_eq!(check(old, false), Err(Foreign::Origin), "{origin:?}");
+            assert_eq!(check(old, false), Err(OriginError::Origin), "{origin:?}");
         }
-        assert_eq!(check(Seen { site: None, ..FORM }, false), Ok(()));
-        let program = Seen {
+        assert_eq!(check(RequestOrigin { site: None, ..FORM }, false), Ok(()));
+        let program = RequestOrigin {
             site: None,
             origin: None,
             has_token: true,
@@ -118,7 +122,7 @@ mod tests {
             ("localhost.evil.example:7424", false),
             ("", false),
         ] {
-            let looks = Seen {
+            let looks = RequestOrigin {
                 host,
                 is_change: false,
                 ..FORM

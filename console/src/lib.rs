@@ -20,9 +20,11 @@ mod ask;
 mod clock;
 mod draw;
 mod escape;
+mod file_reader;
 mod frame;
 mod guard;
 mod json;
+mod labels;
 mod login_throttle;
 mod pages;
 mod reply;
@@ -30,11 +32,9 @@ pub mod report;
 mod routes;
 mod server;
 mod session;
-mod shelf;
 #[cfg(test)]
 mod testing;
 mod tls;
-mod words;
 
 pub use api::Upstream;
 pub use frame::Home;

@@ -15,7 +15,7 @@ const FREE: u64 = 2;
 const WEIGHT_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Tries {
+pub(crate) struct SignInThrottle {
     start: OnceLock<Instant>,
     wrong: Mutex<Failures<FREE, WEIGHT_MS>>,
     /// Valid tokens. When such a token's session expires, that is no failure.
@@ -26,7 +26,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Tries {
+impl SignInThrottle {
     fn ms(&self, now: Instant) -> u64 {
         let since = now.saturating_duration_since(*self.start.get_or_init(|| now));
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn somebody_who_guesses_has_to_wait_and_nobody_else() {
-        let (tries, start) = (Tries::default(), Instant::now());
+        let (tries, start) = (SignInThrottle::default(), Instant::now());
         let (guesser, other) = ("2001:db8::1".parse().unwrap(), "192.0.2.1".parse().unwrap());
         let (member, guess) = (TokenId([1; 16]), TokenId([2; 16]));
         tries.heard(guesser, member, true, start);
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn guesses_take_no_more_memory_than_they_may() {
-        let (tries, now) = (Tries::default(), Instant::now());
+        let (tries, now) = (SignInThrottle::default(), Instant::now());
         for number in 0..2 * TRACKED_MAX as u32 {
             let token = TokenId(u128::from(number).to_be_bytes());
             tries.heard(IpAddr::V4(number.into()), token, false, now);

@@ -19,7 +19,7 @@ pub(crate) enum Reply {
 
 /// Why a request failed. Each variant has an error page.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum PageError {
     /// The user is not signed in, or the session has ended.
     SignIn,
     /// The user's role does not allow the request.
@@ -39,7 +39,7 @@ pub(crate) enum Trouble {
     Bug(String),
 }
 
-impl Trouble {
+impl PageError {
     pub(crate) fn refused(kind: Kind, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Refused {
             kind,
@@ -50,7 +50,7 @@ impl Trouble {
     }
 }
 
-pub(crate) fn page(template: &impl Template) -> Result<Reply, Trouble> {
-    let page = template.render().map_err(|error| Trouble::Bug(error.to_string()))?;
+pub(crate) fn page(template: &impl Template) -> Result<Reply, PageError> {
+    let page = template.render().map_err(|error| PageError::Bug(error.to_string()))?;
     Ok(Reply::Page(page))
 }

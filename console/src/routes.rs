@@ -2,12 +2,12 @@
 
 use futures::future::BoxFuture;
 
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::pages::{
-    audit, cluster, fail_over, files, find, item, items, job, jobs, many, overview, point, policies, policy, protect,
+    audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, point, policies, policy, protect,
     reports, restore, restore_many, vault, vaults, worker,
 };
-use crate::reply::{Reply, Trouble};
+use crate::reply::{PageError, Reply};
 
 pub(crate) struct Route {
     /// POST if true, else GET.
@@ -15,7 +15,7 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     /// The `Admin` method that the user must be allowed to call. The cluster checks each call again.
     pub(crate) needs: &'static str,
-    pub(crate) run: fn(Ask) -> BoxFuture<'static, Result<Reply, Trouble>>,
+    pub(crate) run: fn(RequestContext) -> BoxFuture<'static, Result<Reply, PageError>>,
 }
 
 macro_rules! route {
@@ -42,7 +42,7 @@ macro_rules! route {
 pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/" GetStatus overview::show),
     route!(GET "/audit" ListAudit audit::show),
-    route!(POST "/backup" StartBackup many::back_up),
+    route!(POST "/backup" StartBackup bulk::back_up),
     route!(GET "/cluster" ListWorkers cluster::show),
     route!(POST "/cluster/join" CreateJoinToken cluster::join),
     route!(GET "/files" OpenFiles files::show),
@@ -53,8 +53,8 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/item/protect" ProtectItem item::protect),
     route!(POST "/item/unprotect" UnprotectItem item::unprotect),
     route!(GET "/items" ListItems items::show),
-    route!(GET "/items/policy" UpdateItem many::ask_policy),
-    route!(POST "/items/policy" UpdateItem many::change_policy),
+    route!(GET "/items/policy" UpdateItem bulk::ask_policy),
+    route!(POST "/items/policy" UpdateItem bulk::change_policy),
     route!(GET "/job" GetJob job::show),
     route!(POST "/job/cancel" CancelJob job::cancel),
     route!(POST "/job/limit" SetLimit job::limit),

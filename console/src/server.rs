@@ -22,16 +22,16 @@ use tresor_vocabulary::human;
 use tresor_vocabulary::ids::random_bytes;
 
 use crate::api::{Api, Upstream};
-use crate::ask::{Ask, Fields};
-use crate::frame::{Frame, Who, not_safe};
-use crate::guard::{Seen, check};
+use crate::ask::{Fields, RequestContext};
+use crate::frame::{CurrentUser, Frame, not_safe};
+use crate::guard::{RequestOrigin, check};
 use crate::json;
-use crate::pages::{sign_in, trouble};
-use crate::reply::{Reply, Trouble};
+use crate::labels::url;
+use crate::pages::{error_page, sign_in};
+use crate::reply::{PageError, Reply};
 use crate::routes;
-use crate::session::{Came, Door, cookie};
+use crate::session::{AuthResult, Door, cookie};
 use crate::tls::{Browsers, Certificate, Peer};
-use crate::words::url;
 
 /// Largest form: enough for some thousand pasted names.
 const FORM_MAX: usize = 1 << 20;
@@ -131,8 +131,8 @@ fn page(status: StatusCode, page: String) -> Response {
 }
 
 /// Responds with the error page. `is_change`: the request submitted a form.
-fn sorry(frame: Frame, trouble: Trouble, is_change: bool) -> Response {
-    let (status, text) = trouble::show(frame, trouble, is_change);
+fn sorry(frame: Frame, trouble: PageError, is_change: bool) -> Response {
+    let (status, text) = error_page::show(frame, trouble, is_change);
     page(status, text)
 }
 
@@ -172,7 +172,7 @@ impl Console {
             _ => "",
         };
         let is_change = !matches!(parts.method, Method::GET | Method::HEAD);
-        let seen = Seen {
+        let seen = RequestOrigin {
             is_change,
             host: text(headers, &header::HOST).unwrap_or_default(),
             origin: text(headers, &header::ORIGIN),
@@ -180,14 +180,14 @@ impl Console {
             has_token: bearer(headers).is_some(),
         };
         if let Err(foreign) = check(seen, self.door.is_local()) {
-            return sorry(frame, Trouble::Denied(foreign.to_string()), is_change);
+            return sorry(frame, PageError::Denied(foreign.to_string()), is_change);
         }
         let Ok(body) = to_bytes(body, FORM_MAX).await else {
             if path.starts_with(json::PREFIX) {
                 return json::too_large(&human::size(FORM_MAX as u64));
             }
             let why = format!("a form may have {} at most", human::size(FORM_MAX as u64));
-            let large = Trouble::refused(Kind::Invalid, why, "go back, and send it in parts");
+            let large = PageError::refused(Kind::Invalid, why, "go back, and send it in parts");
             return sorry(frame, large, is_change);
         };
         let place = self.place_of(from, headers);
@@ -219,12 +219,12 @@ impl Console {
             ("/view", false) => return view(headers, &fields),
             _ => {}
         }
-        let Came::In(token) = self.door.who(headers) else {
+        let AuthResult::In(token) = self.door.who(headers) else {
             return self.turn_away(frame, headers, wanted, is_change);
         };
         let id = token.as_ref().map(|token| token.id);
         if !self.door.may_ask(place, id) {
-            return sorry(frame, Trouble::Guessing, is_change);
+            return sorry(frame, PageError::Guessing, is_change);
         }
         let api = Api::new(Arc::clone(&self.upstream), token);
         if path == "/sign-out" && is_change {
@@ -242,7 +242,7 @@ impl Console {
         }
         frame.has_session = !self.door.is_local();
         let looked = self.look_around(&api, &mut frame).await;
-        if matches!(looked, Ok(()) | Err(Trouble::SignIn)) {
+        if matches!(looked, Ok(()) | Err(PageError::SignIn)) {
             self.door.heard(place, id, looked.is_ok());
         }
         let replied = match looked {
@@ -254,23 +254,30 @@ impl Console {
             Ok(Reply::Go(to)) => go(&to, None),
             Ok(Reply::File { name, kind, body }) => file(&name, kind, body),
             // The link's key is valid, but the cluster no longer accepts the console's login.
-            Err(Trouble::SignIn) if self.door.is_local() => {
+            Err(PageError::SignIn) if self.door.is_local() => {
                 let hint = "run `tresor login`, and start the console again";
-                let ended = Trouble::refused(Kind::Denied, "the cluster no longer accepts your login", hint);
+                let ended = PageError::refused(Kind::Denied, "the cluster no longer accepts your login", hint);
                 sorry(frame, ended, is_change)
             }
-            Err(Trouble::SignIn) => self.turn_away(frame, headers, wanted, is_change),
+            Err(PageError::SignIn) => self.turn_away(frame, headers, wanted, is_change),
             Err(trouble) => sorry(frame, trouble, is_change),
         }
     }
 
-    async fn run(&self, api: Api, frame: Frame, is_change: bool, path: &str, fields: Fields) -> Result<Reply, Trouble> {
+    async fn run(
+        &self,
+        api: Api,
+        frame: Frame,
+        is_change: bool,
+        path: &str,
+        fields: Fields,
+    ) -> Result<Reply, PageError> {
         let route = routes::find(is_change, path);
-        let route = route.ok_or_else(|| Trouble::Missing(String::from("The console has no such page.")))?;
+        let route = route.ok_or_else(|| PageError::Missing(String::from("The console has no such page.")))?;
         if let Some(why) = frame.who.may(route.needs) {
-            return Err(Trouble::Denied(why));
+            return Err(PageError::Denied(why));
         }
-        let ask = Ask {
+        let ask = RequestContext {
             api,
             frame,
             fields,
@@ -280,12 +287,12 @@ impl Console {
     }
 
     /// Fills the frame with the user, the cluster's name and the alert counts.
-    async fn look_around(&self, api: &Api, frame: &mut Frame) -> Result<(), Trouble> {
+    async fn look_around(&self, api: &Api, frame: &mut Frame) -> Result<(), PageError> {
         let status = v1::GetStatusRequest { brief: true };
         let (who, status) = try_join!(api.who_am_i(v1::WhoAmIRequest {}), api.get_status(status))?;
         // Another process may have taken over the node during these calls.
         frame.home = self.upstream.home();
-        frame.who = Who::of(&who);
+        frame.who = CurrentUser::of(&who);
         frame.cluster = match frame.home {
             Some(_) => String::from("home"),
             None => who.cluster_name,
@@ -302,15 +309,15 @@ impl Console {
             None => self.door.who(headers),
         };
         match came {
-            Came::In(token) => Some(token),
-            Came::Nobody => None,
+            AuthResult::In(token) => Some(token),
+            AuthResult::Nobody => None,
         }
     }
 
     /// Redirects to the sign-in page, which then returns to `wanted`.
     fn turn_away(&self, frame: Frame, headers: &HeaderMap, wanted: &str, is_change: bool) -> Response {
         if self.door.is_local() {
-            return sorry(frame, Trouble::SignIn, is_change);
+            return sorry(frame, PageError::SignIn, is_change);
         }
         let to = match is_change {
             // A form cannot be replayed after sign-in. So report that nothing changed, and return to the form's page.
@@ -349,12 +356,12 @@ impl Console {
         }
         match api.start_session(request).await {
             Ok(session) => go(to, Some(self.door.begin(&session.token))),
-            Err(Trouble::SignIn | Trouble::Denied(_)) => {
+            Err(PageError::SignIn | PageError::Denied(_)) => {
                 self.door.heard(from, id, false);
                 again("The cluster does not accept this token.")
             }
-            Err(Trouble::Away(why)) => again(&format!("The cluster is unreachable: {why}")),
-            Err(Trouble::Refused { message, .. }) => again(&format!("The cluster refused this: {message}")),
+            Err(PageError::Away(why)) => again(&format!("The cluster is unreachable: {why}")),
+            Err(PageError::Refused { message, .. }) => again(&format!("The cluster refused this: {message}")),
             Err(_) => again("The cluster refused this."),
         }
     }

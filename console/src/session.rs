@@ -11,15 +11,15 @@ use axum::http::{HeaderMap, header};
 use tresor_proto::token::ApiToken;
 use tresor_vocabulary::ids::{TokenId, hex, random_bytes};
 
-use crate::login_throttle::Tries;
+use crate::login_throttle::SignInThrottle;
 
 /// Session lifetime in seconds. The cluster enforces the same.
 const SESSION: u64 = 12 * 60 * 60;
 
 /// The authentication mode: one local user, or a team.
-pub struct Door(For);
+pub struct Door(AuthMode);
 
-enum For {
+enum AuthMode {
     Local {
         /// The secret in the printed link, and then in the cookie.
         key: String,
@@ -29,12 +29,12 @@ enum For {
     Team {
         /// A reverse proxy terminates TLS, and forwards client addresses.
         behind_proxy: bool,
-        tries: Tries,
+        tries: SignInThrottle,
     },
 }
 
 /// The result of authentication.
-pub(crate) enum Came {
+pub(crate) enum AuthResult {
     /// Authenticated, with a token if calls need one.
     In(Option<ApiToken>),
     Nobody,
@@ -44,32 +44,32 @@ impl Door {
     /// Admits the local user. Calls use `token`; without one, the connection itself identifies the user.
     pub fn local(token: Option<ApiToken>) -> Self {
         let key = hex(&random_bytes::<16>());
-        Self(For::Local { key, token })
+        Self(AuthMode::Local { key, token })
     }
 
     /// Admits every holder of an API token. `behind_proxy`: a reverse proxy terminates TLS, and forwards client addresses.
     pub fn team(behind_proxy: bool) -> Self {
-        Self(For::Team {
+        Self(AuthMode::Team {
             behind_proxy,
-            tries: Tries::default(),
+            tries: SignInThrottle::default(),
         })
     }
 
     pub(crate) fn is_behind_proxy(&self) -> bool {
-        matches!(self.0, For::Team { behind_proxy: true, .. })
+        matches!(self.0, AuthMode::Team { behind_proxy: true, .. })
     }
 
     /// Whether the sign-in throttle lets this client try this token.
     pub(crate) fn may_ask(&self, address: IpAddr, token: Option<TokenId>) -> bool {
         match (&self.0, token) {
-            (For::Team { tries, .. }, Some(token)) => tries.may(address, token, Instant::now()),
+            (AuthMode::Team { tries, .. }, Some(token)) => tries.may(address, token, Instant::now()),
             _ => true,
         }
     }
 
     /// Tells the sign-in throttle whether the cluster accepted the token.
     pub(crate) fn heard(&self, address: IpAddr, token: Option<TokenId>, is_right: bool) {
-        if let (For::Team { tries, .. }, Some(token)) = (&self.0, token) {
+        if let (AuthMode::Team { tries, .. }, Some(token)) = (&self.0, token) {
             tries.heard(address, token, is_right, Instant::now());
         }
     }
@@ -77,49 +77,53 @@ impl Door {
     /// The URL of the console at `host:port`. For a local console, it includes the key.
     pub fn link(&self, at: &str) -> String {
         match &self.0 {
-            For::Local { key, .. } => format!("http://{at}/?key={key}"),
-            For::Team { .. } => format!("https://{at}/"),
+            AuthMode::Local { key, .. } => format!("http://{at}/?key={key}"),
+            AuthMode::Team { .. } => format!("https://{at}/"),
         }
     }
 
     pub(crate) fn is_local(&self) -> bool {
-        matches!(self.0, For::Local { .. })
+        matches!(self.0, AuthMode::Local { .. })
     }
 
     fn cookie(&self) -> &'static str {
         match &self.0 {
-            For::Local { .. } => "tresor",
+            AuthMode::Local { .. } => "tresor",
             // Browsers accept a `__Host-` cookie only over TLS, and only for this host.
-            For::Team { .. } => "__Host-tresor",
+            AuthMode::Team { .. } => "__Host-tresor",
         }
     }
 
     /// Authenticates a browser by its cookie.
-    pub(crate) fn who(&self, headers: &HeaderMap) -> Came {
+    pub(crate) fn who(&self, headers: &HeaderMap) -> AuthResult {
         let Some(shown) = cookie(headers, self.cookie()) else {
-            return Came::Nobody;
+            return AuthResult::Nobody;
         };
         match &self.0 {
-            For::Local { key, token } if is_same(key, shown) => Came::In(token.clone()),
-            For::Local { .. } => Came::Nobody,
-            For::Team { .. } => shown.parse().map_or(Came::Nobody, |token| Came::In(Some(token))),
+            AuthMode::Local { key, token } if is_same(key, shown) => AuthResult::In(token.clone()),
+            AuthMode::Local { .. } => AuthResult::Nobody,
+            AuthMode::Team { .. } => shown
+                .parse()
+                .map_or(AuthResult::Nobody, |token| AuthResult::In(Some(token))),
         }
     }
 
     /// Authenticates an API client by its bearer token.
-    pub(crate) fn program(&self, shown: &str) -> Came {
+    pub(crate) fn program(&self, shown: &str) -> AuthResult {
         match &self.0 {
-            For::Local { key, token } if is_same(key, shown) => Came::In(token.clone()),
+            AuthMode::Local { key, token } if is_same(key, shown) => AuthResult::In(token.clone()),
             // ◆ A standalone node checks no tokens, and treats every caller as its owner. So only the link's key may authenticate here.
-            For::Local { token: None, .. } => Came::Nobody,
-            For::Local { .. } | For::Team { .. } => shown.parse().map_or(Came::Nobody, |token| Came::In(Some(token))),
+            AuthMode::Local { token: None, .. } => AuthResult::Nobody,
+            AuthMode::Local { .. } | AuthMode::Team { .. } => shown
+                .parse()
+                .map_or(AuthResult::Nobody, |token| AuthResult::In(Some(token))),
         }
     }
 
     /// The `Set-Cookie` value for a user who presents the link's key.
     pub(crate) fn enter(&self, shown: &str) -> Option<String> {
         match &self.0 {
-            For::Local { key, .. } if is_same(key, shown) => {
+            AuthMode::Local { key, .. } if is_same(key, shown) => {
                 Some(format!("{}={key}; Path=/; HttpOnly; SameSite=Lax", self.cookie()))
             }
             _ => None,
@@ -174,14 +178,14 @@ mod tests {
         let pair = set.split(';').next().unwrap();
         assert!(matches!(
             door.who(&headers(&format!("zone=UTC; {pair}"))),
-            Came::In(None)
+            AuthResult::In(None)
         ));
         assert_eq!(door.enter(&key[1..]), None);
         for others in ["", "tresor=", "tresor=0", &format!("x{pair}")] {
-            assert!(matches!(door.who(&headers(others)), Came::Nobody), "{others}");
+            assert!(matches!(door.who(&headers(others)), AuthResult::Nobody), "{others}");
         }
         let next = Door::local(None).who(&headers(pair));
-        assert!(matches!(next, Came::Nobody), "each start has its own key");
+        assert!(matches!(next, AuthResult::Nobody), "each start has its own key");
     }
 
     #[test]
@@ -192,15 +196,15 @@ mod tests {
             link.rsplit_once('=').unwrap().1.to_owned()
         };
         let home = Door::local(None);
-        assert!(matches!(home.program(&made_up), Came::Nobody));
-        assert!(matches!(home.program(&key(&home)), Came::In(None)));
+        assert!(matches!(home.program(&made_up), AuthResult::Nobody));
+        assert!(matches!(home.program(&key(&home)), AuthResult::In(None)));
         let cluster = Door::local(Some(own.clone()));
         let shown = [key(&cluster), made_up.to_string()].map(|shown| match cluster.program(&shown) {
-            Came::In(Some(token)) => token.id,
+            AuthResult::In(Some(token)) => token.id,
             _ => panic!("the cluster looks at tokens"),
         });
         assert!(shown[0] == own.id && shown[1] != own.id);
-        assert!(matches!(cluster.program("x"), Came::Nobody));
+        assert!(matches!(cluster.program("x"), AuthResult::Nobody));
     }
 
     #[test]
@@ -210,11 +214,11 @@ mod tests {
         let set = team.begin(&token.reveal());
         assert!(set.contains("Secure") && set.contains("HttpOnly"), "{set}");
         let pair = set.split(';').next().unwrap();
-        let Came::In(Some(found)) = team.who(&headers(pair)) else {
+        let AuthResult::In(Some(found)) = team.who(&headers(pair)) else {
             panic!("nobody is signed in");
         };
         assert_eq!(found.id, token.id);
-        assert!(matches!(team.who(&headers("__Host-tresor=x")), Came::Nobody));
+        assert!(matches!(team.who(&headers("__Host-tresor=x")), AuthResult::Nobody));
         assert_eq!(team.enter("x"), None);
     }
 }

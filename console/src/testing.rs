@@ -21,10 +21,10 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure::Kind;
 
 use crate::api::{Api, Upstream};
-use crate::ask::{Ask, Fields};
-use crate::frame::{Frame, Who};
+use crate::ask::{Fields, RequestContext};
+use crate::frame::{CurrentUser, Frame};
 use crate::json::{PREFIX, Raw};
-use crate::reply::{Reply, Trouble};
+use crate::reply::{PageError, Reply};
 
 /// The names of all tags, closing ones with their slash.
 pub(crate) fn tags(html: &str) -> Vec<String> {
@@ -54,7 +54,7 @@ pub(crate) fn assert_harmless(draw: impl Fn(&str) -> String) {
 }
 
 /// The page that a handler answers, for tests that have no runtime of their own.
-pub(crate) fn drawn(handler: impl Future<Output = Result<Reply, Trouble>>) -> String {
+pub(crate) fn drawn(handler: impl Future<Output = Result<Reply, PageError>>) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.expect("there is room for one").block_on(handler) {
         Ok(Reply::Page(html)) => html,
@@ -68,7 +68,7 @@ pub(crate) fn frame() -> Frame {
     let now = "2026-12-21T02:12:41Z".parse().expect("it is a time");
     let mut frame = Frame::empty(now, "Europe/Berlin");
     frame.cluster = String::from("prod");
-    frame.who = Who::of(&v1::WhoAmIResponse {
+    frame.who = CurrentUser::of(&v1::WhoAmIResponse {
         name: String::from("ops"),
         role: String::from("admin"),
         ..v1::WhoAmIResponse::default()
@@ -218,8 +218,8 @@ impl Cluster {
     }
 
     /// A request with these fields, as in an address: `q=web&from=50`.
-    pub(crate) fn ask(&self, fields: &str) -> Ask {
-        Ask {
+    pub(crate) fn ask(&self, fields: &str) -> RequestContext {
+        RequestContext {
             api: Api::new(self.upstream(), None),
             frame: frame(),
             fields: Fields::parse(fields.as_bytes()),

@@ -85,12 +85,12 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
 /// An accepted connection and its peer address.
-type Come = (Pin<Box<dyn Stream>>, SocketAddr);
+type AcceptedStream = (Pin<Box<dyn Stream>>, SocketAddr);
 
 pub(crate) struct Browsers {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    handshakes: JoinSet<Option<Come>>,
+    handshakes: JoinSet<Option<AcceptedStream>>,
 }
 
 impl Browsers {
@@ -114,7 +114,7 @@ impl Browsers {
     }
 }
 
-async fn greet(tls: Option<TlsAcceptor>, stream: TcpStream, from: SocketAddr) -> Option<Come> {
+async fn greet(tls: Option<TlsAcceptor>, stream: TcpStream, from: SocketAddr) -> Option<AcceptedStream> {
     let stream: Pin<Box<dyn Stream>> = match tls {
         None => Box::pin(stream),
         // Scanners and old browsers fail here, which is not worth logging.

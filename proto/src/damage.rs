@@ -41,7 +41,7 @@ pub struct Span {
 #[error(
     "is no set of damaged places: at most {SPANS_MAX} spans of {SPAN_BYTES} bytes, none of which ends before it begins"
 )]
-pub struct NoDamage;
+pub struct DamageDecodeError;
 
 /// A bounded set of damaged frame addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -198,9 +198,9 @@ impl Damage {
     }
 
     /// Decodes the output of `to_bytes`. Empty input gives an empty set.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, NoDamage> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DamageDecodeError> {
         if bytes.len() > DAMAGE_BYTES_MAX || !bytes.len().is_multiple_of(SPAN_BYTES) {
-            return Err(NoDamage);
+            return Err(DamageDecodeError);
         }
         let read = |span: &[u8]| {
             let (first, last) = span.split_at(FrameAt::BYTES);
@@ -208,7 +208,7 @@ impl Damage {
             (first <= last).then_some(Span { first, last })
         };
         let spans: Option<Self> = bytes.chunks_exact(SPAN_BYTES).map(read).collect();
-        spans.ok_or(NoDamage)
+        spans.ok_or(DamageDecodeError)
     }
 
     fn span_of(&self, at: FrameAt) -> Option<&Span> {
@@ -334,7 +334,7 @@ mod tests {
             &turned,
             &vec![0; DAMAGE_BYTES_MAX + SPAN_BYTES],
         ] {
-            assert_eq!(Damage::from_bytes(wrong), Err(NoDamage));
+            assert_eq!(Damage::from_bytes(wrong), Err(DamageDecodeError));
         }
     }
 }

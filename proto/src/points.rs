@@ -9,7 +9,7 @@ const POINTS: u32 = 100;
 
 /// The chosen point, and the damaged points that were skipped.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Chosen {
+pub struct PointChoice {
     /// `None` if the item has no undamaged point.
     pub point: Option<Point>,
     /// Newer points, which are damaged. The newest comes first.
@@ -17,7 +17,7 @@ pub struct Chosen {
 }
 
 /// Chooses a point of the item with this id. `list` fetches a page from a coordinator, newest points first. Its errors are passed on.
-pub async fn newest_whole<E, F>(item: &str, list: impl Fn(ListPointsRequest) -> F) -> Result<Chosen, E>
+pub async fn newest_whole<E, F>(item: &str, list: impl Fn(ListPointsRequest) -> F) -> Result<PointChoice, E>
 where
     F: Future<Output = Result<ListPointsResponse, E>>,
 {
@@ -26,7 +26,7 @@ where
         item: item.to_owned(),
         ..ListPointsRequest::default()
     };
-    let mut chosen = Chosen::default();
+    let mut chosen = PointChoice::default();
     loop {
         let page = list(request.clone()).await?;
         for point in page.points {

@@ -75,14 +75,14 @@ impl From<Aligned> for Bytes {
 }
 
 /// A buffer type that a [`Pool`] can reuse.
-pub trait Reused: Deref<Target = [u8]> + Default + Send {
+pub trait ReusableBuffer: Deref<Target = [u8]> + Default + Send {
     /// Creates an empty buffer with room for `capacity` bytes.
     fn with_capacity(capacity: usize) -> Self;
     /// Clears the buffer. Returns `false` if it no longer has its original `capacity`, because it grew or was split.
     fn reset(&mut self, capacity: usize) -> bool;
 }
 
-impl Reused for Vec<u8> {
+impl ReusableBuffer for Vec<u8> {
     fn with_capacity(capacity: usize) -> Self {
         Self::with_capacity(capacity)
     }
@@ -94,7 +94,7 @@ impl Reused for Vec<u8> {
 }
 
 /// For a buffer that is split among threads. It is page-aligned, like [`Aligned`].
-impl Reused for BytesMut {
+impl ReusableBuffer for BytesMut {
     fn with_capacity(capacity: usize) -> Self {
         let mut buffer = Self::with_capacity(capacity + PAGE);
         let start = buffer.as_ptr().align_offset(PAGE).min(PAGE);
@@ -110,7 +110,7 @@ impl Reused for BytesMut {
     }
 }
 
-impl Reused for Aligned {
+impl ReusableBuffer for Aligned {
     fn with_capacity(capacity: usize) -> Self {
         let mut memory: Vec<u8> = Vec::with_capacity(capacity + PAGE);
         let start = memory.as_ptr().align_offset(PAGE).min(PAGE);
@@ -141,7 +141,7 @@ struct State<B> {
     shared: usize,
 }
 
-impl<B: Reused> Pool<B> {
+impl<B: ReusableBuffer> Pool<B> {
     /// Creates a pool that keeps up to `idle_max` idle buffers of `capacity` bytes.
     pub fn new(capacity: usize, idle_max: usize) -> Arc<Self> {
         Self::while_shared(capacity, idle_max, idle_max)
@@ -190,18 +190,18 @@ impl<B: Reused> Pool<B> {
     }
 }
 
-struct Shared<B: Reused> {
+struct Shared<B: ReusableBuffer> {
     buffer: B,
     pool: Arc<Pool<B>>,
 }
 
-impl<B: Reused> AsRef<[u8]> for Shared<B> {
+impl<B: ReusableBuffer> AsRef<[u8]> for Shared<B> {
     fn as_ref(&self) -> &[u8] {
         &self.buffer
     }
 }
 
-impl<B: Reused> Drop for Shared<B> {
+impl<B: ReusableBuffer> Drop for Shared<B> {
     fn drop(&mut self) {
         self.pool.give(std::mem::take(&mut self.buffer));
         let mut state = self.pool.state();
@@ -217,7 +217,7 @@ impl<B: Reused> Drop for Shared<B> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Aligned, PAGE, Pool, Reused};
+    use super::{Aligned, PAGE, Pool, ReusableBuffer};
 
     #[test]
     fn a_shared_buffer_comes_back_with_its_last_slice() {

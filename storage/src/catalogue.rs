@@ -75,7 +75,7 @@ impl CatalogueId {
 
 /// A soft-deleted point that garbage collection has not deleted yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hidden {
+pub struct SoftDeletion {
     /// The item that the point belongs to.
     pub item: ItemId,
     /// When it was removed, RFC 3339.
@@ -105,7 +105,7 @@ impl StatePart {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Catalogue {
     /// Soft-deleted points.
-    pub hidden: BTreeMap<PointId, Hidden>,
+    pub hidden: BTreeMap<PointId, SoftDeletion>,
     /// When this was written, RFC 3339; for display only.
     pub written_at: String,
     /// The cluster's state for this vault, as its coordinator encodes it. Only a coordinator that lost its log reads it. A home leaves it empty.
@@ -283,7 +283,7 @@ impl Catalogue {
             let item = ItemId::from_slice(&item_id).map_err(|_| malformed("an item id is not 16 bytes long"))?;
             let point = PointId::from_slice(&point_id).map_err(|_| malformed("a point id is not 16 bytes long"))?;
             let removed_at = removed_at.chars().filter(|c| !c.is_control()).take(TIME_MAX).collect();
-            hidden.insert(point, Hidden { item, removed_at });
+            hidden.insert(point, SoftDeletion { item, removed_at });
         }
         FormatError::check_bound("held points in a catalogue", message.held.len(), HELD_MAX)?;
         let mut held = BTreeMap::new();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     fn catalogue() -> Catalogue {
-        let hidden = Hidden {
+        let hidden = SoftDeletion {
             item: ItemId([1; 16]),
             removed_at: "2026-11-22T03:00:00Z".into(),
         };
@@ -514,7 +514,7 @@ mod tests {
     #[test]
     fn more_points_than_a_catalogue_holds_are_refused_before_they_are_sealed() {
         let keyring = Keyring::generate();
-        let hidden = Hidden {
+        let hidden = SoftDeletion {
             item: ItemId([1; 16]),
             removed_at: String::new(),
         };

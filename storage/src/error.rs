@@ -7,7 +7,7 @@ use crate::index::IndexError;
 use crate::keys::KeyError;
 use crate::vault::VaultError;
 
-/// Bytes that violate the format. The caller adds the object's name ([`Doing::doing`]).
+/// Bytes that violate the format. The caller adds the object's name ([`ErrorContext::doing`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The input is too short: the structure, the bytes needed, and the bytes present.
@@ -154,7 +154,7 @@ impl Error {
     /// Returns a remedy for the user, if the cause says more than the kind.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::Backend(error) => error.reason().map(crate::backend::Reason::hint),
+            Self::Backend(error) => error.reason().map(crate::backend::RefusalCause::hint),
             Self::Vault(VaultError::HeaderGone(..)) => Some(
                 "copy vault.pb and keys/ back from another store of the vault, or from old versions in the bucket, and remove any expiry rule; do not make a new vault there",
             ),
@@ -170,12 +170,12 @@ impl Error {
 }
 
 /// Adds the failed operation to an error, as context.
-pub trait Doing<T> {
+pub trait ErrorContext<T> {
     /// Wraps the error in [`Error::While`].
     fn doing(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 
-impl<T, E: Into<Error>> Doing<T> for std::result::Result<T, E> {
+impl<T, E: Into<Error>> ErrorContext<T> for std::result::Result<T, E> {
     fn doing(self, what: impl FnOnce() -> String) -> Result<T> {
         self.map_err(|e| Error::While(what(), Box::new(e.into())))
     }

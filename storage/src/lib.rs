@@ -62,4 +62,4 @@ pub mod stored {
     include!(concat!(env!("OUT_DIR"), "/tresor.storage.v1.rs"));
 }
 
-pub use error::{Doing, Error, FormatError, Result};
+pub use error::{Error, ErrorContext, FormatError, Result};

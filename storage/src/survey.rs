@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 
 use crate::backend::{Backend, BackendError, Lifecycle, OpenStore};
-use crate::error::{Doing as _, Result};
+use crate::error::{ErrorContext as _, Result};
 use crate::ids::PackId;
 use crate::vault::names;
 

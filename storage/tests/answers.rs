@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tresor_storage::backend::{BackendError, OpenStore, RetryPolicy, Secret, StoreConfig, open};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::pauses::Pauses;
+use tresor_vocabulary::pauses::BackoffBounds;
 
 /// What the server does with a request.
 #[derive(Clone)]
@@ -74,7 +74,7 @@ impl Server {
             secret_access_key: Some(Secret::new("hunter2")),
             retry: RetryPolicy {
                 attempts_max,
-                pauses: Pauses {
+                pauses: BackoffBounds {
                     first: Duration::from_millis(1),
                     longest: Duration::from_secs(30),
                 },

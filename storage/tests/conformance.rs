@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use tresor_storage::backend::faulty::{Fault, Faulty, On, Rule};
-use tresor_storage::backend::forgetful::Forgetful;
+use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
+use tresor_storage::backend::volatile_store::VolatileStore;
 use tresor_storage::backend::{
-    Abilities, Backend, BackendError, Bounded, FileBackend, FlightBounds, Memory, RetryPolicy, Retrying, Secret,
-    StoreConfig, conformance, open, probe,
+    Backend, BackendError, Bounded, FileBackend, FlightBounds, Memory, RetryPolicy, Retrying, Secret,
+    StoreCapabilities, StoreConfig, conformance, open, probe,
 };
 use tresor_vocabulary::failure::Kind;
 
-const ABLE: Abilities = Abilities {
+const ABLE: StoreCapabilities = StoreCapabilities {
     create_only: true,
     lists_fresh: true,
     ranged_reads: true,
@@ -31,7 +31,7 @@ async fn memory_keeps_to_the_port() {
 
 #[tokio::test]
 async fn the_forgetful_store_keeps_to_the_port_while_nothing_crashes() {
-    let store = Arc::new(Forgetful::new(1));
+    let store = Arc::new(VolatileStore::new(1));
     conformance::run(store.clone()).await;
     assert!(store.unsafe_names().is_empty());
 }
@@ -78,9 +78,9 @@ async fn a_store_that_fails_now_and_then_keeps_to_the_port_when_asked_again() {
     for seed in 0..5 {
         let faulty = Faulty::new(Memory::new(), seed)
             .rule(Rule::chance(0.2, Fault::Unavailable))
-            .rule(Rule::chance(0.2, Fault::LostAnswer).on(On::Put))
-            .rule(Rule::chance(0.1, Fault::LostAnswer).on(On::Delete))
-            .rule(Rule::chance(0.1, Fault::LostAnswer).on(On::Read));
+            .rule(Rule::chance(0.2, Fault::LostAnswer).on(CallKind::Put))
+            .rule(Rule::chance(0.1, Fault::LostAnswer).on(CallKind::Delete))
+            .rule(Rule::chance(0.1, Fault::LostAnswer).on(CallKind::Read));
         let policy = RetryPolicy {
             attempts_max: 20,
             ..RetryPolicy::default()
@@ -107,7 +107,7 @@ async fn a_store_that_hangs_now_and_then_keeps_to_the_port_with_deadlines() {
 #[tokio::test]
 async fn the_suite_finds_a_store_that_lies() {
     for fault in [Fault::Flipped, Fault::Short] {
-        let lying = Faulty::new(Memory::new(), 1).rule(Rule::call(5, fault).on(On::Read));
+        let lying = Faulty::new(Memory::new(), 1).rule(Rule::call(5, fault).on(CallKind::Read));
         let suite = tokio::spawn(conformance::run(Arc::new(lying)));
         assert!(suite.await.unwrap_err().is_panic(), "{fault:?} was not seen");
     }

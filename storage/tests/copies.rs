@@ -7,14 +7,14 @@ use std::time::Duration;
 use tresor_storage::backend::{Backend, Copies, Member, StoreConfig, open};
 use tresor_storage::bounds::{GRAIN, PACK_MAX};
 use tresor_storage::chunk::Profile;
-use tresor_storage::copy::{Copy, Joining, Sources, join, mend, seed};
+use tresor_storage::copy::{CopyOutcome, JoinContext, Sources, join, mend, seed};
 use tresor_storage::ids::{ChunkId, Location, PartId, Writer};
 use tresor_storage::index::{ChunkIndex, IndexSession, MemoryIndex};
 use tresor_storage::keys::{Key, Unlock};
 use tresor_storage::pack::PiecesBuilder;
 use tresor_storage::seal::{FrameKind, compress};
 use tresor_storage::vault::claim::holder;
-use tresor_storage::vault::create::{Created, NewVault, Prepared};
+use tresor_storage::vault::create::{CreatedVault, NewVault, PreparedVault};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::revisions::open_keys;
 use tresor_storage::vault::{PackWriter, Vault, VaultReader, names};
@@ -22,7 +22,7 @@ use tresor_storage::verify::Progress;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 /// Makes a vault, and returns also what opens it.
-async fn make(store: &dyn Backend) -> (Created, Unlock) {
+async fn make(store: &dyn Backend) -> (CreatedVault, Unlock) {
     let spec = NewVault {
         url: String::from("file:///here"),
         region: String::new(),
@@ -34,7 +34,7 @@ async fn make(store: &dyn Backend) -> (Created, Unlock) {
         settle: Duration::ZERO,
     };
     let unlock = Unlock::File(Key::random());
-    let mut prepared = Prepared::new(spec, VaultId::random());
+    let mut prepared = PreparedVault::new(spec, VaultId::random());
     prepared.add_slot("test", unlock.clone());
     (Box::pin(prepared.publish(store)).await.unwrap(), unlock)
 }
@@ -79,7 +79,7 @@ async fn long_a_folder_and_two_clouds_have_the_same_vault_and_mend_each_other() 
     let (_, claim) = holder(first.as_ref(), id).await.unwrap().unwrap();
     let (claim, others) = (claim.unwrap(), [Arc::clone(&first)]);
     for cloud in [&second, &third] {
-        let joining = Joining {
+        let joining = JoinContext {
             claim: &claim,
             keys: &created.keys,
             others: &others,
@@ -113,9 +113,9 @@ async fn long_a_folder_and_two_clouds_have_the_same_vault_and_mend_each_other() 
     let (damaged_first, good) = ([Arc::clone(&third), Arc::clone(&second)], [Arc::clone(&second)]);
     let length = whole.len() as u64;
     let copied = sources(&damaged_first).pack(first.as_ref(), at.pack).await;
-    assert_eq!(copied.unwrap(), Copy::Put(length));
+    assert_eq!(copied.unwrap(), CopyOutcome::Put(length));
     let mended = mend(&sources(&good), third.as_ref(), at.pack).await;
-    assert_eq!(mended.unwrap(), Copy::Put(length));
+    assert_eq!(mended.unwrap(), CopyOutcome::Put(length));
     for store in [&first, &third] {
         assert_eq!(store.read(&name, PACK_MAX).await.unwrap(), whole);
     }

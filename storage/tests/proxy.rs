@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tresor_storage::backend::{BackendError, RetryPolicy, Secret, StoreConfig, open};
-use tresor_storage::throttle::{Pace, Throttle};
+use tresor_storage::throttle::{Throttle, ThrottleChain};
 
 /// Where the child's store is; only the child has it.
 const ENDPOINT: &str = "TRESOR_TEST_PROXY_ENDPOINT";
@@ -97,7 +97,7 @@ async fn the_child_puts_and_asks() {
         ..StoreConfig::default()
     };
     let store = open("s3://bucket", &config).unwrap();
-    let job = store.throttled(Pace::new(Arc::new(Throttle::default()), []));
+    let job = store.throttled(ThrottleChain::new(Arc::new(Throttle::default()), []));
     let put: Result<(), BackendError> = job.backend.create("a", &[Bytes::from_static(b"xyz")]).await;
     let asked = store.backend.length("a").await;
     put.unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 use tresor_storage::backend::{OpenStore, StoreConfig, conformance, open};
-use tresor_storage::throttle::{Pace, Rates, Throttle};
+use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_testkit::wait::observation;
 
 const MB: u64 = 1_000_000;
@@ -15,7 +15,7 @@ const PACK: usize = 8 << 20;
 /// Jobs of one store under one limit, and the limit.
 fn jobs(store: &OpenStore, count: usize, rates: Rates) -> (Vec<OpenStore>, Arc<Throttle>) {
     let limit = Arc::new(Throttle::new(rates));
-    let job = |_| store.throttled(Pace::new(Arc::default(), [Arc::clone(&limit)]));
+    let job = |_| store.throttled(ThrottleChain::new(Arc::default(), [Arc::clone(&limit)]));
     ((0..count).map(job).collect(), limit)
 }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tresor_worker::extent::{Extent, normalise};
 use tresor_worker::sink::{DiskSink, SinkError};
-use tresor_worker::source::{DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness};
+use tresor_worker::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
 
 use crate::random::Random;
 
@@ -186,12 +186,12 @@ impl DiskSource for MemorySource {
         Ok(buffer)
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         match self.changes.load(Ordering::Relaxed) {
-            true => Ok(Steadiness::Changed {
+            true => Ok(ReadStability::Changed {
                 why: String::from("the test says so"),
             }),
-            false => Ok(Steadiness::Steady),
+            false => Ok(ReadStability::Steady),
         }
     }
 }

@@ -13,7 +13,7 @@ mod sweep;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use tresor_storage::backend::Abilities;
+use tresor_storage::backend::StoreCapabilities;
 use tresor_storage::catalogue::{Catalogue, CatalogueId, open_part};
 use tresor_storage::chunk::{Fingerprint, IdKeys, Profile};
 use tresor_storage::ids::{CheckpointId, ChunkId, ClusterId, Location, PackId, PartId, Writer};
@@ -548,7 +548,7 @@ fn header_sample(_: &mut Random) -> Vec<u8> {
     let store = StoreEntry {
         url: String::from("memory://x"),
         region: String::new(),
-        abilities: Abilities {
+        abilities: StoreCapabilities {
             create_only: true,
             lists_fresh: true,
             ranged_reads: true,

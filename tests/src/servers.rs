@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::UnixListener;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
-use tresor_worker::detached::Apart;
+use tresor_worker::detached::DetachedLauncher;
 use tresor_worker::home::StoreConfigs;
 use tresor_worker::served::process;
 
@@ -50,8 +50,8 @@ impl Servers {
     }
 
     /// What a worker is told of it.
-    pub fn apart(&self) -> Apart {
-        Apart {
+    pub fn apart(&self) -> DetachedLauncher {
+        DetachedLauncher {
             socket: self.folder.path().join("s"),
             command: Vec::new(),
         }

@@ -13,12 +13,12 @@ use tresor_storage::backend::{Backend, Memory};
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::{Location, PackId};
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
-use tresor_storage::keys::{Opened, PassphraseCost, Stretched, Unlock};
+use tresor_storage::keys::{OpenedKeys, PassphraseCost, StretchedPassphrase, Unlock};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::pack::{PackKeys, PackShape};
 use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_storage::seal::FrameKind;
-use tresor_storage::vault::create::{NewVault, Prepared};
+use tresor_storage::vault::create::{NewVault, PreparedVault};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_storage::verify::{self, Report, Target};
@@ -39,7 +39,7 @@ pub struct Stage {
     /// The vault; its backend may be a wrapper of `memory`.
     pub vault: Arc<Vault>,
     /// What the vault's secret opens.
-    pub keys: Opened,
+    pub keys: OpenedKeys,
     /// Its index.
     pub index: Arc<MemoryIndex>,
     /// Who decides.
@@ -70,13 +70,16 @@ impl Stage {
             program: String::from("tests"),
             settle: Duration::ZERO,
         };
-        let mut prepared = Prepared::new(spec, VaultId::random());
+        let mut prepared = PreparedVault::new(spec, VaultId::random());
         let cost = PassphraseCost {
             memory_kib: 64,
             passes: 1,
             lanes: 1,
         };
-        prepared.add_slot("test", Unlock::Stretched(Stretched::new("a passphrase", cost).unwrap()));
+        prepared.add_slot(
+            "test",
+            Unlock::Stretched(StretchedPassphrase::new("a passphrase", cost).unwrap()),
+        );
         let created = Box::pin(prepared.publish(&memory)).await.unwrap();
         let keyring = created.keys.keyring.clone();
         let vault = Arc::new(Vault::new(

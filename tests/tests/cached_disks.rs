@@ -12,7 +12,7 @@ use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
 use tresor_worker::backup::{BackupDisk, Changes};
 use tresor_worker::extent::Extent;
-use tresor_worker::source::{DiskSource, SourceDescription, SourceError, Steadiness};
+use tresor_worker::source::{DiskSource, ReadStability, SourceDescription, SourceError};
 
 const SEGMENTS: u64 = 24;
 /// The last segment is short, and ends within a grain.
@@ -54,7 +54,7 @@ impl DiskSource for Cached {
         !self.evicted.contains(&offset)
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         self.disk.finish().await
     }
 }

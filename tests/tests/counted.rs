@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tresor_storage::backend::far::Far;
-use tresor_storage::backend::faulty::{Fault, Faulty, On, Rule};
+use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
+use tresor_storage::backend::high_latency::HighLatency;
 use tresor_storage::backend::{Counters, Memory, Metered, Traffic};
 use tresor_storage::bounds::{PACK_TARGET, SEGMENT};
 use tresor_storage::vault::names;
@@ -164,7 +164,7 @@ async fn puts_follow_from_the_bytes_stored_and_nothing_is_listed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn few_requests_wait_for_one_another() {
     let mut far = None;
-    let stage = Stage::wrapped(|memory| Arc::new(far.insert(Far::new(memory)).clone())).await;
+    let stage = Stage::wrapped(|memory| Arc::new(far.insert(HighLatency::new(memory)).clone())).await;
     let far = far.unwrap();
     let disk = noise(&mut Random::seeded(7), 5 * SEGMENT as usize);
     let point = stage.back_up(&[("vda", &disk)], None).await.unwrap();
@@ -191,8 +191,8 @@ async fn an_interrupted_backup_is_uploaded_again_by_less_than_one_pack() {
     };
     for k in 0..3 {
         let stage = Stage::new().await;
-        let faulty =
-            Faulty::new(stage.memory.clone(), 1).rule(Rule::call(k, Fault::Crash).on(On::Put).below(names::PACKS));
+        let faulty = Faulty::new(stage.memory.clone(), 1)
+            .rule(Rule::call(k, Fault::Crash).on(CallKind::Put).below(names::PACKS));
         let failed = stage.rewrapped(Arc::new(faulty)).back_up(&[("vda", &disk)], None).await;
         assert!(failed.is_err(), "the world stopped at put {k}");
         assert!(stage.names(names::POINTS).is_empty(), "garbage only");

@@ -8,14 +8,14 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession, MemoryIndex};
+use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult, MemoryIndex};
 use tresor_tests::disk::{Disk, MemorySource};
 use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
 use tresor_worker::backup::{BackupDisk, BackupOutcome, Changes, Engine};
 use tresor_worker::error::WorkerError;
 use tresor_worker::extent::Extent;
-use tresor_worker::source::{DiskSource, SourceDescription, SourceError, Steadiness};
+use tresor_worker::source::{DiskSource, ReadStability, SourceDescription, SourceError};
 
 const SEGMENTS: u64 = 3;
 /// Reads of a disk when nothing is deferred: the look at its first sector, and its segments.
@@ -29,14 +29,14 @@ struct Abandoned {
 
 #[async_trait]
 impl ChunkIndex for Abandoned {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         let answers = self.index.lookup(session, ids).await?;
         let mut asked = self.asked.lock().unwrap();
         let answers = ids.iter().zip(answers).map(|(id, answer)| {
             let is_late = id.0[0].is_multiple_of(2) && asked.insert(*id);
             match answer {
-                Answer::Known(_) if !is_late => answer,
-                _ => Answer::Reserved,
+                LookupResult::Known(_) if !is_late => answer,
+                _ => LookupResult::Reserved,
             }
         });
         Ok(answers.collect())
@@ -105,7 +105,7 @@ impl DiskSource for Twice {
         }
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         self.first.finish().await
     }
 }

@@ -31,7 +31,7 @@ use tresor_tests::servers::Servers;
 use tresor_worker::agent::Membership;
 use tresor_worker::live::Bitmaps;
 use tresor_worker::live::domain::Domain;
-use tresor_worker::live::hypervisor::{Hypervisor as _, State};
+use tresor_worker::live::hypervisor::{Hypervisor as _, VmRunState};
 
 use crate::in_process::{Cluster, PATIENCE, Worker, key};
 
@@ -473,7 +473,7 @@ async fn long_a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
     assert!(point.reason.contains("paused"), "{}", point.reason);
     story.assert_has(&made, &host.now("web").await, "paused").await;
     let state = host.state(machine).await.unwrap();
-    assert!(matches!(state, State::Paused(_)), "{state:?}");
+    assert!(matches!(state, VmRunState::Paused(_)), "{state:?}");
     story.end().await;
 }
 

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use tresor_storage::backend::forgetful::Forgetful;
-use tresor_storage::backend::{Backend, BackendError, Listed};
+use tresor_storage::backend::volatile_store::VolatileStore;
+use tresor_storage::backend::{Backend, BackendError, ListedObject};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::names;
 use tresor_testkit::tier::share;
@@ -29,14 +29,14 @@ const ROUNDS: u64 = 5;
 /// Cuts the power before a chosen write, and answers nothing afterwards: the process is gone with it.
 #[derive(Debug)]
 struct Cut {
-    store: Arc<Forgetful>,
+    store: Arc<VolatileStore>,
     writes_left: AtomicU64,
     /// Says that an object is safe without waiting for it.
     is_hasty: bool,
 }
 
 impl Cut {
-    fn new(store: &Arc<Forgetful>, writes_left: u64, is_hasty: bool) -> Arc<Self> {
+    fn new(store: &Arc<VolatileStore>, writes_left: u64, is_hasty: bool) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             writes_left: AtomicU64::new(writes_left),
@@ -102,7 +102,7 @@ impl Backend for Cut {
         self.store.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         match self.check("list", prefix) {
             Ok(()) => self.store.list(prefix),
             Err(error) => futures::stream::iter([Err(error)]).boxed(),
@@ -118,7 +118,7 @@ impl Backend for Cut {
 /// A history of backups with power cuts; what went wrong, if anything did.
 async fn history(seed: u64, is_hasty: bool) -> Result<(), String> {
     let mut random = Random::seeded(seed);
-    let store = Arc::new(Forgetful::new(seed));
+    let store = Arc::new(VolatileStore::new(seed));
     let stage = Stage::new().await;
     let calm = stage.rewrapped(Arc::clone(&store) as Arc<dyn Backend>);
     let mut disk = Disk::random(&mut random, 9 << 20);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tonic::Code;
-use tresor_coordinator::process::{Folder, Refounding, Remains, key_of_vault, load_cluster_key, refound};
+use tresor_coordinator::process::{Folder, RecoverySettings, SalvagedState, key_of_vault, load_cluster_key, refound};
 use tresor_proto::v1;
 use tresor_storage::keys::{Key, KeyError, Unlock};
 use tresor_testkit::wait::Wait;
@@ -13,16 +13,16 @@ use tresor_testkit::wait::observation;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::agent::Membership;
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
-use tresor_worker::home::{Place, StoreConfigs, UnlockSource, open_for_reading};
+use tresor_worker::home::{StoreConfigs, UnlockSource, VaultSelector, open_for_reading};
 use zeroize::Zeroizing;
 
 use crate::in_process::{Cluster, PATIENCE, disk, free_address, key};
 
 /// Founds the cluster again beside the lost one, and serves it.
-async fn again(root: &Arc<tempfile::TempDir>, name: &str, remains: Remains) -> Cluster {
+async fn again(root: &Arc<tempfile::TempDir>, name: &str, remains: SalvagedState) -> Cluster {
     let address = free_address();
     let folder = Folder::new(root.path().join(name));
-    let refounding = Refounding {
+    let refounding = RecoverySettings {
         cluster: None,
         name: String::from("c9"),
         address: address.clone(),
@@ -162,7 +162,7 @@ async fn a_cluster_founded_again_from_a_backup_has_its_points_and_the_lost_one_w
     let second = lost.back_up("w1", &path).await.point;
 
     // The lost cluster is not as lost as was thought: its coordinator and its worker go on.
-    let remains = Remains::of_backup(&file, &lost.path("coordinator/cluster.key")).unwrap();
+    let remains = SalvagedState::of_backup(&file, &lost.path("coordinator/cluster.key")).unwrap();
     let inventory = remains.inventory();
     assert_eq!((inventory.items, inventory.points), (1, 1));
     let new = again(&lost.folder, "again", remains).await;
@@ -229,12 +229,12 @@ async fn a_cluster_founded_again_from_a_backup_has_its_points_and_the_lost_one_w
     new.stop().await;
     let url = format!("file://{}", folder.path().join("store").display());
     let keys = ClusterKeys(cluster_key.clone());
-    let open = open_for_reading(None, Place::Url(&url), &keys, &StoreConfigs::default())
+    let open = open_for_reading(None, VaultSelector::Url(&url), &keys, &StoreConfigs::default())
         .await
         .unwrap();
     let (_, state) = read_newest_of_coordinators(&open.vault).await.unwrap().unwrap();
     let words = vec![state];
-    let remains = Remains::of_catalogues(&words, load_cluster_key(&cluster_key).unwrap()).unwrap();
+    let remains = SalvagedState::of_catalogues(&words, load_cluster_key(&cluster_key).unwrap()).unwrap();
     let inventory = remains.inventory();
     assert_eq!(
         (inventory.name.as_str(), inventory.items, inventory.policies),
@@ -270,7 +270,7 @@ async fn the_folder_of_one_coordinator_is_enough_for_all_that_it_knew() {
     let path = lost.path("web.img");
     let bytes = disk(&path);
     let point = lost.back_up("w1", &path).await.point;
-    let running = Remains::of_folder(&Folder::new(lost.path("coordinator"))).unwrap_err();
+    let running = SalvagedState::of_folder(&Folder::new(lost.path("coordinator"))).unwrap_err();
     assert!(running.to_string().contains("store"), "{running}");
     old_worker.stop().await;
     lost.stop.cancel();
@@ -291,7 +291,7 @@ async fn the_folder_of_one_coordinator_is_enough_for_all_that_it_knew() {
         stop,
         serving: tokio::spawn(async {}),
     };
-    let remains = Remains::of_folder(&Folder::new(lost.path("coordinator"))).unwrap();
+    let remains = SalvagedState::of_folder(&Folder::new(lost.path("coordinator"))).unwrap();
     let new = again(&lost.folder, "again", remains).await;
     // The worker's folder stays: with a token of the new cluster it leaves the lost one.
     let folder = new.path("w1");

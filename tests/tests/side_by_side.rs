@@ -15,7 +15,7 @@ use tresor_tests::vault::Stage;
 use tresor_worker::backup::{BackupDisk, BackupOutcome, Changes};
 use tresor_worker::error::WorkerError;
 use tresor_worker::extent::Extent;
-use tresor_worker::source::{DiskSource, SourceDescription, SourceError, Steadiness};
+use tresor_worker::source::{DiskSource, ReadStability, SourceDescription, SourceError};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Reads of each disk besides its segments: a backup looks whether a restore has left it half written.
@@ -70,7 +70,7 @@ impl DiskSource for Gated {
         read
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         self.disk.finish().await
     }
 }

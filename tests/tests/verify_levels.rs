@@ -12,7 +12,7 @@ use tresor_storage::pack::{PackBuilder, PiecesBuilder, read_footer};
 use tresor_storage::recipe::{Entry, Leaf, LeafSink as _, Root, TreeBuilder};
 use tresor_storage::seal::{Codec, Compressed, FrameKind, compress};
 use tresor_storage::vault::{PackWriter, names};
-use tresor_storage::verify::{self, FindingKind, Marks, Report, Scope, Spot, Target};
+use tresor_storage::verify::{self, DamageSite, FindingKind, Marks, Report, Scope, Target};
 use tresor_tests::disk::Disk;
 use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
@@ -213,14 +213,14 @@ async fn names_finds_what_is_gone_and_misses_a_flipped_bit_that_checks_finds() {
 
     let keyless = stage.verify_without_keys(Level::Checks).await;
     assert_eq!(kinds(&keyless), [FindingKind::Corrupt]);
-    assert_eq!(keyless.findings[0].spots, [Spot::Frame(pack, frame.start as u32)]);
+    assert_eq!(keyless.findings[0].spots, [DamageSite::Frame(pack, frame.start as u32)]);
     assert!(
         !keyless.harms_known && keyless.findings[0].harms.is_empty(),
         "recipes are sealed"
     );
 
     let keyed = stage.verify(Level::Checks).await;
-    assert_eq!(keyed.findings[0].spots, [Spot::Frame(pack, frame.start as u32)]);
+    assert_eq!(keyed.findings[0].spots, [DamageSite::Frame(pack, frame.start as u32)]);
     assert_eq!(keyed.findings[0].harms, [point.point]);
     assert_eq!(keyed.findings[0].object, names::pack(pack));
     assert_eq!(keyed.marks.damage, [(pack, Some(frame.start as u32))]);
@@ -365,7 +365,7 @@ async fn recipes_finds_a_chunk_of_another_length_and_one_in_a_pack_that_never_wa
     .await;
     let report = stage.verify(Level::Recipes).await;
     assert_eq!(kinds(&report), [FindingKind::Missing]);
-    assert_eq!(report.findings[0].spots, [Spot::Pack(nowhere.pack)]);
+    assert_eq!(report.findings[0].spots, [DamageSite::Pack(nowhere.pack)]);
     assert_eq!(report.findings[0].harms, [lost.point]);
     stage.memory.delete(&lost.object_name()).await.unwrap();
 
@@ -515,7 +515,7 @@ async fn a_stopped_run_says_that_it_is_incomplete() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_gives_nothing_is_an_error_and_one_object_that_it_does_not_give_a_finding() {
-    use tresor_storage::backend::faulty::{Fault, Faulty, On, Rule};
+    use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
     let Story { stage, disk, .. } = story().await;
     for n in 0..10 {
         let mut other = disk.clone();
@@ -525,12 +525,12 @@ async fn a_store_that_gives_nothing_is_an_error_and_one_object_that_it_does_not_
     let faulty = |rule: Rule| stage.rewrapped(Arc::new(Faulty::new(stage.memory.clone(), 1).rule(rule)));
     let (pack, _) = stage.packs().pop_first().unwrap();
     let name = names::pack(pack);
-    let report = faulty(Rule::always(Fault::Unavailable).on(On::Read).below(&name))
+    let report = faulty(Rule::always(Fault::Unavailable).on(CallKind::Read).below(&name))
         .verify_without_keys(Level::Checks)
         .await;
     assert_eq!(kinds(&report), [FindingKind::Unreadable]);
 
-    let silent = faulty(Rule::always(Fault::Unavailable).on(On::Read).below(names::PACKS));
+    let silent = faulty(Rule::always(Fault::Unavailable).on(CallKind::Read).below(names::PACKS));
     let target = Target::keyless(Arc::clone(&silent.vault.backend), silent.id());
     let error = Box::pin(verify::run(
         &target,
@@ -541,7 +541,7 @@ async fn a_store_that_gives_nothing_is_an_error_and_one_object_that_it_does_not_
     .await
     .unwrap_err();
     assert_eq!(error.kind(), Kind::Retry);
-    let denied = faulty(Rule::always(Fault::Denied).on(On::Read).below(names::PACKS));
+    let denied = faulty(Rule::always(Fault::Denied).on(CallKind::Read).below(names::PACKS));
     let target = Target::keyless(Arc::clone(&denied.vault.backend), denied.id());
     let error = Box::pin(verify::run(
         &target,

@@ -10,14 +10,14 @@ use crate::ids::random_bytes;
 
 /// The bounds of an exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pauses {
+pub struct BackoffBounds {
     /// The span after the first failure.
     pub first: Duration,
     /// The longest span.
     pub longest: Duration,
 }
 
-impl Pauses {
+impl BackoffBounds {
     /// The longest pause after this many consecutive failures.
     pub fn span(self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -37,13 +37,13 @@ impl Pauses {
 /// Counts failures in a row, and says how long to pause after each.
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
-    pauses: Pauses,
+    pauses: BackoffBounds,
     failures: u32,
 }
 
 impl Backoff {
     /// Starts with no failures.
-    pub const fn new(pauses: Pauses) -> Self {
+    pub const fn new(pauses: BackoffBounds) -> Self {
         Self { pauses, failures: 0 }
     }
 
@@ -63,7 +63,7 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    const PAUSES: Pauses = Pauses {
+    const PAUSES: BackoffBounds = BackoffBounds {
         first: Duration::from_millis(500),
         longest: Duration::from_secs(30),
     };

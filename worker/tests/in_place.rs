@@ -7,7 +7,7 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::manifest::Manifest;
 use tresor_worker::backup::Changes;
 use tresor_worker::restore::{self, Existing};
-use tresor_worker::unfinished::Unfinished;
+use tresor_worker::unfinished::UnfinishedDisks;
 
 use crate::disks::{Loop, SmallDisk, noise};
 use crate::pipeline::{Bench, assert_equal};
@@ -56,12 +56,12 @@ async fn a_device_that_is_overwritten_cannot_boot_before_it_is_complete() {
     restores_in_part(&bench, &point, &packs, device, Existing::Overwrite).await;
     let left = std::fs::read(device).unwrap();
     assert!(left.starts_with(MARK) && left[512..4096].iter().all(|byte| *byte == 0));
-    assert_eq!(Unfinished::of(&bench.path("home")).all().len(), 1);
+    assert_eq!(UnfinishedDisks::of(&bench.path("home")).all().len(), 1);
 
     let restored = bench.restore_into(device, &point, &["vda"], Existing::Overwrite).await;
     assert!(restored.unwrap()[0].damage.is_empty());
     assert_equal(&disk, device);
-    assert!(Unfinished::of(&bench.path("home")).all().is_empty());
+    assert!(UnfinishedDisks::of(&bench.path("home")).all().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,7 @@ use tresor_storage::ids::ClusterId;
 use tresor_storage::index::MemoryIndex;
 use tresor_storage::keys::Keyring;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId};
@@ -25,7 +25,7 @@ use tresor_worker::extent::Extent;
 use tresor_worker::restore::{self, DisksRequest, Existing, RestoreOutcome, RestoreRequest};
 use tresor_worker::sink::{self, SinkError, SinkSpec};
 use tresor_worker::source::{self, DiskFormat, SourceError, SourceSpec};
-use tresor_worker::unfinished::Unfinished;
+use tresor_worker::unfinished::UnfinishedDisks;
 
 /// Says yes to everything.
 #[derive(Default)]
@@ -190,7 +190,7 @@ impl Bench {
         let names: Vec<String> = disks.iter().map(|name| (*name).to_owned()).collect();
         let chosen = restore::choose_disks(manifest, &names).unwrap();
         let placed = restore::place_disks(chosen, folder, None);
-        let unfinished = Unfinished::of(&self.path("home"));
+        let unfinished = UnfinishedDisks::of(&self.path("home"));
         let request = DisksRequest {
             point: manifest,
             disks: &placed,
@@ -199,7 +199,7 @@ impl Bench {
             allow_damage: false,
             merge_gap: restore::MERGE_GAP_LOCAL,
             cores: 2,
-            pace: Pace::new(Arc::default(), []),
+            pace: ThrottleChain::new(Arc::default(), []),
             progress: Arc::default(),
             cancel: Default::default(),
         };

@@ -589,7 +589,7 @@ async fn no_space_left_is_told_as_that() {
 
 #[tokio::test]
 async fn a_block_device_is_written_and_read() {
-    use tresor_worker::source::{SourceKind, Steadiness};
+    use tresor_worker::source::{ReadStability, SourceKind};
     let folder = folder();
     let file = folder.path().join("device");
     fs::write(&file, noise(5, SIZE + 4096)).unwrap();
@@ -629,7 +629,7 @@ async fn a_block_device_is_written_and_read() {
     assert_eq!(source.allocated(Extent::new(0, 5)).await.unwrap(), [Extent::new(0, 5)]);
     let read = source.read(0, BytesMut::zeroed(SIZE)).await.unwrap();
     assert!(read == model);
-    assert_eq!(source.finish().await.unwrap(), Steadiness::Steady);
+    assert_eq!(source.finish().await.unwrap(), ReadStability::Steady);
     run(
         "dd",
         &[
@@ -641,7 +641,7 @@ async fn a_block_device_is_written_and_read() {
             "status=none",
         ],
     );
-    assert!(matches!(source.finish().await.unwrap(), Steadiness::Changed { .. }));
+    assert!(matches!(source.finish().await.unwrap(), ReadStability::Changed { .. }));
 }
 
 #[tokio::test]

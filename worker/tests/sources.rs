@@ -15,12 +15,12 @@ use rustix::fs::Advice;
 use tresor_testkit::wait::limit;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::extent;
-use tresor_worker::source::{self, DiskFormat, Extent, Likeness, SourceError, SourceKind, SourceSpec, Steadiness};
+use tresor_worker::source::{self, DiskFormat, Extent, FormatHint, ReadStability, SourceError, SourceKind, SourceSpec};
 
 const SIZE: usize = 24 << 20;
 
-fn is_changed(steadiness: &Steadiness) -> bool {
-    matches!(steadiness, Steadiness::Changed { .. })
+fn is_changed(steadiness: &ReadStability) -> bool {
+    matches!(steadiness, ReadStability::Changed { .. })
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn a_raw_disk_of_odd_size_is_read_without_its_holes() {
             .unwrap()
             .is_empty()
     );
-    assert_eq!(source.finish().await.unwrap(), Steadiness::Steady);
+    assert_eq!(source.finish().await.unwrap(), ReadStability::Steady);
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn a_header_that_a_guest_wrote_into_a_raw_disk_is_data() {
     assert_eq!(source.size(), bytes.len() as u64);
     assert!(read_all(&*source).await.0 == bytes);
     let looks_like = source.description().looks_like;
-    assert_eq!(looks_like, Some(Likeness::Image(DiskFormat::Qcow2)));
+    assert_eq!(looks_like, Some(FormatHint::Image(DiskFormat::Qcow2)));
 }
 
 #[tokio::test]
@@ -281,7 +281,7 @@ async fn every_format_reads_as_qemu_reads_it() {
         assert!(read[..SIZE] == bytes && read[SIZE..].iter().all(|b| *b == 0), "{name}");
         let is_sparse = !name.starts_with("fixed") && !name.starts_with("flat");
         assert!(!is_sparse || count < 12 << 20, "{name}: {count} bytes read");
-        assert_eq!(source.finish().await.unwrap(), Steadiness::Steady, "{name}");
+        assert_eq!(source.finish().await.unwrap(), ReadStability::Steady, "{name}");
     }
 }
 
@@ -372,7 +372,7 @@ async fn chains_and_compressed_clusters_read_as_qemu_reads_them() {
     let data = source.allocated(Extent::new(0, u64::MAX)).await.unwrap();
     assert!(extent::is_normal(&data));
     assert!(read_all(&*source).await.0 == converted(&at("top.qcow2"), "qcow2"));
-    assert_eq!(source.finish().await.unwrap(), Steadiness::Steady);
+    assert_eq!(source.finish().await.unwrap(), ReadStability::Steady);
     // A change of any image below counts.
     let_file_times_advance();
     run(

@@ -7,7 +7,7 @@ use std::time::Instant;
 use tresor_coordinator::node::Handle;
 use tresor_coordinator::state::Reply;
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Completion, Outcome, VaultClaim, WorkerFacts, WorkerSpec,
+    Command, CommittedPoint, Completion, Outcome, VaultClaim, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Time};
 use tresor_vocabulary::consistency::Consistency;
@@ -61,10 +61,10 @@ impl Client {
             token: None,
         };
         let worker = WorkerId(makes(handle, Command::AddWorker(spec)).await);
-        let facts = WorkerFacts {
+        let facts = WorkerCapabilities {
             host: name,
             permits: 2,
-            ..WorkerFacts::default()
+            ..WorkerCapabilities::default()
         };
         let register = Command::Register {
             worker,

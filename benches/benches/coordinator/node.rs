@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use tresor_coordinator::lead::timing::Timing;
 use tresor_coordinator::node::Handle;
-use tresor_coordinator::process::{self, Bound, Folder, ServeSettings};
+use tresor_coordinator::process::{self, BoundAddresses, Folder, ServeSettings};
 use tresor_coordinator::security::TokenHash;
 use tresor_coordinator::state::command::{Command, JoinTokenSpec};
 use tresor_coordinator::state::entry::{Actor, Time};
@@ -33,7 +33,7 @@ pub(crate) fn run(folder: &Path, address: &str) {
     let stop = CancellationToken::new();
     let until = stop.clone();
     let serving = runtime.spawn(async move {
-        let ready = move |_: &Bound, handle: &Handle| {
+        let ready = move |_: &BoundAddresses, handle: &Handle| {
             // Who started this waits for it.
             let _ = ready_in.send(handle.clone());
         };

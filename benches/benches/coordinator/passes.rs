@@ -7,8 +7,8 @@ use tresor_coordinator::lead::pass::{Cursor, DUE_MAX, catalogues_due, due_backup
 use tresor_coordinator::lead::plans::Plans;
 use tresor_coordinator::lead::{Presence, choose};
 use tresor_coordinator::state::command::{
-    AdoptedPoint, Command, Completion, DiskSpec, Founding, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
-    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
+    AdoptedPoint, BootstrapSpec, Command, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
+    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, Time};
 use tresor_coordinator::state::work::BackupJob;
@@ -111,7 +111,7 @@ impl World {
             plans: Plans::default(),
             workers: Vec::new(),
         };
-        world.makes(Command::Found(Founding {
+        world.makes(Command::Found(BootstrapSpec {
             cluster: [9; 16],
             name: String::from("bench"),
             ca_certificate: Vec::new(),
@@ -208,10 +208,10 @@ impl World {
         self.does(Command::Register {
             worker,
             life: LIFE,
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 host: format!("host-{n}"),
                 permits: PERMITS,
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
             kept_life: None,
         });

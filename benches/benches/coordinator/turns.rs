@@ -3,7 +3,8 @@
 use std::hint::black_box;
 
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Copied, FIRST_STORE, JobSpec, Outcome, PartPut, Placed, StoreSpec, StoreTask, Work,
+    Command, CommittedPoint, CopyProgress, FIRST_STORE, JobSpec, ObjectPlacement, Outcome, PartUpload, StoreSpec,
+    StoreTask, Work,
 };
 use tresor_coordinator::state::work::StoreJob;
 use tresor_vocabulary::consistency::Consistency;
@@ -39,11 +40,11 @@ fn second_store(world: &mut World, vault: VaultId) -> u16 {
         not_before: world.now,
         occurrence: None,
     })));
-    let copied = Copied {
+    let copied = CopyProgress {
         done,
         level: done,
         is_compared: true,
-        ..Copied::default()
+        ..CopyProgress::default()
     };
     let counts = Counts::default();
     world.leases(job, 0, Some(Outcome::Copied { counts, copied }));
@@ -64,9 +65,9 @@ fn back_up(world: &mut World, vault: VaultId, item: u64, point: u64) {
         findings_seen: 0,
         counts: Counts::default(),
     };
-    let placed = Placed {
+    let placed = ObjectPlacement {
         whole_in: vec![FIRST_STORE],
-        parts: vec![PartPut {
+        parts: vec![PartUpload {
             part: 1,
             packs: 1,
             segments: 1,

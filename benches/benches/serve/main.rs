@@ -20,14 +20,14 @@ use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 use tresor_benches::measure::median;
 use tresor_benches::vault::{back_up, engine};
-use tresor_storage::backend::{Backend, BackendError, Listed, Memory};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, Memory};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_worker::backup::Effort;
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, RestoreRequest};
-use tresor_worker::served::Here;
+use tresor_worker::served::InProcessExport;
 use tresor_worker::sink::{self, SinkSpec};
 
 const SIZE: u64 = 3 << 30;
@@ -65,7 +65,7 @@ impl Backend for Distant {
         self.0.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         self.0.list(prefix)
     }
 
@@ -117,7 +117,7 @@ struct Served {
 impl Served {
     async fn new(vault: &Arc<Vault>, point: &Manifest, folder: &Path) -> Self {
         let socket = folder.join("nbd");
-        let here = Here::open(vault, point, &[], Some(&socket), &folder.join("traces")).await;
+        let here = InProcessExport::open(vault, point, &[], Some(&socket), &folder.join("traces")).await;
         let (here, stop) = (here.expect("the point is there"), CancellationToken::new());
         let until = stop.clone();
         let serving = tokio::spawn(async move { here.serve(None, until).await.expect("it serves") });

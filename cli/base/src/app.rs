@@ -7,14 +7,14 @@ use jiff::tz::TimeZone;
 use tokio_util::sync::CancellationToken;
 use tresor_storage::throttle::Throttle;
 use tresor_vocabulary::causes::chain;
-use tresor_worker::home::{self, HeldVault, Home, KnownPoint, OpenVault, Place, Points};
+use tresor_worker::home::{self, HeldVault, Home, KnownPoint, OpenVault, Points, VaultSelector};
 
 use crate::args::GlobalArgs;
-use crate::cluster::{Cluster, ClusterError, Kept};
+use crate::cluster::{Cluster, ClusterError, SavedLogin};
 use crate::config::address::Target;
 use crate::config::{Origin, Settings, StoreTables};
-use crate::embedded::{Access, Seat};
-use crate::error::{CliError, Doing as _};
+use crate::embedded::{Access, NodeHandle};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::resolve::resolve_point;
 use crate::screen::Screen;
@@ -32,7 +32,7 @@ pub struct App {
     pub secrets: Secrets,
     /// The values of `--store`.
     given: Vec<String>,
-    node: Mutex<Option<Arc<Seat>>>,
+    node: Mutex<Option<Arc<NodeHandle>>>,
 }
 
 impl App {
@@ -78,13 +78,13 @@ impl App {
             Target::None => return Ok(self.node_of_home()),
             Target::Socket(path) => return Ok(Some(Cluster::at_socket(path, patience, &self.screen))),
             Target::Named(name) => {
-                Kept::load(home, name)?.ok_or_else(|| ClusterError::NotKept { cluster: name.clone() })?
+                SavedLogin::load(home, name)?.ok_or_else(|| ClusterError::NotKept { cluster: name.clone() })?
             }
             // The user named these addresses, so use them even if the login knows newer ones.
-            Target::Members(addresses) => Kept {
+            Target::Members(addresses) => SavedLogin {
                 addresses: addresses.clone(),
                 given: addresses.clone(),
-                ..Kept::find(home, addresses)?
+                ..SavedLogin::find(home, addresses)?
             },
         };
         let cluster = Cluster::kept(&kept, patience, &self.screen)?;
@@ -92,17 +92,17 @@ impl App {
     }
 
     /// Attaches the command to the node of its home.
-    pub fn enter(&self, seat: Seat) {
+    pub fn enter(&self, seat: NodeHandle) {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(seat));
     }
 
     /// Detaches the command from the node, and returns its handle.
-    pub fn leave_node(&self) -> Option<Arc<Seat>> {
+    pub fn leave_node(&self) -> Option<Arc<NodeHandle>> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// The handle of this home's node, if the command is attached to it.
-    pub fn seat(&self) -> Option<Arc<Seat>> {
+    pub fn seat(&self) -> Option<Arc<NodeHandle>> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -160,7 +160,7 @@ impl App {
     pub fn cluster_to_list(&self, verb: &'static str) -> Result<Option<Cluster>, CliError> {
         let home = &self.settings.home.value;
         let is_new = || -> Result<bool, CliError> {
-            let is_alone = self.given.is_empty() && Kept::names(home)?.is_empty();
+            let is_alone = self.given.is_empty() && SavedLogin::names(home)?.is_empty();
             Ok(is_alone && (!home.exists() || self.home(verb)?.vaults()?.is_empty()))
         };
         match self.cluster()? {
@@ -173,7 +173,7 @@ impl App {
     /// The error for a verb that needs a cluster or a node when there is neither.
     pub fn none_chosen(&self, verb: &'static str) -> CliError {
         // The logins only improve the hint.
-        let logins = Kept::names(&self.settings.home.value).unwrap_or_default();
+        let logins = SavedLogin::names(&self.settings.home.value).unwrap_or_default();
         ClusterError::NoneChosen { verb, logins }.into()
     }
 
@@ -258,7 +258,7 @@ impl App {
 
     async fn open(&self, verb: &str, given: Option<&str>, is_alone: bool) -> Result<OpenVault, CliError> {
         if let Some(url) = self.store() {
-            let opening = home::open_for_reading(None, Place::Url(url), &self.secrets, &self.stores);
+            let opening = home::open_for_reading(None, VaultSelector::Url(url), &self.secrets, &self.stores);
             return Box::pin(opening)
                 .await
                 .doing(|| format!("could not open the vault at {}", human::url(url)));
@@ -266,8 +266,8 @@ impl App {
         let home = self.home(verb)?;
         let name = self.vault_name(&home, given)?;
         let place = match is_alone {
-            true => Place::Alone(&name),
-            false => Place::Named(&name),
+            true => VaultSelector::Alone(&name),
+            false => VaultSelector::Named(&name),
         };
         let opening = home::open_for_reading(Some(&home), place, &self.secrets, &self.stores);
         Box::pin(opening).await.doing(|| format!("could not open vault {name}"))

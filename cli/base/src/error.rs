@@ -154,12 +154,12 @@ macro_rules! from_storage {
 }
 from_storage!(KeyError, VaultError, BackendError, FormatError);
 
-pub trait Doing<T> {
+pub trait ResultContext<T> {
     /// Wraps the error in [`CliError::While`], except an interruption.
     fn doing(self, what: impl FnOnce() -> String) -> Result<T, CliError>;
 }
 
-impl<T, E: Into<CliError>> Doing<T> for Result<T, E> {
+impl<T, E: Into<CliError>> ResultContext<T> for Result<T, E> {
     fn doing(self, what: impl FnOnce() -> String) -> Result<T, CliError> {
         self.map_err(|error| match error.into() {
             CliError::Interrupted => CliError::Interrupted,

@@ -192,11 +192,11 @@ impl trace::Tracer for Ids {
 }
 
 /// Exports spans until `finish` is called.
-pub struct Exporting {
+pub struct SpanExport {
     provider: SdkTracerProvider,
 }
 
-impl Exporting {
+impl SpanExport {
     /// Starts the export to a collector. `service` is the default service name of this process.
     pub fn begin(endpoint: &Endpoint, service: &'static str) -> Result<Self, CliError> {
         let failed = |error: &dyn std::error::Error| CliError::Settings {

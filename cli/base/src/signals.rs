@@ -20,7 +20,7 @@ impl Drop for Signals {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Came {
+pub enum ReceivedSignal {
     /// SIGINT, from a user at the terminal.
     Interrupt,
     /// SIGTERM, from a program.
@@ -43,10 +43,10 @@ impl Interrupts {
     }
 
     /// Waits for the next signal. Cancel safe.
-    pub async fn next(&mut self) -> Came {
+    pub async fn next(&mut self) -> ReceivedSignal {
         tokio::select! {
-            _ = self.interrupt.recv() => Came::Interrupt,
-            _ = self.terminate.recv() => Came::Terminate,
+            _ = self.interrupt.recv() => ReceivedSignal::Interrupt,
+            _ = self.terminate.recv() => ReceivedSignal::Terminate,
         }
     }
 }

@@ -25,11 +25,11 @@ pub struct Secrets {
     passphrase_file: Option<(PathBuf, bool)>,
     can_ask: bool,
     /// The last typed passphrase, cached because several steps of a command open the same vault.
-    typed: Arc<Mutex<Option<Typed>>>,
+    typed: Arc<Mutex<Option<CachedPassphrase>>>,
     screen: Screen,
 }
 
-struct Typed {
+struct CachedPassphrase {
     vault: String,
     passphrase: Zeroizing<String>,
 }
@@ -50,7 +50,7 @@ impl Secrets {
     /// A passphrase for a new slot, from `file` or typed twice. `option` is the name of the option for such a file.
     pub fn new_passphrase(&self, file: Option<&Path>, what: &str, option: &str) -> Result<Zeroizing<String>, CliError> {
         if let Some(path) = file {
-            let passphrase = Readings::load(path)?.to_make;
+            let passphrase = PassphraseForms::load(path)?.to_make;
             if passphrase.trim() != passphrase.as_str() {
                 self.screen.say(&format!(
                     "warning: the passphrase in {} begins or ends with a blank, which you also have to type",
@@ -138,14 +138,14 @@ fn with_spellings(mut texts: Vec<Zeroizing<String>>) -> Vec<Zeroizing<String>> {
 ///
 /// Editors add invisible characters: a byte order mark, a space, another line ending. Trying several forms lets a re-saved file open its vaults.
 /// It also covers a file whose invisible characters once became part of the passphrase.
-struct Readings {
+struct PassphraseForms {
     /// The decoded first line, with its spaces. New key slots use this form.
     to_make: Zeroizing<String>,
     /// The forms to try, in order: the exact bytes, the decoded line, the trimmed line, and their NFC and NFD forms.
     to_open: Vec<Zeroizing<String>>,
 }
 
-impl Readings {
+impl PassphraseForms {
     fn load(path: &Path) -> Result<Self, KeyError> {
         Self::of(&read(path)?).map_err(|why| KeyError::File(path.display().to_string(), why.to_owned()))
     }
@@ -208,7 +208,7 @@ impl UnlockSource for Secrets {
             return Ok(vec![kit.unlock()]);
         }
         match &self.passphrase_file {
-            Some((path, true)) => Ok(Readings::load(path)?
+            Some((path, true)) => Ok(PassphraseForms::load(path)?
                 .to_open
                 .into_iter()
                 .map(Unlock::Passphrase)
@@ -219,7 +219,7 @@ impl UnlockSource for Secrets {
 
     fn passphrase(&self, vault: &str) -> Result<Vec<Zeroizing<String>>, KeyError> {
         match &self.passphrase_file {
-            Some((path, _)) => Ok(Readings::load(path)?.to_open),
+            Some((path, _)) => Ok(PassphraseForms::load(path)?.to_open),
             None if self.can_ask => {
                 // The cached value is replaced in one step, so a poisoned lock is harmless.
                 let mut last = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -227,7 +227,7 @@ impl UnlockSource for Secrets {
                     Some(typed) if typed.vault == vault => typed.passphrase.clone(),
                     _ => ask(&format!("Passphrase of vault {vault}: "))?,
                 };
-                *last = Some(Typed {
+                *last = Some(CachedPassphrase {
                     vault: vault.to_owned(),
                     passphrase: passphrase.clone(),
                 });
@@ -245,7 +245,7 @@ impl UnlockSource for Secrets {
             return Some(format!("recovery kit {}", path.display()));
         }
         let (path, _) = self.passphrase_file.as_ref()?;
-        let odd = Readings::load(path).ok();
+        let odd = PassphraseForms::load(path).ok();
         let odd = odd.and_then(|readings| text::look_alike(&readings.to_make));
         let odd = odd.map_or_else(String::new, |odd| format!(", which contains {odd},"));
         Some(format!("the passphrase in {}{odd}", path.display()))
@@ -259,7 +259,7 @@ mod tests {
     use tresor_vocabulary::failure::Kind;
 
     fn readings(bytes: &[u8]) -> Option<(String, Vec<String>)> {
-        let Readings { to_make, to_open } = Readings::of(bytes).ok()?;
+        let PassphraseForms { to_make, to_open } = PassphraseForms::of(bytes).ok()?;
         Some((
             to_make.to_string(),
             to_open.iter().map(|text| text.to_string()).collect(),
@@ -327,7 +327,7 @@ mod tests {
     fn a_file_that_is_none_is_no_store_that_does_not_answer() {
         let folder = tempfile::tempdir().unwrap();
         for path in [folder.path(), Path::new("/dev/zero")] {
-            let error = Readings::load(path).err().unwrap();
+            let error = PassphraseForms::load(path).err().unwrap();
             assert_eq!(error.kind(), Kind::Denied, "{error}");
         }
     }

@@ -5,13 +5,13 @@ use tresor_proto::v1::ExplainRequest;
 
 use crate::app::App;
 use crate::args::ExplainArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::point::named_point;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct Explained {
+struct ExplainOutput {
     what: String,
     because: Vec<String>,
     /// The time zone of the item's policy, for text output.
@@ -32,7 +32,7 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
         name: asked,
     };
     let explained = cluster.explain(request).await.doing(doing)?;
-    let shown = Explained {
+    let shown = ExplainOutput {
         what: explained.what,
         because: explained.because,
         zone: explained.zone,
@@ -40,7 +40,7 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-fn text(shown: &Explained) -> String {
+fn text(shown: &ExplainOutput) -> String {
     let plain = |sentence: &str| human::plain(&human::in_zone(sentence, &shown.zone));
     let mut text = plain(&shown.what);
     for sentence in &shown.because {
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_text_of_an_explanation() {
-        let shown = Explained {
+        let shown = ExplainOutput {
             what: String::from("job 812, backup of web-03, waits"),
             because: vec![
                 String::from("Only workers on kvm-7 reach its disks."),

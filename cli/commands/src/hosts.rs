@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use tresor_proto::v1::ListWorkersRequest;
 use tresor_worker::home::host_name;
 
+use super::disk_location::{HostScoped, check_absolute};
 use super::disks::NamedDisk;
-use super::places::{Placed, check_absolute};
 use crate::cluster::Cluster;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 
 /// The worker that runs on this host.
 pub(crate) async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
@@ -35,7 +35,7 @@ pub(crate) async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
 /// The host of these disks and their paths on it.
 pub async fn settle_disks(
     cluster: &Cluster,
-    placed: Placed<Vec<NamedDisk>>,
+    placed: HostScoped<Vec<NamedDisk>>,
 ) -> Result<(String, Vec<NamedDisk>), CliError> {
     let mut disks = placed.there;
     if let Some(host) = placed.host {
@@ -52,7 +52,7 @@ pub async fn settle_disks(
 }
 
 /// The host of a path and the path on it.
-pub(crate) async fn settle_path(cluster: &Cluster, placed: Placed<String>) -> Result<(String, PathBuf), CliError> {
+pub(crate) async fn settle_path(cluster: &Cluster, placed: HostScoped<String>) -> Result<(String, PathBuf), CliError> {
     let path = PathBuf::from(placed.there);
     match placed.host {
         Some(host) => {

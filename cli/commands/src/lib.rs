@@ -3,20 +3,20 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod audit;
+pub mod catalogue_summary;
 pub mod completion;
+pub mod disk_location;
 pub mod disks;
 pub mod explain;
 pub mod files;
 pub mod hosts;
 pub mod item;
 pub mod job;
-pub mod left;
 pub mod limit;
 pub mod login;
 pub mod machine;
 pub mod man;
 pub mod notify;
-pub mod places;
 pub mod point;
 pub mod policy;
 pub mod reference;

@@ -8,7 +8,7 @@ use tresor_storage::throttle::Rates;
 use super::shown::some;
 use crate::app::App;
 use crate::args::{LimitRemoveArgs, LimitSetArgs, LimitVerb, OwnLimitArgs};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 

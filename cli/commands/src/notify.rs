@@ -12,7 +12,7 @@ use super::shown::some;
 use crate::app::App;
 use crate::args::{NotifyAddArgs, NotifyVerb};
 use crate::config::read_text;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human::{self, Table};
 use crate::screen::Answer;
@@ -44,7 +44,7 @@ struct ChannelShown {
 }
 
 #[derive(Serialize)]
-struct Tested {
+struct ChannelTestOutput {
     name: String,
     taken: bool,
     answer: String,
@@ -220,7 +220,7 @@ async fn remove(app: &App, name: String) -> Result<Answer, CliError> {
 async fn test(app: &App, name: String) -> Result<Answer, CliError> {
     let tested = app.need_cluster("notify test")?.test_channel(&name).await;
     let tested = tested.doing(|| format!("could not test channel {}", human::plain(&name)))?;
-    let shown = Tested {
+    let shown = ChannelTestOutput {
         name,
         taken: tested.taken,
         answer: tested.answer,

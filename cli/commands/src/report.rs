@@ -9,14 +9,14 @@ use tresor_console::report::{Head, audit, capacity, csv, html, protection, text}
 use tresor_proto::v1::{
     self, ListAuditRequest, ListItemsRequest, ListJobsRequest, ListPointsRequest, ListVaultsRequest, VerifyAuditRequest,
 };
-use tresor_worker::home::{self, KnownPoint, Place};
+use tresor_worker::home::{self, KnownPoint, VaultSelector};
 
 use crate::app::App;
 use crate::args::{
     AuditReportArgs, CapacityArgs, ProtectionArgs, ReportArgs, ReportFormat, ReportItemArgs, ReportVerb,
 };
-use crate::cluster::{Cluster, ClusterError, Go};
-use crate::error::{CliError, Doing as _};
+use crate::cluster::{Cluster, ClusterError, WalkControl};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::metrics;
@@ -36,18 +36,23 @@ pub async fn run(app: &App, verb: ReportVerb) -> Result<Answer, CliError> {
 }
 
 /// The parameters that all reports share.
-struct Asked {
+struct ReportParameters {
     window: Window,
     format: ReportFormat,
     head: Head,
 }
 
-fn ask(app: &App, name: &'static str, args: &ReportArgs, items: Option<&ReportItemArgs>) -> Result<Asked, CliError> {
+fn ask(
+    app: &App,
+    name: &'static str,
+    args: &ReportArgs,
+    items: Option<&ReportItemArgs>,
+) -> Result<ReportParameters, CliError> {
     let window = Window::new(args.since.as_deref(), args.until.as_deref(), args.days, app.now);
     let window = window.map_err(CliError::usage)?;
     let vault = Some(app.cluster_vault(None)).filter(|vault| items.is_some() && !vault.is_empty());
     let labels = items.map_or(&[][..], |items| &items.labels);
-    Ok(Asked {
+    Ok(ReportParameters {
         window,
         format: format(app, args)?,
         head: Head {
@@ -89,7 +94,7 @@ fn format(app: &App, args: &ReportArgs) -> Result<ReportFormat, CliError> {
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct ReportFileOutput<'a> {
     report: &'a str,
     format: &'static str,
     output: PathBuf,
@@ -100,7 +105,7 @@ struct Written<'a> {
 fn answer(
     app: &App,
     args: &ReportArgs,
-    asked: &Asked,
+    asked: &ReportParameters,
     value: &impl Serialize,
     page: impl FnOnce() -> Page,
 ) -> Result<Answer, CliError> {
@@ -127,7 +132,7 @@ fn answer(
         return Ok(app.screen.answer(value, || drawn));
     };
     metrics::replace(output, &drawn)?;
-    let written = Written {
+    let written = ReportFileOutput {
         report: asked.head.report,
         format: word,
         output: output.clone(),
@@ -310,8 +315,8 @@ async fn report_audit(app: &App, args: AuditReportArgs) -> Result<Answer, CliErr
         ..ListAuditRequest::default()
     };
     let entries = cluster.each_audited(request, |entry| match fold.entry(entry) {
-        true => Go::On,
-        false => Go::Enough,
+        true => WalkControl::On,
+        false => WalkControl::Enough,
     });
     entries.await.doing(doing)?;
     let chain = cluster.verify_audit(VerifyAuditRequest {}).await.doing(doing)?;
@@ -337,13 +342,13 @@ async fn vaults(cluster: Option<&Cluster>, head: &Head) -> Result<Vec<v1::Vault>
 
 /// Vaults of the home that its node does not manage.
 #[derive(Default)]
-struct OfHome {
-    vaults: Vec<ByManifests>,
+struct UnmanagedVaults {
+    vaults: Vec<UnmanagedVault>,
     unread: Vec<String>,
 }
 
 /// A vault, as its manifests describe it.
-struct ByManifests {
+struct UnmanagedVault {
     name: String,
     url: String,
     items: Vec<v1::Item>,
@@ -357,16 +362,16 @@ async fn of_home(
     known: &[v1::Vault],
     head: &mut Head,
     args: &ReportItemArgs,
-) -> Result<OfHome, CliError> {
+) -> Result<UnmanagedVaults, CliError> {
     if cluster.is_some_and(|cluster| !cluster.is_of_home()) {
-        return Ok(OfHome::default());
+        return Ok(UnmanagedVaults::default());
     }
     // These vaults have no policies and no labels.
     let is_filtered = args.policy.is_some() || !args.labels.is_empty();
     let (mut found, mut unread) = (Vec::new(), Vec::new());
     if let Some(url) = app.store() {
         if is_filtered {
-            return Ok(OfHome::default());
+            return Ok(UnmanagedVaults::default());
         }
         let vault = app.open_for_reading("report", None).await?;
         found.push((vault.name.clone(), url.to_owned(), app.points(&vault).await?.points));
@@ -376,7 +381,7 @@ async fn of_home(
             home.vault(name)?;
         }
         if is_filtered {
-            return Ok(OfHome::default());
+            return Ok(UnmanagedVaults::default());
         }
         for entry in home.vaults()? {
             let is_wanted = head.vault.as_ref().is_none_or(|name| *name == entry.name);
@@ -384,7 +389,7 @@ async fn of_home(
                 continue;
             }
             let secrets = app.secrets.without_asking();
-            let opening = home::open_for_reading(Some(&home), Place::Named(&entry.name), &secrets, &app.stores);
+            let opening = home::open_for_reading(Some(&home), VaultSelector::Named(&entry.name), &secrets, &app.stores);
             let opened = async {
                 let vault = Box::pin(opening).await?;
                 app.points(&vault).await
@@ -409,13 +414,13 @@ async fn of_home(
             names.join(", ")
         ));
     }
-    let vaults = found.into_iter().map(|(name, url, points)| ByManifests {
+    let vaults = found.into_iter().map(|(name, url, points)| UnmanagedVault {
         items: items_of(&name, &points),
         name,
         url,
         points,
     });
-    Ok(OfHome {
+    Ok(UnmanagedVaults {
         vaults: vaults.collect(),
         unread,
     })

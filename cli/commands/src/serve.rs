@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tresor_proto::v1::{Job, StartServeRequest};
 use tresor_storage::manifest::Manifest;
 use tresor_vocabulary::ids::JobId;
-use tresor_worker::served::Here;
+use tresor_worker::served::InProcessExport;
 
 use super::hosts::this_host;
 use super::job::{done, has_ended, put_off_text};
@@ -17,8 +17,8 @@ use super::shown::{ServedShown, some};
 use crate::app::App;
 use crate::args::ServeArgs;
 use crate::cluster::Cluster;
-use crate::embedded::Place;
-use crate::error::{CliError, Doing as _};
+use crate::embedded::NodeDirectory;
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 
@@ -125,7 +125,7 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
     let home = &app.settings.home.value;
     let socket = args.listen.as_deref().map(Path::new);
     let traces = home.join("traces");
-    let opened = Here::open(&vault.vault, point, &args.disks, socket, &traces);
+    let opened = InProcessExport::open(&vault.vault, point, &args.disks, socket, &traces);
     let served = Box::pin(opened).await.doing(doing)?;
     let (_signals, stop) = app.signals()?;
     let job = keep(app, node, point).await;
@@ -142,7 +142,7 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
         .map_err(CliError::file("write", "standard output"))?;
     app.screen.note("serving; press Ctrl-C to end");
 
-    let worker = Place::of(home).worker();
+    let worker = NodeDirectory::of(home).worker();
     let kept = job.as_ref().map(|job| (JobId(job.id), worker.as_path()));
     let serving = Box::pin(served.serve(kept, stop.clone()));
     let ended = tokio::select! {

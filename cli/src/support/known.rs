@@ -9,12 +9,12 @@ use tresor_proto::v1::{
 use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_worker::home::Home;
 
-use super::names::Names;
+use super::names::Pseudonymizer;
 use super::write;
 use crate::app::App;
-use crate::cluster::{Cluster, ClusterError, Kept};
+use crate::cluster::{Cluster, ClusterError, SavedLogin};
 use crate::config::read_small;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 
 /// The file in the home with the key for pseudonyms.
 const NAMES_KEY: &str = "support-names.key";
@@ -24,8 +24,8 @@ pub(crate) async fn known_names(
     app: &App,
     cluster: Option<&Cluster>,
     faults: &mut Vec<(&'static str, String)>,
-) -> Result<(Names, bool), CliError> {
-    let mut names = Names::new(names_key(&app.settings.home.value)?);
+) -> Result<(Pseudonymizer, bool), CliError> {
+    let mut names = Pseudonymizer::new(names_key(&app.settings.home.value)?);
     names.know("host", &tresor_worker::home::host_name());
     for (variable, kind) in [("USER", "user"), ("LOGNAME", "user"), ("HOSTNAME", "host")] {
         names.know(kind, &std::env::var(variable).unwrap_or_default());
@@ -35,9 +35,9 @@ pub(crate) async fn known_names(
     {
         vaults.iter().for_each(|vault| names.know("vault", &vault.name));
     }
-    for login in Kept::names(&app.settings.home.value)? {
+    for login in SavedLogin::names(&app.settings.home.value)? {
         names.know("cluster", &login);
-        let kept = Kept::load(&app.settings.home.value, &login).ok().flatten();
+        let kept = SavedLogin::load(&app.settings.home.value, &login).ok().flatten();
         for address in kept.iter().flat_map(|kept| kept.addresses.iter().chain(&kept.given)) {
             let address = address.to_string();
             names.know("host", address.rsplit_once(':').map_or(&address, |(host, _)| host));
@@ -54,7 +54,7 @@ pub(crate) async fn known_names(
     Ok((names, true))
 }
 
-async fn names_of(cluster: &Cluster, names: &mut Names) -> Result<(), ClusterError> {
+async fn names_of(cluster: &Cluster, names: &mut Pseudonymizer) -> Result<(), ClusterError> {
     for vault in cluster.vaults(ListVaultsRequest::default(), None).await?.rows {
         names.know("vault", &vault.name);
     }

@@ -1,13 +1,13 @@
 //! Puts together a support bundle. Pure: it takes texts, and returns an archive.
 //!
-//! Callers pass no secrets: settings only name files, and no call requests tokens or keys. As a second defence, [`guard`] redacts this
+//! Callers pass no secrets: settings only name files, and no call requests tokens or keys. As a second defence, [`redactor`] redacts this
 //! host's known secrets and everything that looks like one. [`names`] replaces names by pseudonyms in an anonymous bundle.
 
 pub(crate) mod archive;
-pub(crate) mod guard;
 pub(crate) mod known;
 pub(crate) mod metrics;
 pub(crate) mod names;
+pub(crate) mod redactor;
 
 use std::fs;
 use std::path::Path;
@@ -15,8 +15,8 @@ use std::path::Path;
 use serde::Serialize;
 
 use archive::Archive;
-use guard::Guard;
-use names::Names;
+use names::Pseudonymizer;
+use redactor::SecretRedactor;
 
 use crate::error::CliError;
 
@@ -24,29 +24,29 @@ use crate::error::CliError;
 const FILE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Listed {
+pub(crate) struct BundleFile {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Missing {
+pub(crate) struct MissingBundlePart {
     pub(crate) part: String,
     pub(crate) why: String,
 }
 
 pub(crate) struct Bundle {
-    guard: Guard,
-    names: Option<Names>,
+    guard: SecretRedactor,
+    names: Option<Pseudonymizer>,
     archive: Archive,
-    pub(crate) files: Vec<Listed>,
-    pub(crate) missing: Vec<Missing>,
+    pub(crate) files: Vec<BundleFile>,
+    pub(crate) missing: Vec<MissingBundlePart>,
 }
 
 impl Bundle {
     /// Creates an empty bundle whose files go into the directory `folder`.
-    pub(crate) fn new(folder: &str, made: i64, guard: Guard, names: Option<Names>) -> Self {
+    pub(crate) fn new(folder: &str, made: i64, guard: SecretRedactor, names: Option<Pseudonymizer>) -> Self {
         Self {
             guard,
             names,
@@ -72,7 +72,7 @@ impl Bundle {
         }
         let clean = self.clean(&text[from..]);
         self.archive.add(name, clean.as_bytes());
-        self.files.push(Listed {
+        self.files.push(BundleFile {
             name: name.to_owned(),
             what: what.to_owned(),
             bytes: clean.len() as u64,
@@ -85,7 +85,7 @@ impl Bundle {
         self.clean_strings(&mut value);
         let text = serde_json::to_string_pretty(&value).expect("a value of JSON is JSON");
         self.archive.add(name, text.as_bytes());
-        self.files.push(Listed {
+        self.files.push(BundleFile {
             name: name.to_owned(),
             what: what.to_owned(),
             bytes: text.len() as u64,
@@ -116,10 +116,10 @@ impl Bundle {
 
     pub(crate) fn lacks(&mut self, part: &str, why: &str) {
         let (part, why) = (self.clean(part), self.clean(why));
-        self.missing.push(Missing { part, why });
+        self.missing.push(MissingBundlePart { part, why });
     }
 
-    pub(crate) fn finish(mut self, head: &str) -> (Vec<u8>, Vec<Listed>, Vec<Missing>) {
+    pub(crate) fn finish(mut self, head: &str) -> (Vec<u8>, Vec<BundleFile>, Vec<MissingBundlePart>) {
         let mut text = format!("{}\n\nIn this archive:\n", self.clean(head));
         for file in &self.files {
             text.push_str(&format!("  {:<34} {}\n", file.name, self.clean(&file.what)));
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn every_text_of_a_bundle_is_cleaned_whatever_way_it_goes_in() {
-        let mut guard = Guard::default();
+        let mut guard = SecretRedactor::default();
         guard.know("hunter2-hunter2");
-        let mut names = Names::new([7; 32]);
+        let mut names = Pseudonymizer::new([7; 32]);
         names.know("item", "web-03");
         let mut bundle = Bundle::new("b", 0, guard, Some(names));
         bundle.text("a.txt", "a log", "web-03 said hunter2-hunter2");
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn of_a_long_log_the_end_is_kept() {
-        let mut bundle = Bundle::new("b", 0, Guard::default(), None);
+        let mut bundle = Bundle::new("b", 0, SecretRedactor::default(), None);
         let text = format!("{}ö{}", "a".repeat(100), "z".repeat(FILE_BYTES_MAX - 1));
         bundle.text("a.log", "a log", &text);
         assert_eq!(bundle.files[0].bytes, FILE_BYTES_MAX as u64 - 1);

@@ -22,7 +22,7 @@ const PLAIN: [&str; 8] = [
     "crash",
 ];
 
-pub(crate) struct Names {
+pub(crate) struct Pseudonymizer {
     key: [u8; 32],
     known: BTreeMap<String, String>,
     /// Names that are not single words, the longest first.
@@ -36,7 +36,7 @@ fn is_of_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '-' | '_' | '.')
 }
 
-impl Names {
+impl Pseudonymizer {
     pub(crate) fn new(key: [u8; 32]) -> Self {
         Self {
             key,
@@ -175,8 +175,8 @@ fn is_path(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn names() -> Names {
-        let mut names = Names::new([1; 32]);
+    fn names() -> Pseudonymizer {
+        let mut names = Pseudonymizer::new([1; 32]);
         for (kind, name) in [
             ("item", "web-03"),
             ("host", "kvm-7.example.org"),
@@ -207,7 +207,7 @@ mod tests {
         let text = names.replace("of Büro Server in main");
         assert!(text.ends_with(" in main") && !text.contains("Büro"), "{text}");
         assert_ne!(
-            Names::new([2; 32]).pseudonym("item", "web-03"),
+            Pseudonymizer::new([2; 32]).pseudonym("item", "web-03"),
             web,
             "another home has others"
         );

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::app::App;
-use crate::cluster::Kept;
+use crate::cluster::SavedLogin;
 use crate::config::address::list;
-use crate::config::{Shown, StoreTable};
+use crate::config::{SettingRow, StoreTable};
 use crate::error::CliError;
 use crate::human::Table;
 use crate::screen::Answer;
@@ -23,7 +23,7 @@ struct LoginShown {
 
 #[derive(Serialize)]
 struct ConfigShown<'a> {
-    settings: Vec<Shown>,
+    settings: Vec<SettingRow>,
     stores: &'a BTreeMap<String, StoreTable>,
     /// The logins of `tresor login`, without their secrets.
     logins: Vec<LoginShown>,
@@ -42,7 +42,7 @@ pub(crate) fn look(app: &App) -> Result<impl Serialize, CliError> {
 
 fn look_at(app: &App) -> Result<ConfigShown<'_>, CliError> {
     let home = &app.settings.home.value;
-    let login = |name: String| match Kept::load(home, &name) {
+    let login = |name: String| match SavedLogin::load(home, &name) {
         Ok(kept) => LoginShown {
             cluster_id: kept.as_ref().map(|kept| kept.cluster.clone()),
             addresses: kept.map(|kept| list(&kept.addresses)),
@@ -59,13 +59,13 @@ fn look_at(app: &App) -> Result<ConfigShown<'_>, CliError> {
     Ok(ConfigShown {
         settings: app.settings.shown(),
         stores: &app.settings.stores,
-        logins: Kept::names(home)?.into_iter().map(login).collect(),
+        logins: SavedLogin::names(home)?.into_iter().map(login).collect(),
     })
 }
 
 fn text(shown: &ConfigShown<'_>) -> String {
     let mut table = Table::new(&["setting", "value", "from"]);
-    for Shown { setting, value, origin } in &shown.settings {
+    for SettingRow { setting, value, origin } in &shown.settings {
         let value = value.clone().unwrap_or_else(|| String::from("-"));
         table.row([(*setting).to_owned(), value, origin.describe()]);
     }

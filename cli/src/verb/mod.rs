@@ -13,8 +13,8 @@ mod vault;
 mod worker;
 
 use tresor_cli_commands::{
-    audit, completion, disks, explain, files, hosts, item, job, left, limit, login, machine, man, notify, places,
-    point, policy, reference, report, restore, serve, shown,
+    audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit, login,
+    machine, man, notify, point, policy, reference, report, restore, serve, shown,
 };
 
 use std::time::Instant;

@@ -24,15 +24,15 @@ use tresor_worker::home::Home;
 
 use crate::app::App;
 use crate::args::SupportBundleArgs;
-use crate::cluster::{Cluster, Go};
+use crate::cluster::{Cluster, WalkControl};
 use crate::config::FileConfig;
 use crate::error::CliError;
 use crate::human;
 use crate::screen::Answer;
-use crate::support::guard::{Guard, is_telling};
 use crate::support::known::known_names;
 use crate::support::metrics::metrics;
-use crate::support::{Bundle, Listed, Missing, write};
+use crate::support::redactor::{SecretRedactor, is_telling};
+use crate::support::{Bundle, BundleFile, MissingBundlePart, write};
 use crate::verb::coordinator::CoordinatorShown;
 use crate::verb::job::JobShown;
 use crate::verb::vault::VaultShown;
@@ -60,12 +60,12 @@ const NAMES_UNKNOWN: &str =
 const LEVEL: i32 = 6;
 
 #[derive(Serialize)]
-struct Made {
+struct BundleOutput {
     output: PathBuf,
     bytes: u64,
     anonymous: bool,
-    files: Vec<Listed>,
-    missing: Vec<Missing>,
+    files: Vec<BundleFile>,
+    missing: Vec<MissingBundlePart>,
 }
 
 /// Writes a support bundle. A missing part is not an error.
@@ -124,7 +124,7 @@ pub(crate) async fn run(app: &App, args: SupportBundleArgs) -> Result<Answer, Cl
     let (tar, files, missing) = bundle.finish(&head);
     let packed = zstd::encode_all(tar.as_slice(), LEVEL).map_err(CliError::file("write", &output))?;
     write(&output, &packed)?;
-    let made = Made {
+    let made = BundleOutput {
         bytes: packed.len() as u64,
         anonymous: args.anonymous,
         output,
@@ -134,7 +134,7 @@ pub(crate) async fn run(app: &App, args: SupportBundleArgs) -> Result<Answer, Cl
     Ok(app.screen.answer(&made, || text(&made)))
 }
 
-fn text(made: &Made) -> String {
+fn text(made: &BundleOutput) -> String {
     let mut text = format!("{} ({})\n\nin it:\n", made.output.display(), human::size(made.bytes));
     for file in &made.files {
         text.push_str(&format!(
@@ -162,8 +162,8 @@ fn text(made: &Made) -> String {
 }
 
 /// Collects this host's secrets: from the environment, from files that the settings name, and from the home.
-fn guard(app: &App, args: &SupportBundleArgs) -> Guard {
-    let mut guard = Guard::default();
+fn guard(app: &App, args: &SupportBundleArgs) -> SecretRedactor {
+    let mut guard = SecretRedactor::default();
     for (name, value) in std::env::vars_os() {
         let (Some(name), Some(value)) = (name.to_str(), value.to_str()) else {
             continue;
@@ -209,7 +209,7 @@ fn guard(app: &App, args: &SupportBundleArgs) -> Guard {
 }
 
 /// Reads files of the home whose names suggest keys, tokens or similar secrets.
-fn know_folder(guard: &mut Guard, folder: &Path, depth: usize) {
+fn know_folder(guard: &mut SecretRedactor, folder: &Path, depth: usize) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     let is_keys = folder.file_name().is_some_and(|name| name == "keys");
     for entry in entries.flatten() {
@@ -224,7 +224,7 @@ fn know_folder(guard: &mut Guard, folder: &Path, depth: usize) {
     }
 }
 
-fn know_file(guard: &mut Guard, path: &Path) {
+fn know_file(guard: &mut SecretRedactor, path: &Path) {
     // Reading a pipe or a terminal could block forever, or consume another command's input.
     if !fs::metadata(path).is_ok_and(|metadata| metadata.is_file()) {
         return;
@@ -567,8 +567,8 @@ async fn jobs(app: &App, cluster: &Cluster, args: &SupportBundleArgs, bundle: &m
             failed.push(job);
         }
         match failed.len() >= FAILED_MAX {
-            true => Go::Enough,
-            false => Go::On,
+            true => WalkControl::Enough,
+            false => WalkControl::On,
         }
     });
     listed.await?;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use jiff::civil::Date;
 use tresor_proto::v1::Night;
 
-use crate::words::count;
+use crate::labels::count;
 
 /// Distance between nights, in SVG units.
 const STEP: usize = 23;

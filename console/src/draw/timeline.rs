@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::escape;
-use crate::words::many;
+use crate::labels::many;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Dot {

@@ -6,10 +6,10 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::hex;
 
 use super::paging::{ROWS, links, token};
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, url};
+use crate::labels::{count, url};
+use crate::reply::{PageError, Reply, page};
 
 struct Entry {
     number: String,
@@ -38,7 +38,7 @@ struct Page {
     csv_url: String,
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let text = ask.fields.get("q").trim().to_owned();
     let request = v1::ListAuditRequest {
         page_size: ROWS,

@@ -6,11 +6,11 @@ use tresor_proto::v1;
 use tresor_vocabulary::human;
 
 use super::paging::{ROWS, links, token};
-use super::vaults::Sign;
-use crate::ask::Ask;
+use super::vaults::StatusBadge;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{many, url};
+use crate::labels::{many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Clock skew against the leader above which the page warns.
 const CLOCK_MS: i64 = 60_000;
@@ -18,7 +18,7 @@ const CLOCK_MS: i64 = 60_000;
 struct Coordinator {
     name: String,
     address: String,
-    sign: Sign,
+    sign: StatusBadge,
 }
 
 pub(super) struct Worker {
@@ -26,7 +26,7 @@ pub(super) struct Worker {
     pub(super) url: String,
     pub(super) host: String,
     pub(super) region: String,
-    pub(super) sign: Sign,
+    pub(super) sign: StatusBadge,
     pub(super) jobs: String,
     pub(super) items: Option<String>,
     pub(super) version: String,
@@ -74,10 +74,10 @@ fn clock_is_off(clock_ms: i64) -> String {
 
 fn coordinator(row: v1::Coordinator) -> Coordinator {
     let sign = match (row.reachable, row.leader, clock_is_off(row.clock_ms)) {
-        (false, ..) => Sign::bad("unreachable"),
-        (true, _, off) if !off.is_empty() => Sign::warn(off),
-        (true, true, _) => Sign::good("leader"),
-        (true, false, _) => Sign::good("ok"),
+        (false, ..) => StatusBadge::bad("unreachable"),
+        (true, _, off) if !off.is_empty() => StatusBadge::warn(off),
+        (true, true, _) => StatusBadge::good("leader"),
+        (true, false, _) => StatusBadge::good("ok"),
     };
     Coordinator {
         name: row.name,
@@ -106,10 +106,10 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
     Worker {
         url: url("/worker", &[("name", &row.name)]),
         sign: match row.state.as_str() {
-            "ready" => Sign::good("ready"),
-            "silent" => Sign::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
-            "drained" => Sign::warn("drained"),
-            state => Sign::warn(state),
+            "ready" => StatusBadge::good("ready"),
+            "silent" => StatusBadge::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
+            "drained" => StatusBadge::warn("drained"),
+            state => StatusBadge::warn(state),
         },
         jobs: match row.no_jobs {
             true => String::from("index only"),
@@ -156,7 +156,7 @@ fn limit(row: v1::LimitRow) -> Limit {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::ListWorkersRequest {
         page_size: ROWS,
         page_token: token(&ask.fields),
@@ -180,7 +180,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Creates a single-use join token. Resubmitting the form shows the same token.
-pub(crate) async fn join(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn join(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::CreateJoinTokenRequest {
         idempotency_key: ask.key()?,
         role: String::from("worker"),

@@ -4,12 +4,12 @@ use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::{human, shell};
 
-use super::vaults::{Sign, sign_of};
-use crate::ask::Ask;
+use super::vaults::{StatusBadge, sign_of};
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{many, url};
+use crate::labels::{many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Missing points that the page lists.
 const NAMED: usize = 8;
@@ -19,7 +19,7 @@ struct Choice {
     value: String,
     urls: String,
     region: String,
-    sign: Sign,
+    sign: StatusBadge,
     is_on: bool,
 }
 
@@ -99,7 +99,7 @@ fn told(answer: &v1::FailOverResponse, clock: &Clock, command: String) -> Plan {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let vault = ask.api.get_vault(v1::GetVaultRequest { name }).await?;
     let choices = choices(&vault, ask.fields.get("to"));
@@ -123,7 +123,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
             };
             match ask.api.fail_over(request).await {
                 Ok(answer) => (Some(told(&answer, &ask.frame.clock, command)), String::new()),
-                Err(Trouble::Refused { message, .. }) => (None, message),
+                Err(PageError::Refused { message, .. }) => (None, message),
                 Err(trouble) => return Err(trouble),
             }
         }
@@ -139,7 +139,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name");
     let request = v1::FailOverRequest {
         idempotency_key: ask.key()?,

@@ -7,11 +7,11 @@ use tresor_vocabulary::escaped::{escaped, unescaped};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 
-use crate::ask::Ask;
+use crate::ask::RequestContext;
+use crate::file_reader::FileListing;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::shelf::Found;
-use crate::words::{count, url};
+use crate::labels::{count, url};
+use crate::reply::{PageError, Reply, page};
 
 const ROWS: usize = 200;
 
@@ -147,7 +147,7 @@ fn volumes(point: &str, found: &v1::VolumesFound) -> Vec<Volume> {
 }
 
 /// The progress of the job that opens a point, or its error if it failed.
-fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
+fn progress(job: Option<&v1::Job>) -> Result<String, PageError> {
     let Some(job) = job else {
         return Ok(String::from(
             "Opening the point. This takes a few seconds, or half a minute on a host without KVM.",
@@ -155,12 +155,12 @@ fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
     };
     let failure = job.attempts.iter().rev().find(|attempt| !attempt.failure.is_empty());
     match (job.state.as_str(), failure) {
-        ("failed", Some(last)) => Err(Trouble::refused(
+        ("failed", Some(last)) => Err(PageError::refused(
             Kind::of(&last.kind).unwrap_or(Kind::Unsupported),
             format!("{} (on {})", last.failure, last.worker),
             last.hint.clone(),
         )),
-        ("failed", None) => Err(Trouble::refused(Kind::Invalid, job.why.clone(), "")),
+        ("failed", None) => Err(PageError::refused(Kind::Invalid, job.why.clone(), "")),
         (_, Some(last)) => Ok(format!("Job {} is retrying: {}", job.id, last.failure)),
         ("queued", None) => Ok(format!("Job {} is waiting for a worker. {}", job.id, job.why)),
         _ => Ok(format!(
@@ -170,7 +170,7 @@ fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let (id, volume, text) = (fields.get("point"), fields.get("volume"), fields.get("q").trim());
     let point = ask.api.get_point(v1::GetPointRequest { name: id.to_owned() }).await?;
@@ -215,7 +215,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         view.waits = progress(shelf.job.as_ref())?;
         return page(&view);
     };
-    let Found { mut files, is_all } = match text {
+    let FileListing { mut files, is_all } = match text {
         "" => shelf.list(volume, &path).await?,
         text => shelf.find(text).await?,
     };
@@ -252,7 +252,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     page(&view)
 }
 
-async fn hand_over(ask: Ask, as_archive: bool) -> Result<Reply, Trouble> {
+async fn hand_over(ask: RequestContext, as_archive: bool) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let path = unescaped(fields.get("path"));
     let point = v1::GetPointRequest {
@@ -277,12 +277,12 @@ async fn hand_over(ask: Ask, as_archive: bool) -> Result<Reply, Trouble> {
 }
 
 /// Downloads a file.
-pub(crate) async fn get(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn get(ask: RequestContext) -> Result<Reply, PageError> {
     hand_over(ask, false).await
 }
 
 /// Downloads a directory as a tar archive.
-pub(crate) async fn archive(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn archive(ask: RequestContext) -> Result<Reply, PageError> {
     hand_over(ask, true).await
 }
 

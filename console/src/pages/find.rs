@@ -6,12 +6,12 @@ use tresor_proto::v1;
 
 use super::item::point_url;
 use super::items::item_url;
-use super::work::job_url;
-use crate::ask::Ask;
+use super::job_display::job_url;
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{Standing, url};
+use crate::labels::{ItemStatus, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Results of each kind.
 const SHOWN: u32 = 20;
@@ -20,27 +20,27 @@ const WORKERS: u32 = 1000;
 /// Shortest prefix of a point id.
 const DIGITS: usize = 8;
 
-struct Found {
+struct SearchHit {
     name: String,
     url: String,
     about: String,
-    standing: Option<Standing>,
+    standing: Option<ItemStatus>,
 }
 
 #[derive(Template)]
 #[template(path = "find.html")]
 struct Page {
     frame: Frame,
-    found: Vec<Found>,
+    found: Vec<SearchHit>,
 }
 
 /// The job or point with this id.
-async fn by_id(ask: &Ask, text: &str) -> Vec<Found> {
+async fn by_id(ask: &RequestContext, text: &str) -> Vec<SearchHit> {
     let mut found = Vec::new();
     if let Ok(id) = text.parse::<u64>()
         && let Ok(job) = ask.api.get_job(v1::GetJobRequest { id }).await
     {
-        found.push(Found {
+        found.push(SearchHit {
             name: format!("Job {id}"),
             url: job_url(&job),
             about: format!("{} of {}, {}", job.kind, job.item, job.state),
@@ -50,7 +50,7 @@ async fn by_id(ask: &Ask, text: &str) -> Vec<Found> {
     let is_point = text.len() >= DIGITS && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let request = v1::GetPointRequest { name: text.to_owned() };
     if is_point && let Ok(point) = ask.api.get_point(request).await {
-        found.push(Found {
+        found.push(SearchHit {
             name: format!("{}, {}", point.item_name, ask.frame.clock.short(&point.time)),
             url: point_url(&point),
             about: format!("recovery point in vault {}", point.vault),
@@ -60,17 +60,17 @@ async fn by_id(ask: &Ask, text: &str) -> Vec<Found> {
     found
 }
 
-fn item(item: v1::Item, is_to_restore: bool, clock: &Clock) -> Found {
+fn item(item: v1::Item, is_to_restore: bool, clock: &Clock) -> SearchHit {
     let spec = item.spec.unwrap_or_default();
-    let standing = Some(Standing::of(&item.state));
+    let standing = Some(ItemStatus::of(&item.state));
     match is_to_restore && !item.newest_point.is_empty() {
-        true => Found {
+        true => SearchHit {
             name: format!("Restore {}", spec.name),
             url: url("/restore", &[("point", &item.newest_point)]),
             about: format!("from its newest point, {}", clock.ago(&item.newest_time)),
             standing,
         },
-        false => Found {
+        false => SearchHit {
             url: item_url(&spec),
             name: spec.name,
             about: format!("item in vault {}", spec.vault),
@@ -79,7 +79,7 @@ fn item(item: v1::Item, is_to_restore: bool, clock: &Clock) -> Found {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let text = ask.fields.get("q").trim();
     if text.is_empty() {
         return Ok(Reply::Go(String::from("/items")));
@@ -113,7 +113,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let lower = text.to_lowercase();
     let others = policies.chain(vaults).chain(workers);
     let others = others.filter(|(.., name)| name.to_lowercase().contains(&lower));
-    found.extend(others.take(SHOWN as usize).map(|(kind, path, name)| Found {
+    found.extend(others.take(SHOWN as usize).map(|(kind, path, name)| SearchHit {
         url: url(path, &[("name", &name)]),
         name,
         about: kind.to_owned(),
@@ -189,11 +189,11 @@ mod tests {
     #[test]
     fn what_is_found_is_text() {
         testing::assert_harmless(|name| {
-            let found = Found {
+            let found = SearchHit {
                 name: name.to_owned(),
                 url: url("/item", &[("name", name)]),
                 about: name.to_owned(),
-                standing: Some(Standing::Late),
+                standing: Some(ItemStatus::Late),
             };
             let page = Page {
                 frame: testing::frame().titled(name, Section::Items),

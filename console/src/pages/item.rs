@@ -8,14 +8,14 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::shell;
 
 use super::items::{brief_why, host_of, item_url};
-use super::vaults::Sign;
-use super::work::{job_url, result, sign, took};
-use crate::ask::Ask;
+use super::job_display::{job_url, result, sign, took};
+use super::vaults::StatusBadge;
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::draw::{self, Dot};
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{Standing, count, many, url};
+use crate::labels::{ItemStatus, count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// The timeline shows at most this many of the newest points.
 const POINTS: u32 = 1000;
@@ -23,7 +23,7 @@ const JOBS: u32 = 5;
 const ROWS: usize = 50;
 
 /// The selected recovery point.
-struct Chosen {
+struct SelectedPoint {
     id: String,
     time: String,
     about: Vec<String>,
@@ -46,7 +46,7 @@ struct JobRow {
     url: String,
     kind: String,
     started: String,
-    sign: Sign,
+    sign: StatusBadge,
     result: String,
     took: String,
 }
@@ -79,13 +79,13 @@ struct Page {
     host: String,
     host_url: String,
     tags: Vec<String>,
-    standing: Standing,
+    standing: ItemStatus,
     protected: bool,
     alarm: Option<Alarm>,
     reasons: Vec<String>,
     points: String,
     line: String,
-    chosen: Option<Chosen>,
+    chosen: Option<SelectedPoint>,
     /// The table of points, if requested.
     rows: Option<Vec<PointRow>>,
     range: String,
@@ -139,7 +139,7 @@ fn about(point: &v1::Point, clock: &Clock) -> Vec<String> {
     about
 }
 
-fn chosen(point: &v1::Point, is_newest: bool, clock: &Clock) -> Chosen {
+fn chosen(point: &v1::Point, is_newest: bool, clock: &Clock) -> SelectedPoint {
     let age = clock.ago(&point.time);
     let age = if is_newest {
         format!("The newest, {age}.")
@@ -148,7 +148,7 @@ fn chosen(point: &v1::Point, is_newest: bool, clock: &Clock) -> Chosen {
     };
     let mut told = vec![age];
     told.extend(about(point, clock));
-    Chosen {
+    SelectedPoint {
         id: point.id.clone(),
         time: clock.full(&point.time),
         about: told,
@@ -177,7 +177,7 @@ pub(super) fn point_url(point: &v1::Point) -> String {
 }
 
 /// Draws the timeline of points and failed backups.
-fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask: &Ask) -> String {
+fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask: &RequestContext) -> String {
     let clock = &ask.frame.clock;
     let dot = |point: &v1::Point| {
         let label = match point.held.as_str() {
@@ -209,19 +209,19 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
     draw::timeline(&dots, &misses, &newest, is_safe, ask.now)
 }
 
-fn alarm(item: &v1::Item, standing: Standing, because: &[String], ask: &Ask) -> Option<Alarm> {
+fn alarm(item: &v1::Item, standing: ItemStatus, because: &[String], ask: &RequestContext) -> Option<Alarm> {
     let title = match standing {
-        Standing::Damaged => "Not safe: its newest point is damaged",
-        Standing::Failing => "Not safe: its last backup failed",
-        Standing::Late => "Not safe: its backup is late",
-        Standing::Never => "Not safe: it has never been backed up",
+        ItemStatus::Damaged => "Not safe: its newest point is damaged",
+        ItemStatus::Failing => "Not safe: its last backup failed",
+        ItemStatus::Late => "Not safe: its backup is late",
+        ItemStatus::Never => "Not safe: it has never been backed up",
         _ => return None,
     };
     let clock = &ask.frame.clock;
     let newest = item.newest_time.parse::<Timestamp>().ok();
     let lost = newest
         .map(|newest| ask.now.duration_since(newest))
-        .filter(|lost| lost.is_positive() && standing != Standing::Damaged);
+        .filter(|lost| lost.is_positive() && standing != ItemStatus::Damaged);
     Some(Alarm {
         icon: standing.icon(),
         title,
@@ -261,7 +261,7 @@ fn disks(spec: &v1::ItemSpec) -> Vec<Disk> {
     spec.disks.iter().map(disk).collect()
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let (name, vault) = (ask.fields.get("name"), ask.fields.get("vault"));
     let has_hidden = ask.fields.is("hidden", "1");
     let get = v1::GetItemRequest {
@@ -288,12 +288,12 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     );
     let (item, points, jobs) = match found {
         // Items in different vaults may share a name.
-        Err(Trouble::Refused { .. }) if vault.is_empty() => return Ok(Reply::Go(url("/items", &[("q", name)]))),
+        Err(PageError::Refused { .. }) if vault.is_empty() => return Ok(Reply::Go(url("/items", &[("q", name)]))),
         found => found?,
     };
     let (points, jobs) = (points.points, jobs.jobs);
     let spec = item.spec.clone().unwrap_or_default();
-    let standing = Standing::of(&item.state);
+    let standing = ItemStatus::of(&item.state);
     let wanted = match ask.fields.get("point") {
         "" => item.newest_point.as_str(),
         point => point,
@@ -396,7 +396,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// When the next backup is due; empty if unknown.
-fn due(time: &str, ask: &Ask) -> String {
+fn due(time: &str, ask: &RequestContext) -> String {
     let clock = &ask.frame.clock;
     match time.parse::<Timestamp>() {
         Ok(due) if due <= ask.now => format!("A backup has been due since {}.", clock.short(time)),
@@ -417,7 +417,7 @@ fn job_row(job: &v1::Job, clock: &Clock) -> JobRow {
     }
 }
 
-async fn explained(ask: &Ask, id: &str) -> Result<Vec<String>, Trouble> {
+async fn explained(ask: &RequestContext, id: &str) -> Result<Vec<String>, PageError> {
     let request = v1::ExplainRequest {
         kind: String::from("item"),
         name: id.to_owned(),
@@ -426,20 +426,20 @@ async fn explained(ask: &Ask, id: &str) -> Result<Vec<String>, Trouble> {
 }
 
 /// Describes a policy in sentences. Empty if the item has none.
-async fn policy(ask: &Ask, name: &str) -> Result<Vec<String>, Trouble> {
+async fn policy(ask: &RequestContext, name: &str) -> Result<Vec<String>, PageError> {
     if name.is_empty() {
         return Ok(Vec::new());
     }
     let request = v1::GetPolicyRequest { name: name.to_owned() };
     match ask.api.get_policy(request).await {
         // The policy was just renamed.
-        Err(Trouble::Missing(_)) => Ok(Vec::new()),
+        Err(PageError::Missing(_)) => Ok(Vec::new()),
         policy => Ok(policy?.words),
     }
 }
 
 /// Returns `known`, or fetches a point that is older than the listed ones.
-async fn older(ask: &Ask, wanted: &str, known: Option<&v1::Point>) -> Result<Option<v1::Point>, Trouble> {
+async fn older(ask: &RequestContext, wanted: &str, known: Option<&v1::Point>) -> Result<Option<v1::Point>, PageError> {
     if known.is_some() || wanted.is_empty() {
         return Ok(known.cloned());
     }
@@ -447,13 +447,13 @@ async fn older(ask: &Ask, wanted: &str, known: Option<&v1::Point>) -> Result<Opt
         name: wanted.to_owned(),
     };
     match ask.api.get_point(request).await {
-        Err(Trouble::Missing(_)) => Ok(None),
+        Err(PageError::Missing(_)) => Ok(None),
         point => point.map(Some),
     }
 }
 
 /// Unprotects an item. Its policy's retention still applies to its points.
-pub(crate) async fn unprotect(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn unprotect(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::UnprotectItemRequest {
         idempotency_key: ask.key()?,
         name: ask.fields.get("item").to_owned(),
@@ -468,7 +468,7 @@ pub(crate) async fn unprotect(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Protects an item again with its previous settings.
-pub(crate) async fn protect(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn protect(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::GetItemRequest {
         name: ask.fields.get("item").to_owned(),
         vault: String::new(),

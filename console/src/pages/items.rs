@@ -5,12 +5,12 @@ use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
 
-use crate::ask::{Ask, Fields};
+use crate::ask::{Fields, RequestContext};
 use crate::clock::Clock;
 use crate::draw;
 use crate::frame::{Frame, Section, not_safe};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{Standing, count, many, url};
+use crate::labels::{ItemStatus, count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 const ROWS: u32 = 50;
 /// Most policies in a selection list.
@@ -54,15 +54,15 @@ pub(super) fn fields_of(request: &v1::ListItemsRequest) -> [(&'static str, &str)
 }
 
 /// Item counts by state, without empty states. `ok` comes first, because most items are in it.
-pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(Standing, u64)> {
+pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(ItemStatus, u64)> {
     let all = [
-        (Standing::Ok, counts.ok),
-        (Standing::Damaged, counts.damaged),
-        (Standing::Failing, counts.failing),
-        (Standing::Late, counts.late),
-        (Standing::Never, counts.never),
-        (Standing::NoSchedule, counts.no_schedule),
-        (Standing::Unprotected, counts.unprotected),
+        (ItemStatus::Ok, counts.ok),
+        (ItemStatus::Damaged, counts.damaged),
+        (ItemStatus::Failing, counts.failing),
+        (ItemStatus::Late, counts.late),
+        (ItemStatus::Never, counts.never),
+        (ItemStatus::NoSchedule, counts.no_schedule),
+        (ItemStatus::Unprotected, counts.unprotected),
     ];
     all.into_iter().filter(|(_, number)| *number > 0).collect()
 }
@@ -104,7 +104,7 @@ struct Row {
     name: String,
     url: String,
     why: String,
-    standing: Standing,
+    standing: ItemStatus,
     days: String,
     /// The age of the newest point; empty if there is none.
     age: String,
@@ -159,7 +159,7 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
         chip("", "", "All", all, ""),
         chip("failing", "bad", "Not safe", not_safe(counts), NOT_SAFE),
     ];
-    let of_state = |(standing, number): (Standing, u64)| {
+    let of_state = |(standing, number): (ItemStatus, u64)| {
         chip(
             standing.icon(),
             standing.tone(),
@@ -173,11 +173,11 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
 }
 
 /// Why an item is not safe, in few words.
-pub(super) fn brief_why(item: &v1::Item, standing: Standing, clock: &Clock) -> String {
+pub(super) fn brief_why(item: &v1::Item, standing: ItemStatus, clock: &Clock) -> String {
     let why = match standing {
-        Standing::Failing => clock.sentence(&item.last_failure),
-        Standing::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
-        Standing::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),
+        ItemStatus::Failing => clock.sentence(&item.last_failure),
+        ItemStatus::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
+        ItemStatus::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),
         _ => String::new(),
     };
     match why.char_indices().nth(WHY_MAX) {
@@ -188,7 +188,7 @@ pub(super) fn brief_why(item: &v1::Item, standing: Standing, clock: &Clock) -> S
 
 fn row(item: &v1::Item, clock: &Clock) -> Row {
     let spec = item.spec.clone().unwrap_or_default();
-    let standing = Standing::of(&item.state);
+    let standing = ItemStatus::of(&item.state);
     let has_point = !item.newest_point.is_empty();
     Row {
         id: item.id.clone(),
@@ -232,7 +232,7 @@ fn said(found: u64, order: &str) -> String {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let order = match fields.get("order") {
         "" => ORDERS[0].0,

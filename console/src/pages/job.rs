@@ -8,24 +8,24 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 
-use super::vaults::Sign;
-use super::work::{Progress, job_url, place, progress, result, sign, subject, took};
-use crate::ask::Ask;
+use super::job_display::{Progress, job_url, place, progress, result, sign, subject, took};
+use super::vaults::StatusBadge;
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, url};
+use crate::labels::{count, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Most log bytes on a page. The page keeps the tail, which says why the job ended.
 const LOG_MAX: usize = 48 << 10;
 const MEBIBYTE: u64 = 1 << 20;
 
-struct Tried {
+struct AttemptRow {
     number: u32,
     worker: String,
     started: String,
     took: String,
-    sign: Sign,
+    sign: StatusBadge,
     failure: String,
     hint: String,
 }
@@ -41,7 +41,7 @@ struct Disk {
 struct Machine {
     name: String,
     url: String,
-    sign: Sign,
+    sign: StatusBadge,
     about: String,
 }
 
@@ -66,7 +66,7 @@ struct Log {
 struct Page {
     frame: Frame,
     id: u64,
-    sign: Sign,
+    sign: StatusBadge,
     result: String,
     progress: Option<Progress>,
     /// Whether the job continues after the console exits.
@@ -80,7 +80,7 @@ struct Page {
     vault_url: String,
     place: String,
     created: String,
-    tried: Vec<Tried>,
+    tried: Vec<AttemptRow>,
     disks: Vec<Disk>,
     machines: Vec<Machine>,
     log: Option<Log>,
@@ -95,17 +95,17 @@ struct Page {
     limit_why: Option<String>,
 }
 
-fn tried(attempt: &v1::Attempt, clock: &Clock) -> Tried {
+fn tried(attempt: &v1::Attempt, clock: &Clock) -> AttemptRow {
     let sign = match (attempt.ended.as_str(), attempt.failure.as_str()) {
-        ("", "") => Sign {
+        ("", "") => StatusBadge {
             icon: "jobs",
             tone: "",
             word: String::from("running"),
         },
-        (_, "") => Sign::good("done"),
-        _ => Sign::bad("failed"),
+        (_, "") => StatusBadge::good("done"),
+        _ => StatusBadge::bad("failed"),
     };
-    Tried {
+    AttemptRow {
         number: attempt.number,
         worker: attempt.worker.clone(),
         started: clock.short(&attempt.started),
@@ -137,7 +137,7 @@ fn disks(job: &v1::Job) -> Vec<Disk> {
 }
 
 /// Each VM of a group backup, and whether its point exists yet.
-async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
+async fn machines(ask: &RequestContext, job: &v1::Job) -> Result<Vec<Machine>, PageError> {
     let items = job.machines.iter().map(|machine| {
         ask.api.get_item(v1::GetItemRequest {
             name: machine.item_id.clone(),
@@ -149,7 +149,7 @@ async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
         let name = match item {
             Ok(item) => item.spec.unwrap_or_default().name,
             // The item was just removed.
-            Err(Trouble::Missing(_)) => machine.item_id.clone(),
+            Err(PageError::Missing(_)) => machine.item_id.clone(),
             Err(trouble) => return Err(trouble),
         };
         let counts = machine.counts.unwrap_or_default();
@@ -157,8 +157,8 @@ async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
             name,
             url: url("/item", &[("name", &machine.item_id)]),
             sign: match machine.is_made {
-                true => Sign::good("point created"),
-                false => Sign {
+                true => StatusBadge::good("point created"),
+                false => StatusBadge {
                     icon: "never",
                     tone: "soft",
                     word: String::from("no point yet"),
@@ -216,9 +216,9 @@ fn limit_of(limits: &[v1::LimitRow], id: u64) -> String {
     bytes.map_or_else(String::new, |bytes| (bytes / MEBIBYTE).max(1).to_string())
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let number = ask.fields.number("id");
-    let id = number.ok_or_else(|| Trouble::Missing(String::from("the URL has no job id")))?;
+    let id = number.ok_or_else(|| PageError::Missing(String::from("the URL has no job id")))?;
     let explain = v1::ExplainRequest {
         kind: String::from("job"),
         name: id.to_string(),
@@ -284,12 +284,12 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-fn id_of(ask: &Ask) -> Result<u64, Trouble> {
+fn id_of(ask: &RequestContext) -> Result<u64, PageError> {
     let id = ask.fields.number("id");
-    id.ok_or_else(|| Trouble::Missing(String::from("the form has no job id")))
+    id.ok_or_else(|| PageError::Missing(String::from("the form has no job id")))
 }
 
-pub(crate) async fn cancel(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn cancel(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::CancelJobRequest {
         idempotency_key: ask.key()?,
         id: id_of(&ask)?,
@@ -298,7 +298,7 @@ pub(crate) async fn cancel(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(job_url(&job)))
 }
 
-pub(crate) async fn retry(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn retry(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::RetryJobRequest {
         idempotency_key: ask.key()?,
         id: id_of(&ask)?,
@@ -308,7 +308,7 @@ pub(crate) async fn retry(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Sets or removes a job's bandwidth limit.
-pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn limit(ask: RequestContext) -> Result<Reply, PageError> {
     let id = id_of(&ask)?;
     let subject = Some(v1::LimitSubject {
         job: id,
@@ -324,14 +324,14 @@ pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
         };
         return match ask.api.remove_limit(request).await {
             // The job had no limit.
-            Ok(_) | Err(Trouble::Missing(_)) => Ok(back),
+            Ok(_) | Err(PageError::Missing(_)) => Ok(back),
             Err(trouble) => Err(trouble),
         };
     }
     let most = text.parse::<u64>().ok().filter(|most| *most > 0);
     let most = most.and_then(|most| most.checked_mul(MEBIBYTE)).ok_or_else(|| {
         let why = format!("{text:?} is not a valid bandwidth in MiB/s");
-        Trouble::refused(Kind::Invalid, why, "go back, and enter a number above 0")
+        PageError::refused(Kind::Invalid, why, "go back, and enter a number above 0")
     })?;
     let request = v1::SetLimitRequest {
         idempotency_key: ask.key()?,
@@ -350,7 +350,7 @@ pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::pages::work::tests::running;
+    use crate::pages::job_display::tests::running;
     use crate::testing::{Cluster, assert_harmless, drawn, frame};
 
     fn failed(name: &str) -> v1::Job {
@@ -402,7 +402,7 @@ mod tests {
         let asked = cancel(cluster.ask("id=812&key=000102030405060708090a0b0c0d0e0f")).await;
         assert!(matches!(asked, Ok(Reply::Go(_))));
         assert_eq!(cluster.asked::<v1::CancelJobRequest>("CancelJob")[0].id, 812);
-        assert!(matches!(show(cluster.ask("id=x")).await, Err(Trouble::Missing(_))));
+        assert!(matches!(show(cluster.ask("id=x")).await, Err(PageError::Missing(_))));
     }
 
     #[tokio::test]

@@ -3,14 +3,14 @@
 use askama::Template;
 use tresor_proto::v1;
 
+use super::job_display::{Progress, job_url, place, progress, result, sign, subject, took};
 use super::paging::{ROWS, links, token};
-use super::vaults::Sign;
-use super::work::{Progress, job_url, place, progress, result, sign, subject, took};
-use crate::ask::{Ask, Fields};
+use super::vaults::StatusBadge;
+use crate::ask::{Fields, RequestContext};
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, url};
+use crate::labels::{count, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Query fields that paging preserves.
 const KEPT: [&str; 5] = ["q", "state", "kind", "item", "vault"];
@@ -28,7 +28,7 @@ struct Row {
     url: String,
     kind: String,
     place: String,
-    sign: Sign,
+    sign: StatusBadge,
     progress: Option<Progress>,
     result: String,
     when: String,
@@ -76,7 +76,7 @@ fn chips(fields: &Fields, list: &v1::ListJobsResponse) -> Vec<Chip> {
     ]
 }
 
-fn row(job: &v1::Job, ask: &Ask) -> Row {
+fn row(job: &v1::Job, ask: &RequestContext) -> Row {
     let clock: &Clock = &ask.frame.clock;
     let time = if job.ended.is_empty() { &job.created } else { &job.ended };
     Row {
@@ -94,7 +94,7 @@ fn row(job: &v1::Job, ask: &Ask) -> Row {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let text = |name: &str| fields.get(name).trim().to_owned();
     let request = v1::ListJobsRequest {
@@ -154,7 +154,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::pages::work::tests::running;
+    use crate::pages::job_display::tests::running;
     use crate::testing::{Cluster, assert_harmless, drawn};
 
     async fn html(cluster: &Cluster, fields: &str) -> String {

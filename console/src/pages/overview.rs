@@ -7,14 +7,14 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
 
 use super::items::{by_state, url_of};
-use super::vaults::{Row as Vault, Sign, row as vault_row};
-use super::work::{Progress, job_url, place, progress, result, sign, subject};
-use crate::ask::Ask;
+use super::job_display::{Progress, job_url, place, progress, result, sign, subject};
+use super::vaults::{Row as Vault, StatusBadge, row as vault_row};
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::draw;
-use crate::frame::{Frame, Section, Who, not_safe};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{Standing, count, many, url};
+use crate::frame::{CurrentUser, Frame, Section, not_safe};
+use crate::labels::{ItemStatus, count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Running jobs that the page shows.
 const JOBS: u32 = 5;
@@ -24,7 +24,7 @@ const CAUSES: usize = 20;
 
 /// The headline with the verdict.
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct VerdictHeadline {
     icon: &'static str,
     tone: &'static str,
     title: String,
@@ -32,7 +32,7 @@ struct Answer {
 }
 
 struct State {
-    standing: Standing,
+    standing: ItemStatus,
     count: String,
     url: String,
 }
@@ -46,7 +46,7 @@ struct Action {
 }
 
 /// One cause of unsafe items.
-struct Need {
+struct CauseRow {
     icon: &'static str,
     tone: &'static str,
     what: String,
@@ -65,9 +65,9 @@ struct Running {
 }
 
 /// The last verify or restore, as evidence that points are restorable.
-struct Proof {
+struct RestoreEvidence {
     what: &'static str,
-    sign: Sign,
+    sign: StatusBadge,
     about: String,
     url: String,
 }
@@ -81,10 +81,10 @@ struct Tonight {
 #[template(path = "overview.html")]
 struct Page {
     frame: Frame,
-    answer: Option<Answer>,
+    answer: Option<VerdictHeadline>,
     share: String,
     states: Vec<State>,
-    needs: Vec<Need>,
+    needs: Vec<CauseRow>,
     /// The number of causes, for the heading.
     causes: String,
     nights: String,
@@ -92,7 +92,7 @@ struct Page {
     tonight: Option<Tonight>,
     running: Vec<Running>,
     running_text: String,
-    proofs: Vec<Proof>,
+    proofs: Vec<RestoreEvidence>,
     vaults: Vec<Vault>,
     /// The command that prints the recovery kit, or confirms the copy of the cluster key.
     kit: String,
@@ -101,7 +101,7 @@ struct Page {
 }
 
 /// The cluster's verdict, with a sentence about the other items. None if nothing is protected and nothing is wrong.
-fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
+fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<VerdictHeadline> {
     let unscheduled = match counts.no_schedule {
         0 => String::new(),
         1 => String::from(" 1 item has no policy, so it is backed up only on demand."),
@@ -125,7 +125,7 @@ fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
         (_, 1) => ("failing", "bad", String::from("1 item meets its policy.")),
         (_, ok) => ("failing", "bad", format!("{} meet their policies.", many(ok, "item"))),
     };
-    Some(Answer {
+    Some(VerdictHeadline {
         icon,
         tone,
         title,
@@ -148,7 +148,7 @@ fn by_counts(counts: &v1::ItemCounts) -> v1::Verdict {
     v1::Verdict { state, summary }
 }
 
-fn actions(cause: &v1::Cause, who: &Who) -> Vec<Action> {
+fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut add = |text: String, url: String, why: Option<String>| {
         let class = if actions.is_empty() && cause.items > 0 {
@@ -185,12 +185,12 @@ fn actions(cause: &v1::Cause, who: &Who) -> Vec<Action> {
     actions
 }
 
-fn need(cause: &v1::Cause, frame: &Frame) -> Need {
+fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
     let (icon, tone) = match cause.state.as_str() {
         "warning" => ("late", "warn"),
-        state => (Standing::of(state).icon(), Standing::of(state).tone()),
+        state => (ItemStatus::of(state).icon(), ItemStatus::of(state).tone()),
     };
-    Need {
+    CauseRow {
         icon,
         tone,
         what: frame.clock.sentence(&cause.what),
@@ -231,13 +231,13 @@ fn nights_text(nights: &[v1::Night]) -> String {
 }
 
 /// Summarises the newest completed job of a kind.
-fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<Proof> {
+fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<RestoreEvidence> {
     let job = jobs.first()?;
     let about = match job.kind.as_str() {
         "restore" => format!("{}, {}", subject(job), place(job)),
         _ => result(job, clock),
     };
-    Some(Proof {
+    Some(RestoreEvidence {
         what,
         sign: sign(job),
         about: format!("{}: {about}", clock.short(&job.ended)),
@@ -245,7 +245,7 @@ fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<Proof> {
     })
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let newest = |kind: &str| v1::ListJobsRequest {
         page_size: 1,
         kind: kind.to_owned(),
@@ -272,16 +272,16 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     )?;
     if status.counts.is_none() && status.items > 0 {
         let why = "this cluster is older than its console, and does not report the states of its items";
-        return Err(Trouble::refused(Kind::Invalid, why, "upgrade its coordinators"));
+        return Err(PageError::refused(Kind::Invalid, why, "upgrade its coordinators"));
     }
     let frame = &ask.frame;
     let clock = &frame.clock;
     let counts = status.counts.unwrap_or_default();
     let states = by_state(&counts);
-    let protected: Vec<(Standing, u64)> = states
+    let protected: Vec<(ItemStatus, u64)> = states
         .iter()
         .copied()
-        .filter(|(standing, _)| *standing != Standing::Unprotected)
+        .filter(|(standing, _)| *standing != ItemStatus::Unprotected)
         .collect();
     let proofs = [
         proof("Verified", &verified.jobs, clock),

@@ -1,7 +1,7 @@
 //! Paging by the cluster's page tokens. The URL carries the tokens of earlier pages, so that the user can go back.
 
 use crate::ask::Fields;
-use crate::words::url;
+use crate::labels::url;
 
 pub(super) const ROWS: u32 = 50;
 const PAGE: &str = "page";

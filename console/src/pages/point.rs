@@ -3,15 +3,15 @@
 use tresor_proto::v1;
 
 use super::item::point_url;
-use super::work::job_url;
-use crate::ask::Ask;
-use crate::reply::{Reply, Trouble};
+use super::job_display::job_url;
+use crate::ask::RequestContext;
+use crate::reply::{PageError, Reply};
 
-fn name(ask: &Ask) -> String {
+fn name(ask: &RequestContext) -> String {
     ask.fields.get("point").to_owned()
 }
 
-pub(crate) async fn hold(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn hold(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::HoldPointRequest {
         idempotency_key: ask.key()?,
         name: name(&ask),
@@ -21,7 +21,7 @@ pub(crate) async fn hold(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(point_url(&point)))
 }
 
-pub(crate) async fn release(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn release(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::ReleasePointRequest {
         idempotency_key: ask.key()?,
         name: name(&ask),
@@ -31,7 +31,7 @@ pub(crate) async fn release(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Soft-deletes a point. Its page shows the deadline for undelete.
-pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn remove(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::RemovePointRequest {
         idempotency_key: ask.key()?,
         name: name(&ask),
@@ -41,7 +41,7 @@ pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(point_url(&point)))
 }
 
-pub(crate) async fn undelete(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn undelete(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::UndeletePointRequest {
         idempotency_key: ask.key()?,
         name: name(&ask),
@@ -50,7 +50,7 @@ pub(crate) async fn undelete(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(point_url(&point)))
 }
 
-pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn verify(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::StartVerifyRequest {
         idempotency_key: ask.key()?,
         point: name(&ask),
@@ -96,7 +96,7 @@ mod tests {
         assert!(!cluster.asked::<v1::RemovePointRequest>("RemovePoint")[0].forget);
         assert!(matches!(
             hold(cluster.ask("point=bb02")).await,
-            Err(Trouble::Refused { .. })
+            Err(PageError::Refused { .. })
         ));
     }
 }

@@ -4,10 +4,10 @@ use askama::Template;
 use tresor_proto::v1;
 
 use super::paging::{ROWS, links, token};
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{many, url};
+use crate::labels::{many, url};
+use crate::reply::{PageError, Reply, page};
 
 struct Row {
     name: String,
@@ -28,7 +28,7 @@ struct Page {
     new_why: Option<String>,
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::ListPoliciesRequest {
         page_size: ROWS,
         page_token: token(&ask.fields),

@@ -4,11 +4,11 @@ use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::shell;
 
-use crate::ask::{Ask, Fields};
+use crate::ask::{Fields, RequestContext};
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, many, url};
+use crate::labels::{count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// Upcoming backups in the preview.
 const RUNS: u32 = 5;
@@ -101,7 +101,11 @@ fn points(clock: &Clock, verdicts: &[v1::PointVerdict]) -> Option<Points> {
 }
 
 /// Previews a policy. The inner error is the cluster's reason for refusing.
-async fn previewed(ask: &Ask, spec: &v1::PolicySpec, item: &str) -> Result<Result<Preview, String>, Trouble> {
+async fn previewed(
+    ask: &RequestContext,
+    spec: &v1::PolicySpec,
+    item: &str,
+) -> Result<Result<Preview, String>, PageError> {
     let request = v1::PreviewPolicyRequest {
         spec: Some(v1::PolicySpec {
             name: Some(spec.name.as_str())
@@ -116,7 +120,7 @@ async fn previewed(ask: &Ask, spec: &v1::PolicySpec, item: &str) -> Result<Resul
     };
     let preview = match ask.api.preview_policy(request).await {
         Ok(preview) => preview,
-        Err(Trouble::Refused { message, .. } | Trouble::Missing(message)) => return Ok(Err(message)),
+        Err(PageError::Refused { message, .. } | PageError::Missing(message)) => return Ok(Err(message)),
         Err(trouble) => return Err(trouble),
     };
     let clock = Clock::new(ask.now, &preview.zone);
@@ -129,12 +133,12 @@ async fn previewed(ask: &Ask, spec: &v1::PolicySpec, item: &str) -> Result<Resul
     }))
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     draw(ask, None).await
 }
 
 /// `wrong`: why saving the form failed.
-async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
+async fn draw(ask: RequestContext, wrong: Option<String>) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let name = fields.get("name").to_owned();
     let known = match name.as_str() {
@@ -189,7 +193,7 @@ async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
 }
 
 /// Any item under the policy, for the preview.
-async fn any_item(ask: &Ask, policy: &str) -> Result<String, Trouble> {
+async fn any_item(ask: &RequestContext, policy: &str) -> Result<String, PageError> {
     let request = v1::ListItemsRequest {
         page_size: 1,
         policy: policy.to_owned(),
@@ -243,13 +247,13 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
 }
 
 /// Redirects to the saved policy, or shows the form again with the error.
-async fn saved(ask: Ask, answer: Result<v1::Policy, Trouble>) -> Result<Reply, Trouble> {
+async fn saved(ask: RequestContext, answer: Result<v1::Policy, PageError>) -> Result<Reply, PageError> {
     match answer {
         Ok(policy) => {
             let name = policy.spec.unwrap_or_default().name;
             Ok(Reply::Go(url("/policy", &[("name", &name)])))
         }
-        Err(Trouble::Refused { message, hint, .. }) => {
+        Err(PageError::Refused { message, hint, .. }) => {
             let wrong = match hint.as_str() {
                 "" => message,
                 hint => format!("{message} ({hint})"),
@@ -260,7 +264,7 @@ async fn saved(ask: Ask, answer: Result<v1::Policy, Trouble>) -> Result<Reply, T
     }
 }
 
-pub(crate) async fn create(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn create(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::CreatePolicyRequest {
         idempotency_key: ask.key()?,
         spec: Some(spec_of(&ask.fields)),
@@ -269,7 +273,7 @@ pub(crate) async fn create(ask: Ask) -> Result<Reply, Trouble> {
     saved(ask, answer).await
 }
 
-pub(crate) async fn change(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::UpdatePolicyRequest {
         idempotency_key: ask.key()?,
         name: ask.fields.get("name").to_owned(),
@@ -280,7 +284,7 @@ pub(crate) async fn change(ask: Ask) -> Result<Reply, Trouble> {
     saved(ask, answer).await
 }
 
-pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn remove(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::RemovePolicyRequest {
         idempotency_key: ask.key()?,
         name: ask.fields.get("name").to_owned(),

@@ -6,13 +6,13 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 
+use super::bulk::{AT_ONCE, Change, check_seen, digest, each, outcome};
+use super::error_page::worded;
 use super::items::{POLICIES, item_url};
-use super::many::{AT_ONCE, Change, check_seen, digest, each, outcome};
-use super::trouble::worded;
-use crate::ask::{Ask, Fields, key_for};
+use crate::ask::{Fields, RequestContext, key_for};
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, many, url};
+use crate::labels::{count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 mod lines;
 
@@ -61,7 +61,7 @@ struct Page {
 }
 
 /// Unprotected VMs whose name, worker or metadata contain all search words.
-async fn machines(ask: &Ask) -> Result<Vec<v1::Machine>, Trouble> {
+async fn machines(ask: &RequestContext) -> Result<Vec<v1::Machine>, PageError> {
     let text = ask.fields.get("q").to_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_meant = |machine: &v1::Machine| {
@@ -94,14 +94,14 @@ fn value(machine: &v1::Machine) -> String {
     url("", &[("uuid", &machine.uuid), ("name", &machine.name)])
 }
 
-fn ticked(ask: &Ask, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
+fn ticked(ask: &RequestContext, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
     let is_all = ask.fields.is("all", "1");
     let is_meant = |machine: &v1::Machine| is_all || ask.fields.is("machine", &value(machine));
     found.into_iter().filter(is_meant).collect()
 }
 
 /// UUIDs and names of the VMs to protect.
-async fn wanted(ask: &Ask) -> Result<Vec<(String, String)>, Trouble> {
+async fn wanted(ask: &RequestContext) -> Result<Vec<(String, String)>, PageError> {
     if !ask.fields.is("all", "1") {
         let ticked = ask.fields.all("machine");
         let ticked = ticked.map(|value| Fields::parse(value.trim_start_matches('?').as_bytes()));
@@ -113,10 +113,10 @@ async fn wanted(ask: &Ask) -> Result<Vec<(String, String)>, Trouble> {
     Ok(found.into_iter().map(|machine| (machine.uuid, machine.name)).collect())
 }
 
-fn disks(ask: &Ask) -> Result<Vec<v1::ItemSpec>, Trouble> {
+fn disks(ask: &RequestContext) -> Result<Vec<v1::ItemSpec>, PageError> {
     // In a cluster, a path without a host is ambiguous. Standalone mode has one host.
     let needs_host = ask.frame.home.is_none();
-    lines::read(ask.fields.get("lines"), needs_host).map_err(|wrong| Trouble::Refused {
+    lines::read(ask.fields.get("lines"), needs_host).map_err(|wrong| PageError::Refused {
         kind: Kind::Invalid,
         field: format!("line {}", wrong.line),
         message: wrong.why,
@@ -124,7 +124,7 @@ fn disks(ask: &Ask) -> Result<Vec<v1::ItemSpec>, Trouble> {
     })
 }
 
-fn row(machine: &v1::Machine, ask: &Ask) -> Row {
+fn row(machine: &v1::Machine, ask: &RequestContext) -> Row {
     let mut about = format!(
         "{}, {}, {}",
         machine.state,
@@ -144,7 +144,7 @@ fn row(machine: &v1::Machine, ask: &Ask) -> Row {
 }
 
 /// Previews the form's selection; none if it is empty.
-async fn plan(ask: &Ask, chosen: &[v1::Machine], policy: &str) -> Result<Option<Plan>, Trouble> {
+async fn plan(ask: &RequestContext, chosen: &[v1::Machine], policy: &str) -> Result<Option<Plan>, PageError> {
     let items = chosen.len() + disks(ask)?.len();
     if items == 0 {
         return Ok(None);
@@ -176,7 +176,7 @@ async fn plan(ask: &Ask, chosen: &[v1::Machine], policy: &str) -> Result<Option<
     Ok(Some(plan))
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let policies = v1::ListPoliciesRequest {
         page_size: POLICIES,
         ..v1::ListPoliciesRequest::default()
@@ -203,7 +203,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let number = found.len();
     let (plan, unclear) = match plan(&ask, &ticked(&ask, found), &policy).await {
         Ok(plan) => (plan, String::new()),
-        Err(Trouble::Refused { field, message, .. }) => (None, worded(&field, message)),
+        Err(PageError::Refused { field, message, .. }) => (None, worded(&field, message)),
         Err(trouble) => return Err(trouble),
     };
     page(&Page {
@@ -227,7 +227,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
     let of_machine = |(uuid, name)| v1::ItemSpec {
         machine: Some(v1::MachineSpec {
             uuid,
@@ -240,7 +240,7 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     specs.extend(disks(&ask)?);
     if specs.is_empty() {
         let hint = "select a VM, or enter a disk";
-        return Err(Trouble::refused(Kind::Invalid, "nothing is selected", hint));
+        return Err(PageError::refused(Kind::Invalid, "nothing is selected", hint));
     }
     let (key, policy, vault) = (ask.key()?, ask.fields.get("policy"), ask.fields.get("vault"));
     let changes = specs.into_iter().map(|spec| {

@@ -5,9 +5,9 @@ use axum::body::Body;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
+use crate::reply::{PageError, Reply, page};
 use crate::report::page::Page as Report;
 use crate::report::window::{Window, end_of_second, read};
 use crate::report::{Head, audit, capacity, csv, html, protection};
@@ -25,7 +25,7 @@ struct Page {
     audit_why: Option<String>,
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let vaults = ask.api.list_vaults(v1::ListVaultsRequest::default()).await?;
     page(&Page {
         vaults: vaults.vaults.into_iter().map(|vault| vault.name).collect(),
@@ -64,17 +64,17 @@ macro_rules! each {
     }};
 }
 
-pub(crate) async fn save(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn save(ask: RequestContext) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let given = |name: &str| Some(fields.get(name)).filter(|text| !text.is_empty());
     let days = fields.number("days").and_then(|days| u32::try_from(days).ok());
     let window = Window::new(given("since"), given("until"), days, ask.now);
-    let window = window.map_err(|why| Trouble::refused(Kind::Invalid, why, "choose another time range"))?;
+    let window = window.map_err(|why| PageError::refused(Kind::Invalid, why, "choose another time range"))?;
     let name = match fields.get("report") {
         "protection" => "protection",
         "capacity" => "capacity",
         "audit" => "audit",
-        _ => return Err(Trouble::Missing(String::from("there is no such report"))),
+        _ => return Err(PageError::Missing(String::from("there is no such report"))),
     };
     let mut head = Head {
         report: name,
@@ -120,7 +120,7 @@ fn items_of(head: &Head) -> v1::ListItemsRequest {
 }
 
 /// Reads all jobs. Adds a note if the retained history does not cover the window.
-async fn each_job(ask: &Ask, head: &mut Head, mut take: impl FnMut(v1::Job)) -> Result<(), Trouble> {
+async fn each_job(ask: &RequestContext, head: &mut Head, mut take: impl FnMut(v1::Job)) -> Result<(), PageError> {
     let request = v1::ListJobsRequest {
         page_size: ROWS,
         vault: head.vault.clone().unwrap_or_default(),
@@ -136,7 +136,7 @@ async fn each_job(ask: &Ask, head: &mut Head, mut take: impl FnMut(v1::Job)) -> 
     Ok(())
 }
 
-async fn of_protection(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
+async fn of_protection(ask: &RequestContext, head: &mut Head) -> Result<Report, PageError> {
     let mut fold = protection::Fold::new(head.window, ask.now);
     let vaults = v1::ListVaultsRequest {
         page_size: ROWS,
@@ -161,7 +161,7 @@ async fn of_protection(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
     Ok(fold.finish(head.clone()).page())
 }
 
-async fn of_capacity(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
+async fn of_capacity(ask: &RequestContext, head: &mut Head) -> Result<Report, PageError> {
     let mut fold = capacity::Fold::new(head.window, None, false);
     let is_meant = |vault: &v1::Vault| head.vault.as_ref().is_none_or(|name| *name == vault.name);
     let vaults = v1::ListVaultsRequest {
@@ -176,7 +176,7 @@ async fn of_capacity(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
     Ok(fold.finish(head.clone()).page())
 }
 
-async fn of_audit(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
+async fn of_audit(ask: &RequestContext, head: &mut Head) -> Result<Report, PageError> {
     let contains = ask.fields.get("q").to_owned();
     if !contains.is_empty() {
         head.notes.push(format!("Only entries with {contains:?} in them."));
@@ -260,8 +260,8 @@ mod tests {
                 .all(|asked| asked.vault == "main" && asked.page_size == ROWS)
         );
         let odd = save(cluster.ask("report=weather")).await;
-        assert!(matches!(odd, Err(Trouble::Missing(_))));
+        assert!(matches!(odd, Err(PageError::Missing(_))));
         let empty = save(cluster.ask("report=audit&since=2027-01-01")).await;
-        assert!(matches!(empty, Err(Trouble::Refused { .. })));
+        assert!(matches!(empty, Err(PageError::Refused { .. })));
     }
 }

@@ -7,18 +7,18 @@ use tresor_proto::points::newest_whole;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 
-use self::sketch::{Of, Sketch, joined, refusal, sketch};
-use self::wish::{Way, Wish, is_machine, usual_folder, usual_way};
+use self::plan_view::{PreviewInput, RestorePlanView, joined, refusal, sketch};
+use self::restore_form::{RestoreForm, RestoreMode, is_machine, usual_folder, usual_way};
+use super::bulk::{AT_ONCE, Change, each, jobs_url, outcome};
 use super::item::point_url;
 use super::items::{host_of, item_url};
-use super::many::{AT_ONCE, Change, each, jobs_url, outcome};
-use crate::ask::{Ask, key_for};
+use crate::ask::{RequestContext, key_for};
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{many, url};
+use crate::labels::{many, url};
+use crate::reply::{PageError, Reply, page};
 
-pub(super) mod sketch;
-pub(super) mod wish;
+pub(super) mod plan_view;
+pub(super) mod restore_form;
 
 const HOSTS: u32 = 1000;
 
@@ -32,7 +32,7 @@ pub(super) struct Host {
 }
 
 /// The hosts whose workers run jobs.
-pub(super) async fn hosts(ask: &Ask) -> Result<Vec<Host>, Trouble> {
+pub(super) async fn hosts(ask: &RequestContext) -> Result<Vec<Host>, PageError> {
     let request = v1::ListWorkersRequest {
         page_size: HOSTS,
         ..v1::ListWorkersRequest::default()
@@ -66,7 +66,7 @@ fn usual_host(hosts: &[Host], item: &v1::Item) -> String {
 }
 
 /// The host for an in-place restore. ◆ Never guess it: the same path on another host is another disk.
-fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, Trouble> {
+fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, PageError> {
     let own = match (own_host(hosts, item), hosts) {
         (None, [only]) if host_of(item).is_empty() => Some(only),
         (own, _) => own,
@@ -74,18 +74,18 @@ fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, Trouble> {
     own.map(|host| host.name.clone()).ok_or_else(|| {
         let why = "the current host of the item's disks is unknown";
         let hint = "restore it to new files, or name the host: `tresor restore POINT --to HOST:PATH --in-place`";
-        Trouble::refused(Kind::Invalid, why, hint)
+        PageError::refused(Kind::Invalid, why, hint)
     })
 }
 
 /// An item's newest point without known damage.
-pub(super) async fn whole_point(ask: &Ask, item: &str) -> Result<Option<v1::Point>, Trouble> {
+pub(super) async fn whole_point(ask: &RequestContext, item: &str) -> Result<Option<v1::Point>, PageError> {
     let chosen = newest_whole(item, |request| ask.api.list_points(request)).await?;
     Ok(chosen.point)
 }
 
 /// Fetches the requested point, its item, and the hosts.
-async fn found(ask: &Ask) -> Result<(v1::Point, v1::Item, Vec<Host>), Trouble> {
+async fn found(ask: &RequestContext) -> Result<(v1::Point, v1::Item, Vec<Host>), PageError> {
     let name = match ask.fields.get("point") {
         "" => ask.fields.get("item"),
         point => point,
@@ -100,25 +100,30 @@ async fn found(ask: &Ask) -> Result<(v1::Point, v1::Item, Vec<Host>), Trouble> {
     Ok((point, item, hosts))
 }
 
-struct Asked {
-    wish: Wish,
+struct ResolvedRestore {
+    wish: RestoreForm,
     host: String,
     requests: Vec<v1::StartRestoreRequest>,
 }
 
-fn asked(ask: &Ask, point: &v1::Point, item: &v1::Item, hosts: &[Host]) -> Result<Asked, Trouble> {
-    let wish = Wish::read(&ask.fields, usual_way(item))?;
+fn asked(
+    ask: &RequestContext,
+    point: &v1::Point,
+    item: &v1::Item,
+    hosts: &[Host],
+) -> Result<ResolvedRestore, PageError> {
+    let wish = RestoreForm::read(&ask.fields, usual_way(item))?;
     let host = match ask.fields.get("host") {
-        _ if wish.way == Way::Over => replaced_host(hosts, item)?,
+        _ if wish.way == RestoreMode::Over => replaced_host(hosts, item)?,
         "" => usual_host(hosts, item),
         host => host.to_owned(),
     };
     let requests = wish.requests(&point.id, item, &host)?;
-    Ok(Asked { wish, host, requests })
+    Ok(ResolvedRestore { wish, host, requests })
 }
 
 /// Asks workers to inspect the targets, and merges their plans.
-async fn looked(ask: &Ask, requests: &[v1::StartRestoreRequest]) -> Result<v1::RestorePlan, Trouble> {
+async fn looked(ask: &RequestContext, requests: &[v1::StartRestoreRequest]) -> Result<v1::RestorePlan, PageError> {
     let looks: Vec<_> = requests
         .iter()
         .map(|request| ask.api.plan_restore(request.clone()))
@@ -152,19 +157,19 @@ struct Page {
     hosts: Vec<Host>,
     folder: String,
     name: String,
-    plan: Sketch,
+    plan: RestorePlanView,
 }
 
 #[derive(Template)]
 #[template(path = "restore_part.html")]
 struct Part {
-    plan: Sketch,
+    plan: RestorePlanView,
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let (point, item, hosts) = found(&ask).await?;
     let spec = item.spec.clone().unwrap_or_default();
-    let Asked { wish, host, requests } = asked(&ask, &point, &item, &hosts)?;
+    let ResolvedRestore { wish, host, requests } = asked(&ask, &point, &item, &hosts)?;
     // Planning may take seconds, so the script requests the plan after the page has loaded.
     let plan = match ask.fields.is("look", "1") {
         true => Some(looked(&ask, &requests).await?),
@@ -175,7 +180,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         false => None,
     };
     let clock = &ask.frame.clock;
-    let of = Of {
+    let of = PreviewInput {
         way: wish.way,
         point: &point,
         item: &item,
@@ -220,24 +225,24 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Renders the plan as a page fragment.
-pub(crate) async fn plan(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn plan(ask: RequestContext) -> Result<Reply, PageError> {
     let (point, item, hosts) = found(&ask).await?;
     let asked = match asked(&ask, &point, &item, &hosts) {
         Ok(asked) => asked,
         Err(trouble) => {
             let plan = refusal(trouble)?;
-            let refused = Sketch {
+            let refused = RestorePlanView {
                 is_looked: true,
                 refused: plan.refused,
                 hint: plan.hint,
                 button: String::from("Restore"),
-                ..Sketch::default()
+                ..RestorePlanView::default()
             };
             return page(&Part { plan: refused });
         }
     };
     let plan = looked(&ask, &asked.requests).await?;
-    let of = Of {
+    let of = PreviewInput {
         way: asked.wish.way,
         point: &point,
         item: &item,
@@ -248,13 +253,13 @@ pub(crate) async fn plan(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
     let (point, item, hosts) = found(&ask).await?;
     let asked = asked(&ask, &point, &item, &hosts)?;
     let spec = item.spec.unwrap_or_default();
-    if asked.wish.way == Way::Over && ask.fields.get("sure").trim() != spec.name {
+    if asked.wish.way == RestoreMode::Over && ask.fields.get("sure").trim() != spec.name {
         let why = format!("this overwrites {}, and its name was not typed to confirm", spec.name);
-        return Err(Trouble::refused(Kind::Invalid, why, "go back, and type it"));
+        return Err(PageError::refused(Kind::Invalid, why, "go back, and type it"));
     }
     let key = ask.key()?;
     let changes = asked.requests.into_iter().map(|request| Change {

@@ -10,18 +10,18 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 
-use self::share::{Target, share_out};
+use self::placement::{Target, share_out};
+use super::bulk::{AT_ONCE, Change, check_seen, chosen, digest, each, jobs_url, outcome};
 use super::items::{POLICIES, fields_of, host_of, item_url, url_of, wanted};
-use super::many::{AT_ONCE, Change, check_seen, chosen, digest, each, jobs_url, outcome};
-use super::restore::sketch::{about, refusal};
-use super::restore::wish::{Way, Wish, is_machine};
+use super::restore::plan_view::{about, refusal};
+use super::restore::restore_form::{RestoreForm, RestoreMode, is_machine};
 use super::restore::{Host, hosts, whole_point};
-use crate::ask::{Ask, key_for};
+use crate::ask::{RequestContext, key_for};
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{Standing, count, many};
+use crate::labels::{ItemStatus, count, many};
+use crate::reply::{PageError, Reply, page};
 
-mod share;
+mod placement;
 
 /// Rows that the page shows. A longer list is restored as a whole.
 const ROWS: usize = 100;
@@ -36,7 +36,7 @@ const POINT_DIGITS: usize = 8;
 /// VMs that are listed to find out which hosts are hypervisors.
 const MACHINES: u32 = 1000;
 
-struct Found {
+struct BulkSelection {
     /// Sorted by policy priority, highest first. `newest_point` is the point to restore.
     items: Vec<v1::Item>,
     /// Names of the items without a restorable point.
@@ -53,7 +53,7 @@ struct Row {
     size: String,
     name: String,
     url: String,
-    standing: Standing,
+    standing: ItemStatus,
     time: String,
     age: String,
 }
@@ -101,7 +101,7 @@ struct Part {
 }
 
 /// The eligible target hosts. For VMs, prefers hosts that already have VMs.
-async fn able(ask: &Ask, needs_machines: bool) -> Result<Vec<Host>, Trouble> {
+async fn able(ask: &RequestContext, needs_machines: bool) -> Result<Vec<Host>, PageError> {
     let all = hosts(ask).await?;
     let lost = ask.fields.get("host");
     let mut able: Vec<Host> = all
@@ -125,7 +125,7 @@ async fn able(ask: &Ask, needs_machines: bool) -> Result<Vec<Host>, Trouble> {
 type Restore = Change<v1::StartRestoreRequest>;
 
 /// The targets: the host selected in the form, else the hosts of the last plan, else all eligible ones.
-fn targets(ask: &Ask, able: &[Host]) -> Result<Vec<Target>, Trouble> {
+fn targets(ask: &RequestContext, able: &[Host]) -> Result<Vec<Target>, PageError> {
     let only = ask.fields.get("to");
     let target = |name: &str| Target {
         name: name.to_owned(),
@@ -135,7 +135,11 @@ fn targets(ask: &Ask, able: &[Host]) -> Result<Vec<Target>, Trouble> {
     match (only, known.as_slice(), able) {
         ("", [], []) => {
             let hint = "`tresor worker list` shows the hosts";
-            Err(Trouble::refused(Kind::Invalid, "no other host can take jobs now", hint))
+            Err(PageError::refused(
+                Kind::Invalid,
+                "no other host can take jobs now",
+                hint,
+            ))
         }
         ("", [], able) => Ok(able.iter().map(|host| target(&host.name)).collect()),
         ("", ..) => Ok(known),
@@ -143,16 +147,16 @@ fn targets(ask: &Ask, able: &[Host]) -> Result<Vec<Target>, Trouble> {
     }
 }
 
-fn restores(ask: &Ask, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Restore>, Trouble> {
-    let wish = Wish::read(&ask.fields, Way::Machine)?;
+fn restores(ask: &RequestContext, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Restore>, PageError> {
+    let wish = RestoreForm::read(&ask.fields, RestoreMode::Machine)?;
     let needs: Vec<u64> = items.iter().map(|item| item.bytes.unwrap_or(0)).collect();
     let mut taken: BTreeSet<(String, String)> = BTreeSet::new();
     let mut restores = Vec::with_capacity(items.len());
     for (item, host) in items.iter().zip(share_out(&needs, targets)) {
-        let request_of = |item: &v1::Item| -> Result<v1::StartRestoreRequest, Trouble> {
+        let request_of = |item: &v1::Item| -> Result<v1::StartRestoreRequest, PageError> {
             let requests = wish.for_one_of_many(item).requests(&item.newest_point, item, host)?;
             let first = requests.into_iter().next();
-            first.ok_or_else(|| Trouble::Bug(String::from("a restore to new files has no request")))
+            first.ok_or_else(|| PageError::Bug(String::from("a restore to new files has no request")))
         };
         let mut request = request_of(item)?;
         let spec = item.spec.clone().unwrap_or_default();
@@ -178,7 +182,7 @@ fn restores(ask: &Ask, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Res
     Ok(restores)
 }
 
-async fn found(ask: &Ask) -> Result<Found, Trouble> {
+async fn found(ask: &RequestContext) -> Result<BulkSelection, PageError> {
     let policies = v1::ListPoliciesRequest {
         page_size: POLICIES,
         ..v1::ListPoliciesRequest::default()
@@ -203,7 +207,7 @@ async fn found(ask: &Ask) -> Result<Found, Trouble> {
             match newest {
                 Ok(newest) if !newest.harmed => items.push(item.clone()),
                 // The point is damaged, so a restore would fail, maybe after hours. Or it was just removed.
-                Ok(_) | Err(Trouble::Missing(_)) => match whole_point(ask, &item.id).await? {
+                Ok(_) | Err(PageError::Missing(_)) => match whole_point(ask, &item.id).await? {
                     Some(point) => {
                         older.insert(item.id.clone());
                         items.push(v1::Item {
@@ -219,7 +223,7 @@ async fn found(ask: &Ask) -> Result<Found, Trouble> {
         }
     }
     let names = missing.into_iter().filter_map(|item| item.spec);
-    Ok(Found {
+    Ok(BulkSelection {
         items,
         missing: names.map(|spec| spec.name).collect(),
         older,
@@ -295,8 +299,8 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
     plan
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
-    let Found { items, missing, older } = found(&ask).await?;
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
+    let BulkSelection { items, missing, older } = found(&ask).await?;
     let has_machines = items.iter().any(is_machine);
     let hosts = able(&ask, has_machines).await?;
     let clock = &ask.frame.clock;
@@ -325,7 +329,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
             size: item.bytes.map(human::size).unwrap_or_default(),
             url: item_url(&spec),
             name: spec.name,
-            standing: Standing::of(&item.state),
+            standing: ItemStatus::of(&item.state),
             time: clock.short(&item.newest_time),
             age: clock.ago(&item.newest_time),
         }
@@ -367,7 +371,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// The hosts that accept the first item, with their free space. If none does, returns all, so that their workers report why.
-async fn asked(ask: &Ask, items: &[v1::Item], able: &[Host]) -> Result<Vec<Target>, Trouble> {
+async fn asked(ask: &RequestContext, items: &[v1::Item], able: &[Host]) -> Result<Vec<Target>, PageError> {
     let all = targets(ask, able)?;
     let all = all.into_iter().map(|target| Target { free: None, ..target });
     let all: Vec<Target> = all.take(ASKED).collect();
@@ -393,11 +397,11 @@ async fn asked(ask: &Ask, items: &[v1::Item], able: &[Host]) -> Result<Vec<Targe
 }
 
 /// Renders the plan as a page fragment.
-pub(crate) async fn plan(mut ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn plan(mut ask: RequestContext) -> Result<Reply, PageError> {
     // Drop the previous plan's targets, so that they are probed again.
     ask.fields = ask.fields.without("on");
     let items = match found(&ask).await {
-        Err(Trouble::Refused { message, .. }) => {
+        Err(PageError::Refused { message, .. }) => {
             let plan = Plan {
                 then: message,
                 button: String::from("Restore"),
@@ -418,7 +422,7 @@ pub(crate) async fn plan(mut ask: Ask) -> Result<Reply, Trouble> {
         .map(|restore| ask.api.plan_restore(restore.request.clone()))
         .collect();
     let plans = join_all(looks).await.into_iter().map(|plan| plan.or_else(refusal));
-    let plans = plans.collect::<Result<Vec<_>, Trouble>>()?;
+    let plans = plans.collect::<Result<Vec<_>, PageError>>()?;
     let ids = items.iter().take(ROWS).map(|item| item.id.clone());
     page(&Part {
         plan: sketch(&restores, &targets, Some(&plans)),
@@ -426,8 +430,8 @@ pub(crate) async fn plan(mut ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
-    let Found { items, missing, .. } = found(&ask).await?;
+pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
+    let BulkSelection { items, missing, .. } = found(&ask).await?;
     check_seen(&ask, items.iter().map(|item| item.id.as_str()))?;
     let able = able(&ask, items.iter().any(is_machine)).await?;
     let mut changes = restores(&ask, &items, &targets(&ask, &able)?)?;
@@ -437,7 +441,7 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     }
     if changes.is_empty() {
         let why = format!("{} has no recovery point", missing.join(", "));
-        return Err(Trouble::refused(Kind::Invalid, why, "select others"));
+        return Err(PageError::refused(Kind::Invalid, why, "select others"));
     }
     let rest = changes.split_off(changes.len().min(IN_ORDER));
     let make = |request| ask.api.start_restore(request);

@@ -5,17 +5,17 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::{human, shell};
 
-use super::vaults::{Sign, sign_of, to_free};
-use crate::ask::Ask;
+use super::vaults::{StatusBadge, sign_of, to_free};
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, many, url};
+use crate::labels::{count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 struct Store {
     url: String,
     region: String,
-    sign: Sign,
+    sign: StatusBadge,
     /// Synchronous or asynchronous.
     role: &'static str,
     points: String,
@@ -27,7 +27,7 @@ struct Store {
 }
 
 /// Condemned data that awaits deletion.
-struct Wait {
+struct PendingDeletion {
     size: String,
     when: String,
 }
@@ -38,7 +38,7 @@ struct Space {
     job_url: String,
     is_paused: bool,
     needed: Option<String>,
-    waits: Vec<Wait>,
+    waits: Vec<PendingDeletion>,
     to_free: Option<String>,
     freed: Option<String>,
     /// Removed points whose data only a legal hold keeps.
@@ -52,7 +52,7 @@ struct Space {
 struct Page {
     frame: Frame,
     name: String,
-    sign: Sign,
+    sign: StatusBadge,
     facts: Vec<(&'static str, String)>,
     items_url: String,
     stores: Vec<Store>,
@@ -127,7 +127,7 @@ fn copy(vault: &v1::Vault) -> String {
 
 fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
     let size = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0).map(human::size);
-    let waits = sweep.waits.iter().map(|wait| Wait {
+    let waits = sweep.waits.iter().map(|wait| PendingDeletion {
         size: human::size(wait.bytes),
         when: match (wait.goes_at.as_str(), wait.job) {
             ("", 0) => String::from("in a later run"),
@@ -171,7 +171,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let vault = ask.api.get_vault(v1::GetVaultRequest { name }).await?;
     let clock = &ask.frame.clock;
@@ -248,7 +248,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn verify(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::StartVerifyRequest {
         idempotency_key: ask.key()?,
         vault: ask.fields.get("name").to_owned(),
@@ -260,7 +260,7 @@ pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Adds a replica to the vault.
-pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn add_store(ask: RequestContext) -> Result<Reply, PageError> {
     let text = |name: &str| ask.fields.get(name).trim().to_owned();
     let request = v1::AddStoreRequest {
         idempotency_key: ask.key()?,
@@ -274,11 +274,11 @@ pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Controls garbage collection: dry run, run now, pause or resume.
-pub(crate) async fn sweep(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn sweep(ask: RequestContext) -> Result<Reply, PageError> {
     let (name, action) = (ask.fields.get("name"), ask.fields.get("action"));
     if action == "now" && ask.fields.get("sure").trim() != name {
         let why = "the typed name does not match the vault's name";
-        return Err(Trouble::refused(Kind::Invalid, why, "go back, and type its name"));
+        return Err(PageError::refused(Kind::Invalid, why, "go back, and type its name"));
     }
     let request = v1::SweepVaultRequest {
         idempotency_key: ask.key()?,
@@ -326,7 +326,7 @@ mod tests {
             let page = Page {
                 frame: frame(),
                 name: name.to_owned(),
-                sign: Sign::warn(name),
+                sign: StatusBadge::warn(name),
                 facts: vec![("Store", name.to_owned())],
                 items_url: url("/items", &[("vault", name)]),
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
@@ -353,7 +353,7 @@ mod tests {
         let cluster = Cluster::new();
         let form = "key=00000000000000000000000000000007&name=main&action=now";
         let refused = sweep(cluster.ask(form)).await;
-        assert!(matches!(refused, Err(Trouble::Refused { .. })));
+        assert!(matches!(refused, Err(PageError::Refused { .. })));
         let Reply::Go(to) = sweep(cluster.ask(&format!("{form}&sure=main"))).await.unwrap() else {
             panic!("it goes back to the vault");
         };

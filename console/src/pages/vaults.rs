@@ -5,19 +5,19 @@ use tresor_proto::v1;
 use tresor_vocabulary::human;
 
 use super::paging::{ROWS, links, token};
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, many, url};
+use crate::labels::{count, many, url};
+use crate::reply::{PageError, Reply, page};
 
 /// A status badge: icon, colour and label.
-pub(super) struct Sign {
+pub(super) struct StatusBadge {
     pub(super) icon: &'static str,
     pub(super) tone: &'static str,
     pub(super) word: String,
 }
 
-impl Sign {
+impl StatusBadge {
     pub(super) fn good(word: impl Into<String>) -> Self {
         Self {
             icon: "ok",
@@ -44,21 +44,21 @@ impl Sign {
 }
 
 /// A store's badge. The worst condition wins.
-pub(super) fn sign_of(store: &v1::Store) -> Sign {
+pub(super) fn sign_of(store: &v1::Store) -> StatusBadge {
     match store.state.as_str() {
-        _ if !store.away_since.is_empty() => Sign::bad("unreachable"),
-        "away" => Sign::bad("unreachable"),
-        state @ ("taken over" | "lost") => Sign::bad(state),
-        _ if !store.error.is_empty() => Sign::bad("replication fails"),
+        _ if !store.away_since.is_empty() => StatusBadge::bad("unreachable"),
+        "away" => StatusBadge::bad("unreachable"),
+        state @ ("taken over" | "lost") => StatusBadge::bad(state),
+        _ if !store.error.is_empty() => StatusBadge::bad("replication fails"),
         "whole" if store.behind_points > 0 => {
             let bytes = match store.behind_bytes {
                 0 => String::new(),
                 bytes => format!(", {} to go", human::size(bytes)),
             };
-            Sign::warn(format!("{} behind{bytes}", many(store.behind_points, "point")))
+            StatusBadge::warn(format!("{} behind{bytes}", many(store.behind_points, "point")))
         }
-        "whole" => Sign::good("in sync"),
-        state => Sign::warn(state),
+        "whole" => StatusBadge::good("in sync"),
+        state => StatusBadge::warn(state),
     }
 }
 
@@ -71,14 +71,14 @@ pub(super) fn to_free(sweep: &v1::Sweep) -> Option<u64> {
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) url: String,
-    sign: Sign,
+    sign: StatusBadge,
     /// The size at the last garbage collection, or else the total ever written.
     pub(super) stored: String,
     to_free: Option<String>,
     items: String,
     points: String,
     /// Each store's URL and badge.
-    stores: Vec<(String, Option<Sign>)>,
+    stores: Vec<(String, Option<StatusBadge>)>,
 }
 
 #[derive(Template)]
@@ -91,21 +91,21 @@ struct Page {
 }
 
 /// A vault's badge. A bad verdict outranks the state.
-pub(super) fn sign_of_vault(vault: &v1::Vault) -> Sign {
+pub(super) fn sign_of_vault(vault: &v1::Vault) -> StatusBadge {
     match (
         vault.verdict.as_ref().filter(|verdict| verdict.state != "safe"),
         vault.state.as_str(),
     ) {
-        (Some(verdict), _) => Sign::bad(&verdict.state),
-        (None, "ready") => Sign::good("ready"),
-        (None, state) => Sign::warn(state),
+        (Some(verdict), _) => StatusBadge::bad(&verdict.state),
+        (None, "ready") => StatusBadge::good("ready"),
+        (None, state) => StatusBadge::warn(state),
     }
 }
 
 pub(super) fn row(vault: v1::Vault) -> Row {
     let sign = sign_of_vault(&vault);
     let sweep = vault.sweep.unwrap_or_default();
-    let stores: Vec<(String, Option<Sign>)> = match vault.stores.as_slice() {
+    let stores: Vec<(String, Option<StatusBadge>)> = match vault.stores.as_slice() {
         [] => vec![(human::url(&vault.url), None)],
         stores => stores
             .iter()
@@ -127,7 +127,7 @@ pub(super) fn row(vault: v1::Vault) -> Row {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::ListVaultsRequest {
         page_size: ROWS,
         page_token: token(&ask.fields),

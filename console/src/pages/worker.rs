@@ -6,10 +6,10 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::{human, shell};
 
 use super::cluster::{Worker, worker};
-use crate::ask::Ask;
+use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
-use crate::reply::{Reply, Trouble, page};
-use crate::words::{count, url};
+use crate::labels::{count, url};
+use crate::reply::{PageError, Reply, page};
 
 #[derive(Template)]
 #[template(path = "worker.html")]
@@ -46,7 +46,7 @@ fn takers(row: &v1::Worker) -> String {
     }
 }
 
-pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let row = ask.api.get_worker(v1::GetWorkerRequest { name }).await?;
     let labels = row.labels.iter().map(|(key, value)| format!("{key}={value}"));
@@ -86,7 +86,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 }
 
 /// Drains a worker, or resumes it.
-pub(crate) async fn drain(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn drain(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let request = v1::DrainWorkerRequest {
         idempotency_key: ask.key()?,
@@ -97,11 +97,11 @@ pub(crate) async fn drain(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(url("/worker", &[("name", &name)])))
 }
 
-pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
+pub(crate) async fn remove(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name");
     if ask.fields.get("sure").trim() != name {
         let why = "the typed name does not match the worker's name";
-        return Err(Trouble::refused(Kind::Invalid, why, "go back, and type its name"));
+        return Err(PageError::refused(Kind::Invalid, why, "go back, and type its name"));
     }
     let request = v1::RemoveWorkerRequest {
         idempotency_key: ask.key()?,
@@ -165,7 +165,10 @@ mod tests {
     async fn a_worker_is_removed_only_if_it_was_named() {
         let cluster = Cluster::new();
         let form = "key=00000000000000000000000000000007&name=kvm-14";
-        assert!(matches!(remove(cluster.ask(form)).await, Err(Trouble::Refused { .. })));
+        assert!(matches!(
+            remove(cluster.ask(form)).await,
+            Err(PageError::Refused { .. })
+        ));
         remove(cluster.ask(&format!("{form}&sure=kvm-14"))).await.unwrap();
         let asked: Vec<v1::RemoveWorkerRequest> = cluster.asked("RemoveWorker");
         assert_eq!(asked.len(), 1);

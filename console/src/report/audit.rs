@@ -91,15 +91,15 @@ struct EntryRow {
 type Counts = BTreeMap<&'static str, u64>;
 
 #[derive(Debug, Serialize)]
-struct Named {
+struct NamedCounts {
     name: String,
     #[serde(flatten)]
-    of: Of,
+    of: EntryCounts,
 }
 
 /// Entries of one actor, or of one action.
 #[derive(Debug, Default, Serialize)]
-struct Of {
+struct EntryCounts {
     entries: u64,
     refused: u64,
     restores: u64,
@@ -151,8 +151,8 @@ pub struct Audit {
     chain: Chain,
     totals: Totals,
     days: Vec<DayRow>,
-    actors: Vec<Named>,
-    actions: Vec<Named>,
+    actors: Vec<NamedCounts>,
+    actions: Vec<NamedCounts>,
     /// Newest first.
     entries: Vec<EntryRow>,
     /// Entries of the window that are not listed.
@@ -164,8 +164,8 @@ pub struct Fold {
     window: Window,
     most: usize,
     days: Vec<Counts>,
-    actors: BTreeMap<String, Of>,
-    actions: BTreeMap<String, Of>,
+    actors: BTreeMap<String, EntryCounts>,
+    actions: BTreeMap<String, EntryCounts>,
     kinds: Counts,
     entries: Vec<EntryRow>,
     seen: u64,
@@ -249,8 +249,8 @@ impl Fold {
     /// Builds the report.
     pub fn finish(self, chain: Chain, mut head: Head) -> Audit {
         head.notes.extend(self.forgotten(&chain));
-        let named = |all: BTreeMap<String, Of>| {
-            let mut rows: Vec<Named> = all.into_iter().map(|(name, of)| Named { name, of }).collect();
+        let named = |all: BTreeMap<String, EntryCounts>| {
+            let mut rows: Vec<NamedCounts> = all.into_iter().map(|(name, of)| NamedCounts { name, of }).collect();
             rows.sort_by(|a, b| b.of.entries.cmp(&a.of.entries).then_with(|| a.name.cmp(&b.name)));
             rows
         };
@@ -346,7 +346,7 @@ impl Audit {
             let counts = Kind::ALL.map(|kind| Cell::count(of(day, kind)));
             [Cell::text(&day.day)].into_iter().chain(counts).collect()
         };
-        let bars = |title, all: &[Named], class| {
+        let bars = |title, all: &[NamedCounts], class| {
             let rows = all.iter().take(TOP);
             let rows = rows.map(|named| (named.name.clone(), named.of.entries, class));
             Section::bars(title, rows.collect(), human::count)
@@ -407,8 +407,8 @@ impl Audit {
     }
 }
 
-fn named_grid(name: &'static str, heading: &'static str, columns: &'static str, all: &[Named]) -> Grid {
-    let row = |named: &Named| {
+fn named_grid(name: &'static str, heading: &'static str, columns: &'static str, all: &[NamedCounts]) -> Grid {
+    let row = |named: &NamedCounts| {
         vec![
             Cell::text(&named.name),
             Cell::count(named.of.entries),

@@ -19,7 +19,7 @@ const MONTH: u64 = 30;
 
 /// Byte counts summed over jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-struct Moved {
+struct JobBytes {
     /// Successful backups.
     backups: u64,
     /// Bytes read from disks, without holes.
@@ -30,7 +30,7 @@ struct Moved {
     bytes_stored: u64,
 }
 
-impl Moved {
+impl JobBytes {
     fn add(&mut self, other: Self) {
         self.backups += other.backups;
         self.bytes_read = self.bytes_read.saturating_add(other.bytes_read);
@@ -125,7 +125,7 @@ struct VaultRow {
     bytes_stored_ever: Option<u64>,
     /// In the window.
     #[serde(flatten)]
-    moved: Moved,
+    moved: JobBytes,
     dedup_ratio: Option<f64>,
     compression_ratio: Option<f64>,
     /// The basis of the growth rate: the window's days that the job history covers.
@@ -144,7 +144,7 @@ struct ItemRow {
     vault: String,
     bytes_logical: Option<u64>,
     #[serde(flatten)]
-    moved: Moved,
+    moved: JobBytes,
     dedup_ratio: Option<f64>,
 }
 
@@ -152,7 +152,7 @@ struct ItemRow {
 struct DayRow {
     day: String,
     #[serde(flatten)]
-    moved: Moved,
+    moved: JobBytes,
     /// Uploaded bytes by vault, without vaults that have none.
     vaults: BTreeMap<String, u64>,
 }
@@ -165,7 +165,7 @@ struct Totals {
     items_of_unknown_size: u64,
     bytes_stored_ever: Option<u64>,
     #[serde(flatten)]
-    moved: Moved,
+    moved: JobBytes,
     dedup_ratio: Option<f64>,
     compression_ratio: Option<f64>,
     /// Sums the vaults whose growth is known.
@@ -199,7 +199,7 @@ struct KnownVault {
     is_kept: bool,
     /// When its oldest known job was created, and whether that is its first job, the claim.
     oldest: Option<(Timestamp, bool)>,
-    moved: Moved,
+    moved: JobBytes,
     days: Vec<u64>,
 }
 
@@ -209,7 +209,7 @@ struct KnownItem {
     protected: bool,
     /// The size of the disks, and when it was measured.
     logical: Option<(Timestamp, u64)>,
-    moved: Moved,
+    moved: JobBytes,
 }
 
 /// Aggregates vaults, then items, then jobs in any order.
@@ -218,7 +218,7 @@ pub struct Fold {
     capacity: Option<u64>,
     vaults: BTreeMap<String, KnownVault>,
     items: BTreeMap<String, KnownItem>,
-    days: Vec<Moved>,
+    days: Vec<JobBytes>,
     /// The start of the nodes' job history.
     oldest: Option<Timestamp>,
     /// The report filters items, so only their jobs count.
@@ -229,7 +229,7 @@ impl Fold {
     /// Starts a report. With `some_items`, only the jobs of added items count.
     pub fn new(window: Window, capacity: Option<u64>, some_items: bool) -> Self {
         Self {
-            days: vec![Moved::default(); window.days().len()],
+            days: vec![JobBytes::default(); window.days().len()],
             window,
             capacity,
             vaults: BTreeMap::new(),
@@ -244,7 +244,7 @@ impl Fold {
         let known = KnownVault {
             is_kept,
             oldest: None,
-            moved: Moved::default(),
+            moved: JobBytes::default(),
             days: vec![0; self.days.len()],
             vault,
         };
@@ -259,7 +259,7 @@ impl Fold {
             vault: spec.vault,
             protected: item.protected,
             logical: None,
-            moved: Moved::default(),
+            moved: JobBytes::default(),
         };
         self.items.insert(item.id, known);
     }
@@ -289,10 +289,10 @@ impl Fold {
             let is_good = job.kind == "backup" && job.state == "done";
             parts.push((&job.item_id, is_good, job.counts));
         }
-        let mut moved = Moved::default();
+        let mut moved = JobBytes::default();
         for (id, is_good, counts) in parts {
             let counts = counts.unwrap_or_default();
-            let part = Moved {
+            let part = JobBytes {
                 backups: u64::from(is_good),
                 bytes_read: if is_good { counts.bytes_read } else { 0 },
                 bytes_new: if is_good { counts.bytes_new } else { 0 },
@@ -381,7 +381,7 @@ impl Fold {
                 }
             })
             .collect();
-        let mut moved = Moved::default();
+        let mut moved = JobBytes::default();
         for vault in &vaults {
             moved.add(vault.moved);
         }

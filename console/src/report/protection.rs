@@ -141,7 +141,7 @@ pub struct Protection {
 }
 
 #[derive(Default)]
-struct Known {
+struct ItemHistory {
     item: v1::Item,
     points: u64,
     consistency: Option<String>,
@@ -159,13 +159,13 @@ pub struct Fold {
     window: Window,
     /// The reference time for ages and lateness.
     now: Timestamp,
-    items: BTreeMap<String, Known>,
+    items: BTreeMap<String, ItemHistory>,
     days: Vec<Outcomes>,
     vaults_unread: Vec<String>,
     vaults_unsafe: Vec<String>,
 }
 
-impl Known {
+impl ItemHistory {
     fn makes(&mut self, at: Timestamp, window: Window) {
         if window.has(at) {
             self.made.push(at.as_second());
@@ -219,9 +219,9 @@ impl Fold {
 
     /// Adds an item. The report ignores points and jobs of other items.
     pub fn item(&mut self, item: v1::Item) {
-        let known = Known {
+        let known = ItemHistory {
             item,
-            ..Known::default()
+            ..ItemHistory::default()
         };
         self.items.insert(known.item.id.clone(), known);
     }
@@ -342,7 +342,7 @@ fn rank(state: &str) -> usize {
         .unwrap_or(STATES.len())
 }
 
-fn row(mut known: Known, window: Window, now: Timestamp) -> ItemRow {
+fn row(mut known: ItemHistory, window: Window, now: Timestamp) -> ItemRow {
     let rpo_seconds = known.rpo(window).filter(|_| known.item.state != UNPROTECTED);
     // This host's clock may be behind, so points in the future count as new.
     let seconds_since = |time: &str| Some(now.duration_since(read(time)?).as_secs().max(0).unsigned_abs());

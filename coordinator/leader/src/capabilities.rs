@@ -10,14 +10,14 @@ use crate::state::State;
 
 /// The features that a node supports, or must support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Skills {
+pub struct Capabilities {
     /// Pack lists. ◆ An index without this feature returns packs that are about to be deleted.
     pub lists: bool,
     /// Vaults with several stores. ◆ A worker that knows only one store reports a point as complete although other stores lack data.
     pub stores: bool,
 }
 
-impl Skills {
+impl Capabilities {
     /// The features of this version.
     pub const ALL: Self = Self {
         lists: true,
@@ -50,7 +50,7 @@ impl Skills {
 /// Names of the coordinators and workers that lack a needed feature, or have not reported it yet.
 ///
 /// An offline worker without index slots or leases is left out: it gets nothing when it returns.
-pub fn unready(state: &State, presence: &Presence, needed: Skills, now_ms: u64) -> Vec<String> {
+pub fn unready(state: &State, presence: &Presence, needed: Capabilities, now_ms: u64) -> Vec<String> {
     let coordinators = presence.behind(needed).map(|id| match state.members().get(&id) {
         Some(member) => member.name.clone(),
         None => id.to_string(),

@@ -13,12 +13,12 @@ const FULL_PERCENT: u64 = 1;
 
 /// The free and total space of a store, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct VaultSpace {
     pub free: u64,
     pub total: u64,
 }
 
-impl Room {
+impl VaultSpace {
     /// Whether the store is nearly full.
     pub fn is_short(self) -> bool {
         self.has_less_than(SHORT_PERCENT)
@@ -31,14 +31,14 @@ impl Room {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rooms {
-    of: BTreeMap<VaultId, Room>,
+pub struct StoreCapacities {
+    of: BTreeMap<VaultId, VaultSpace>,
     /// When each store last refused a write because it was full, by the leader's monotonic clock.
     refused: BTreeMap<VaultId, u64>,
 }
 
-impl Rooms {
-    pub fn note(&mut self, vault: VaultId, room: Room) {
+impl StoreCapacities {
+    pub fn note(&mut self, vault: VaultId, room: VaultSpace) {
         self.of.insert(vault, room);
     }
 
@@ -47,7 +47,7 @@ impl Rooms {
         self.refused.insert(vault, now_ms);
     }
 
-    pub fn of(&self, vault: VaultId) -> Option<Room> {
+    pub fn of(&self, vault: VaultId) -> Option<VaultSpace> {
         self.of.get(&vault).copied()
     }
 
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_store_is_short_of_room_when_it_says_so_or_has_refused_data_lately() {
-        let mut rooms = Rooms::default();
+        let mut rooms = StoreCapacities::default();
         assert!(!rooms.is_short(VAULT, 0));
         for (free, total, is_short, is_full) in [
             (10, 100, false, false),
@@ -85,7 +85,7 @@ mod tests {
             (0, 0, false, false),
             (u64::MAX, u64::MAX, false, false),
         ] {
-            rooms.note(VAULT, Room { free, total });
+            rooms.note(VAULT, VaultSpace { free, total });
             let found = (rooms.is_short(VAULT, 0), rooms.is_full(VAULT, 0));
             assert_eq!(found, (is_short, is_full), "{free} of {total}");
         }

@@ -10,14 +10,14 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::level::Level;
 
-use super::capabilities::{self, Skills};
+use super::capabilities::{self, Capabilities};
 use super::pass::DUE_MAX;
 use super::presence::Presence;
 use crate::state::State;
 use crate::state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Work};
 use crate::state::entry::Time;
 use crate::state::rows::{Job, JobState, VaultState};
-use crate::state::stores::{Standing, Store, Stores};
+use crate::state::stores::{ReplicaState, Store, Stores};
 use crate::state::work::StoreJob;
 
 const MINUTE: i64 = 60 * 1000;
@@ -41,7 +41,7 @@ pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Co
 
 /// Names of the coordinators and workers that have not reported support for several stores. No store is added until all have.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
-    capabilities::unready(state, presence, Skills::FOR_STORES, now_ms)
+    capabilities::unready(state, presence, Capabilities::FOR_STORES, now_ms)
 }
 
 /// As [`due`], in one vault.
@@ -52,7 +52,7 @@ pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms):
     let Some(row) = row.filter(|_| is_ready && presence.frees_space(vault)) else {
         return Vec::new();
     };
-    let look = Look {
+    let look = ReplicaPlanner {
         state,
         presence,
         vault,
@@ -127,7 +127,7 @@ pub fn is_unanswered(state: &State, store: &Store) -> bool {
 
 /// The inputs for planning one vault's replication.
 #[derive(Clone, Copy)]
-struct Look<'s> {
+struct ReplicaPlanner<'s> {
     state: &'s State,
     presence: &'s Presence,
     vault: VaultId,
@@ -136,7 +136,7 @@ struct Look<'s> {
     now_ms: u64,
 }
 
-impl Look<'_> {
+impl ReplicaPlanner<'_> {
     fn has_all(self, number: u16) -> bool {
         let counts = self.row.stores.get(&number).is_some_and(Store::counts);
         let lacks_keys = self.state.old_keys_since(self.vault, number).is_some();
@@ -250,7 +250,7 @@ impl Look<'_> {
     /// Queues the job that copies a store's backlog, or that empties a store being removed.
     fn filling(self, number: u16, store: &Store) -> Option<Command> {
         let task = match store.standing {
-            Standing::Going => StoreTask::Empty,
+            ReplicaState::Going => StoreTask::Empty,
             _ => StoreTask::Copy,
         };
         let is_open = self.state.open_store_job(self.vault, number, task).is_some();
@@ -314,7 +314,7 @@ impl Look<'_> {
         if self.needs_keys(number, store) {
             return true;
         }
-        if store.standing == Standing::Drained {
+        if store.standing == ReplicaState::Drained {
             // A drained store takes no new data, but deleted points are still removed from it.
             return state.given_up_in(id) > 0 && self.silent_for(store) >= DAY;
         }

@@ -10,7 +10,7 @@ use crate::state::work::InstantRestoreJob;
 
 /// The status of a detached process's job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum DetachedJobStatus {
     /// The job is queued for its next attempt, or running.
     GoesOn,
     /// The job has ended, so the process is not needed.
@@ -20,13 +20,13 @@ pub enum Standing {
 }
 
 /// The status of the job for which a process reads `point`. A log that lost its tail reuses job ids, so the point must match too.
-pub fn standing(state: &State, job: JobId, point: PointId) -> Standing {
+pub fn standing(state: &State, job: JobId, point: PointId) -> DetachedJobStatus {
     let row = state.jobs().get(&job);
     let row = row.filter(|row| row.spec.work.is_apart() && row.spec.work.point() == Some(point));
     match row.map(|row| row.state) {
-        Some(JobState::Queued { .. } | JobState::Leased) => Standing::GoesOn,
-        Some(JobState::Done { .. } | JobState::Cancelled) => Standing::Ended,
-        Some(JobState::Failed) | None => Standing::Unknown,
+        Some(JobState::Queued { .. } | JobState::Leased) => DetachedJobStatus::GoesOn,
+        Some(JobState::Done { .. } | JobState::Cancelled) => DetachedJobStatus::Ended,
+        Some(JobState::Failed) | None => DetachedJobStatus::Unknown,
     }
 }
 

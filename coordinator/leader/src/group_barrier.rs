@@ -7,9 +7,9 @@
 //! each job:     ready      held       begun        released
 //! the leader:        hold      begin       release          together
 //! ```
-//! The leader answers a step when every job of the group has reached it. ◆ [`Next::Together`] requires every job to report, after its
+//! The leader answers a step when every job of the group has reached it. ◆ [`BarrierAction::Together`] requires every job to report, after its
 //! last begin, that no guest was released early. A guard releases its guest after ten seconds, and the worker then reports
-//! [`Reached::Loose`]. Such a report, a late job or a retried job voids group consistency for all jobs, but never their backups.
+//! [`BarrierStep::Loose`]. Such a report, a late job or a retried job voids group consistency for all jobs, but never their backups.
 //!
 //! ◆ No two groups share a barrier, and no job joins a barrier that others have passed. So a job of a multi-job group joins only if
 //! this leader queued it recently. An earlier leader may have synchronised the other jobs, and this one forgets a barrier after an hour.
@@ -33,7 +33,7 @@ const _: () = assert!(KEPT_MS > MEET_MS.unsigned_abs() + READY_MS);
 
 /// The step that a job has reached with all of its VMs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reached {
+pub enum BarrierStep {
     /// The backups can begin.
     Ready,
     /// No guest writes.
@@ -47,7 +47,7 @@ pub enum Reached {
 
 /// The leader's instruction to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum BarrierAction {
     /// Freeze or pause the guests.
     Hold,
     /// Begin the backups.
@@ -61,17 +61,17 @@ pub enum Next {
 }
 
 /// Each step, the instruction once all jobs have reached it, and its timeout.
-const STEPS: [(Reached, Next, u64); 4] = [
-    (Reached::Ready, Next::Hold, READY_MS),
-    (Reached::Held, Next::Begin, HELD_MS),
-    (Reached::Begun, Next::Release, HELD_MS),
-    (Reached::Released, Next::Together, RELEASED_MS),
+const STEPS: [(BarrierStep, BarrierAction, u64); 4] = [
+    (BarrierStep::Ready, BarrierAction::Hold, READY_MS),
+    (BarrierStep::Held, BarrierAction::Begin, HELD_MS),
+    (BarrierStep::Begun, BarrierAction::Release, HELD_MS),
+    (BarrierStep::Released, BarrierAction::Together, RELEASED_MS),
 ];
 
 #[derive(Debug, Clone, PartialEq)]
-struct Moment {
+struct GroupBarrier {
     /// Each job's lease epoch and step.
-    jobs: BTreeMap<JobId, (Epoch, Reached)>,
+    jobs: BTreeMap<JobId, (Epoch, BarrierStep)>,
     /// The number of steps answered.
     answered: usize,
     /// When the wait for the current step began.
@@ -92,13 +92,13 @@ pub struct Group {
 
 /// The barriers in progress, by id.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Moments {
-    of: BTreeMap<u64, Moment>,
+pub struct GroupBarriers {
+    of: BTreeMap<u64, GroupBarrier>,
     /// The last log index when this leader began, so it queued all later jobs. None if unknown.
     began: Option<u64>,
 }
 
-impl Moments {
+impl GroupBarriers {
     /// For a leader that began after log index `entry`.
     pub fn of_new_leader(entry: u64) -> Self {
         Self {
@@ -108,11 +108,17 @@ impl Moments {
     }
 
     /// Records a job's step and returns its next instruction, or None while other jobs lag behind.
-    pub fn gather(&mut self, group: Group, lease: (JobId, Epoch), reached: Reached, now: u64) -> Option<Next> {
+    pub fn gather(
+        &mut self,
+        group: Group,
+        lease: (JobId, Epoch),
+        reached: BarrierStep,
+        now: u64,
+    ) -> Option<BarrierAction> {
         self.of.retain(|_, moment| now.saturating_sub(moment.since) < KEPT_MS);
         let is_own = self.began.is_some_and(|began| lease.0.0 > began) && !group.is_late;
-        if reached == Reached::Ready && (group.jobs == 1 || is_own) {
-            self.of.entry(group.moment).or_insert_with(|| Moment {
+        if reached == BarrierStep::Ready && (group.jobs == 1 || is_own) {
+            self.of.entry(group.moment).or_insert_with(|| GroupBarrier {
                 jobs: BTreeMap::new(),
                 answered: 0,
                 since: now,
@@ -121,13 +127,19 @@ impl Moments {
         }
         match self.of.get_mut(&group.moment) {
             Some(moment) => moment.take(group.jobs as usize, lease, reached, now),
-            None => Some(Next::Alone),
+            None => Some(BarrierAction::Alone),
         }
     }
 }
 
-impl Moment {
-    fn take(&mut self, jobs: usize, (job, epoch): (JobId, Epoch), reached: Reached, now: u64) -> Option<Next> {
+impl GroupBarrier {
+    fn take(
+        &mut self,
+        jobs: usize,
+        (job, epoch): (JobId, Epoch),
+        reached: BarrierStep,
+        now: u64,
+    ) -> Option<BarrierAction> {
         let is_over = self.answered == STEPS.len();
         let is_member = match self.jobs.get(&job) {
             Some((of, _)) if *of == epoch => true,
@@ -139,10 +151,10 @@ impl Moment {
             None => self.answered == 0,
         };
         // A final answer is never revoked.
-        self.is_void |= reached == Reached::Loose && is_member && !is_over;
+        self.is_void |= reached == BarrierStep::Loose && is_member && !is_over;
         let step = STEPS.iter().position(|(at, ..)| *at == reached);
         let Some(step) = step.filter(|step| is_member && !self.is_void && *step <= self.answered) else {
-            return Some(Next::Alone);
+            return Some(BarrierAction::Alone);
         };
         let (_, next, patience) = STEPS[step];
         if step < self.answered {
@@ -161,7 +173,7 @@ impl Moment {
             return Some(next);
         }
         self.is_void = is_late;
-        is_late.then_some(Next::Alone)
+        is_late.then_some(BarrierAction::Alone)
     }
 }
 

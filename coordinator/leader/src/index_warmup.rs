@@ -11,21 +11,21 @@ pub(crate) const HEARD_MS: u64 = 2000;
 
 /// Tracks the current period in which slots lack owners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Forming(Option<Lack>);
+pub(crate) struct IndexWarmup(Option<OwnerGap>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Lack {
+struct OwnerGap {
     since: u64,
     /// When all slots were found to have owners again.
     ended: Option<u64>,
 }
 
-impl Forming {
+impl IndexWarmup {
     /// Records whether slots lack owners although an eligible worker exists. `heard_ms` is the time that owners need to learn of a grant.
     pub(crate) fn note(&mut self, lacks_owners: bool, now_ms: u64, heard_ms: u64) {
         match &mut self.0 {
             None if lacks_owners => {
-                self.0 = Some(Lack {
+                self.0 = Some(OwnerGap {
                     since: now_ms,
                     ended: None,
                 });
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn backups_wait_until_the_owners_have_heard_and_never_for_long() {
-        let mut forming = Forming::default();
+        let mut forming = IndexWarmup::default();
         forming.note(false, 0, HEARD_MS);
         assert!(!forming.holds_backups(0));
         forming.note(true, 1000, HEARD_MS);

@@ -13,13 +13,13 @@ pub const SETTLED_MS: u64 = 60_000;
 
 /// A VM's power state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Doing {
+pub enum PowerState {
     Off,
     Paused,
     Running,
 }
 
-impl Doing {
+impl PowerState {
     pub const ALL: [Self; 3] = [Self::Off, Self::Paused, Self::Running];
 
     pub fn word(self) -> &'static str {
@@ -33,9 +33,9 @@ impl Doing {
 
 /// A VM as a worker reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReportedVm {
     pub name: String,
-    pub doing: Doing,
+    pub doing: PowerState,
     /// The total size of its disks.
     pub bytes: u64,
     pub disks: u32,
@@ -46,29 +46,29 @@ pub struct Seen {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Sighting {
-    seen: Arc<Seen>,
+struct VmReport {
+    seen: Arc<ReportedVm>,
     /// The report's sequence number.
     report: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Sightings {
-    of: BTreeMap<MachineId, BTreeMap<WorkerId, Sighting>>,
+pub struct VmInventory {
+    of: BTreeMap<MachineId, BTreeMap<WorkerId, VmReport>>,
     by: BTreeMap<WorkerId, BTreeSet<MachineId>>,
     reports: u64,
 }
 
-impl Sightings {
+impl VmInventory {
     /// Whether no worker has reported yet.
     pub fn is_empty(&self) -> bool {
         self.by.is_empty()
     }
 
     /// Whether `machines` equals the worker's last report.
-    pub fn are(&self, worker: WorkerId, machines: &BTreeMap<MachineId, Seen>) -> bool {
+    pub fn are(&self, worker: WorkerId, machines: &BTreeMap<MachineId, ReportedVm>) -> bool {
         let known = self.by.get(&worker);
-        let is_same = |(machine, seen): (&MachineId, &Seen)| {
+        let is_same = |(machine, seen): (&MachineId, &ReportedVm)| {
             let known = self.of.get(machine).and_then(|of| of.get(&worker));
             known.is_some_and(|known| *known.seen == *seen)
         };
@@ -76,7 +76,7 @@ impl Sightings {
     }
 
     /// Replaces a worker's full list of VMs. Unchanged VMs keep their old sequence number.
-    pub fn note(&mut self, worker: WorkerId, machines: BTreeMap<MachineId, Seen>) {
+    pub fn note(&mut self, worker: WorkerId, machines: BTreeMap<MachineId, ReportedVm>) {
         self.reports += 1;
         let before = self.by.insert(worker, machines.keys().copied().collect());
         for gone in before
@@ -89,7 +89,7 @@ impl Sightings {
         for (machine, seen) in machines {
             let of = self.of.entry(machine).or_default();
             if of.get(&worker).is_none_or(|known| *known.seen != seen) {
-                let sighting = Sighting {
+                let sighting = VmReport {
                     seen: Arc::new(seen),
                     report: self.reports,
                 };
@@ -122,7 +122,7 @@ impl Sightings {
     }
 
     /// The worker that hosts a VM now, with its report of the VM.
-    pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &Seen)> {
+    pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &ReportedVm)> {
         let places = self.of.get(&machine)?.iter();
         let (worker, sighting) = places.max_by_key(|(worker, at)| (at.seen.doing, at.report, **worker))?;
         Some((*worker, &*sighting.seen))
@@ -135,7 +135,7 @@ impl Sightings {
     }
 
     /// Each VM once, with the worker that hosts it now.
-    pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &Seen)> {
+    pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &ReportedVm)> {
         self.of.keys().filter_map(|machine| {
             let (worker, seen) = self.place(*machine)?;
             Some((*machine, worker, seen))
@@ -152,8 +152,8 @@ mod tests {
     const A: WorkerId = WorkerId(1);
     const B: WorkerId = WorkerId(2);
 
-    fn seen(name: &str, doing: Doing) -> Seen {
-        Seen {
+    fn seen(name: &str, doing: PowerState) -> ReportedVm {
+        ReportedVm {
             name: name.to_owned(),
             doing,
             bytes: 1 << 30,
@@ -163,20 +163,20 @@ mod tests {
         }
     }
 
-    fn place(sightings: &Sightings, machine: MachineId) -> Option<WorkerId> {
+    fn place(sightings: &VmInventory, machine: MachineId) -> Option<WorkerId> {
         sightings.place(machine).map(|(worker, _)| worker)
     }
 
     #[test]
     fn a_machine_that_moves_is_where_it_runs() {
-        let mut sightings = Sightings::default();
+        let mut sightings = VmInventory::default();
         let one = |doing| BTreeMap::from([(WEB, seen("web", doing))]);
-        sightings.note(A, one(Doing::Running));
-        sightings.note(B, one(Doing::Paused));
+        sightings.note(A, one(PowerState::Running));
+        sightings.note(B, one(PowerState::Paused));
         assert_eq!(place(&sightings, WEB), Some(A), "it is still on its way");
-        sightings.note(B, one(Doing::Running));
+        sightings.note(B, one(PowerState::Running));
         assert_eq!(place(&sightings, WEB), Some(B), "the other one has not told yet");
-        sightings.note(A, one(Doing::Off));
+        sightings.note(A, one(PowerState::Off));
         assert_eq!(place(&sightings, WEB), Some(B));
         assert_eq!((sightings.on(A).count(), sightings.on(B).count()), (0, 1));
         assert_eq!(sightings.all().count(), 1);
@@ -186,12 +186,18 @@ mod tests {
 
     #[test]
     fn what_is_told_again_is_no_newer_than_it_was() {
-        let mut sightings = Sightings::default();
-        let both = BTreeMap::from([(WEB, seen("web", Doing::Running)), (DB, seen("db", Doing::Running))]);
+        let mut sightings = VmInventory::default();
+        let both = BTreeMap::from([
+            (WEB, seen("web", PowerState::Running)),
+            (DB, seen("db", PowerState::Running)),
+        ]);
         sightings.note(A, both.clone());
         assert!(sightings.are(A, &both) && !sightings.are(B, &both));
-        sightings.note(B, BTreeMap::from([(WEB, seen("web", Doing::Running))]));
-        let changed = BTreeMap::from([(WEB, seen("web", Doing::Running)), (DB, seen("sql", Doing::Running))]);
+        sightings.note(B, BTreeMap::from([(WEB, seen("web", PowerState::Running))]));
+        let changed = BTreeMap::from([
+            (WEB, seen("web", PowerState::Running)),
+            (DB, seen("sql", PowerState::Running)),
+        ]);
         assert!(!sightings.are(A, &changed));
         sightings.note(A, changed);
         assert_eq!(place(&sightings, WEB), Some(B));
@@ -200,15 +206,15 @@ mod tests {
 
     #[test]
     fn a_worker_that_is_gone_sees_nothing() {
-        let mut sightings = Sightings::default();
-        sightings.note(A, BTreeMap::from([(WEB, seen("web", Doing::Running))]));
+        let mut sightings = VmInventory::default();
+        sightings.note(A, BTreeMap::from([(WEB, seen("web", PowerState::Running))]));
         sightings.keep(|worker| worker != A);
         assert_eq!(place(&sightings, WEB), None);
         assert_eq!(
             sightings,
-            Sightings {
+            VmInventory {
                 reports: 1,
-                ..Sightings::default()
+                ..VmInventory::default()
             }
         );
     }

@@ -65,7 +65,7 @@ use tresor_coordinator_state::testing;
 
 pub use placement::{VAULT_JOBS_MAX, choose};
 pub use presence::Presence;
-pub use slots::Moves;
+pub use slots::SlotBalancer;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -8,8 +8,8 @@ use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId, WorkerId};
 use super::plans::Plans;
 use super::presence::Presence;
 use super::retries;
-use crate::schedule::{PointView, Standing, plan};
-use crate::state::command::{Command, JobSpec, MachineAt, Work};
+use crate::schedule::{CalendarInstant, PointView, plan};
+use crate::state::command::{Command, JobSpec, VmLocator, Work};
 use crate::state::entry::Time;
 use crate::state::groups::TOGETHER_MAX;
 use crate::state::rows::{Item, Policy, VaultState};
@@ -46,7 +46,7 @@ pub fn expired_leases(state: &State, presence: &mut Presence, now: Time, now_ms:
 /// Backups that are due now: at most [`DUE_MAX`], the longest overdue first. Consistency groups come from [`due_groups`].
 pub fn due_backups(state: &State, plans: &Plans, now: Time) -> Vec<Command> {
     // Compute only once what all items of a policy share.
-    let standings: BTreeMap<_, (Standing<'_>, &Policy)> = state
+    let standings: BTreeMap<_, (CalendarInstant<'_>, &Policy)> = state
         .policies()
         .iter()
         .filter_map(|(id, policy)| {
@@ -133,8 +133,8 @@ pub fn due_groups(state: &State, presence: &Presence, plans: &Plans, now: Time, 
 /// The worker that hosts a VM: it reports the VM, or runs on the host of a QEMU without libvirt.
 fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerId> {
     match &state.machines().get(&item)?.spec.at {
-        MachineAt::Libvirt(machine) => presence.machines().place(*machine).map(|(worker, _)| worker),
-        MachineAt::Qmp(_) => {
+        VmLocator::Libvirt(machine) => presence.machines().place(*machine).map(|(worker, _)| worker),
+        VmLocator::Qmp(_) => {
             let host = &state.items().get(&item)?.spec.host;
             let mut workers = state.workers().iter().filter(|(_, row)| !row.removed && row.facts.jobs);
             let on_host = workers.find(|(_, row)| row.name == *host || row.facts.host == *host);

@@ -15,10 +15,10 @@ use super::limits::full;
 use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
-use crate::schedule::{Compiled, retry_at};
-use crate::state::command::{ItemSpec, Reach, StoreTask, Urgency, Work};
+use crate::schedule::{CompiledCalendar, retry_at};
+use crate::state::command::{ItemSpec, StoreRequirement, StoreTask, Urgency, Work};
 use crate::state::entry::Time;
-use crate::state::queue::{Kind, Place};
+use crate::state::queue::{JobClass, JobLocation};
 use crate::state::rows::{Job, JobState, VaultState, Worker};
 use crate::state::stores::Stores;
 use crate::state::work::StoreJob;
@@ -44,7 +44,7 @@ pub enum Unfit {
     /// The worker only serves index slots.
     #[error("runs no jobs")]
     NoJobs,
-    /// The worker lacks a feature that this cluster uses: [`Skills`](super::capabilities::Skills).
+    /// The worker lacks a feature that this cluster uses: [`Skills`](super::capabilities::Capabilities).
     #[error("runs an older version, which does not know all that this cluster does")]
     Old,
     #[error("does not reach {0}")]
@@ -68,7 +68,7 @@ pub enum Unfit {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Waiting {
+pub enum WaitReason {
     Until {
         time: Time,
         after_failure: bool,
@@ -89,7 +89,7 @@ pub enum Waiting {
     Next,
 }
 
-impl fmt::Display for Waiting {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Until {
@@ -142,7 +142,7 @@ fn policy_of(state: &State, job: &Job) -> Option<PolicyId> {
 }
 
 /// The calendar whose backup windows apply to a job. Only scheduled backups have one; manual jobs run at once.
-fn calendar_of<'p>(state: &State, plans: &'p Plans, job: &Job) -> Option<&'p Compiled> {
+fn calendar_of<'p>(state: &State, plans: &'p Plans, job: &Job) -> Option<&'p CompiledCalendar> {
     job.spec.occurrence?;
     plans.get(policy_of(state, job)?)?.ok()?.calendar.as_ref()
 }
@@ -194,13 +194,13 @@ fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
     };
     let url = |number: &u16| row.stores.get(number).map(|store| store.url.as_str());
     match job.spec.work.reach() {
-        Reach::One(store, _) => unreached_all(worker, url(&store)).or_else(|| {
+        StoreRequirement::One(store, _) => unreached_all(worker, url(&store)).or_else(|| {
             let beyond = unreached_all(worker, sources(row, job));
             beyond.filter(|_| !are_relayed(state, sources(row, job)))
         }),
-        Reach::Any => unreached_store(state, worker, vault),
-        Reach::Written => unreached_all(worker, row.writing().iter().filter_map(url)),
-        Reach::Main => unreached_all(worker, url(&row.main)),
+        StoreRequirement::Any => unreached_store(state, worker, vault),
+        StoreRequirement::Written => unreached_all(worker, row.writing().iter().filter_map(url)),
+        StoreRequirement::Main => unreached_all(worker, url(&row.main)),
     }
 }
 
@@ -389,7 +389,7 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
         let job = job.filter(|job| !presence.is_of_home() || !job.spec.work.is_done_by_command());
         job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
     };
-    for (kind, line) in state.waiting_at(&Place::Worker(worker.name.clone())) {
+    for (kind, line) in state.waiting_at(&JobLocation::Worker(worker.name.clone())) {
         if !kind.is_apart || presence.lacks_key(state, kind.vault) {
             continue;
         }
@@ -418,20 +418,20 @@ pub fn choose(
         return None;
     }
     let mut places = vec![
-        Place::Anywhere,
-        Place::Host(worker.name.clone()),
-        Place::Host(worker.facts.host.clone()),
-        Place::Worker(worker.name.clone()),
+        JobLocation::Anywhere,
+        JobLocation::Host(worker.name.clone()),
+        JobLocation::Host(worker.facts.host.clone()),
+        JobLocation::Worker(worker.name.clone()),
     ];
     match presence.is_of_home() {
-        true => places.extend(state.awaited_machines().map(Place::Machine)),
-        false => places.extend(presence.machines().on(id).map(Place::Machine)),
+        true => places.extend(state.awaited_machines().map(JobLocation::Machine)),
+        false => places.extend(presence.machines().on(id).map(JobLocation::Machine)),
     }
     let holds_backups = presence.holds_backups(now_ms);
     // ◆ The same workers run the copy jobs that a failover waits for. So backups blocked by the failover must not block other jobs.
     // Backups that cannot reach their write quorum do not start either.
-    let is_held = |kind: &Kind| {
-        let is_backup = kind.reach == Reach::Written;
+    let is_held = |kind: &JobClass| {
+        let is_backup = kind.reach == StoreRequirement::Written;
         is_backup && (holds_backups || is_turning(state, kind.vault) || state.is_short(kind.vault, &[]))
     };
     let mut best: Option<Rank> = None;
@@ -512,38 +512,38 @@ pub fn explain(
     id: JobId,
     now: Time,
     now_ms: u64,
-) -> Option<Waiting> {
+) -> Option<WaitReason> {
     let job = state.jobs().get(&id)?;
     let JobState::Queued { not_before } = job.state else {
         return None;
     };
     if not_before > now {
-        return Some(Waiting::Until {
+        return Some(WaitReason::Until {
             time: not_before,
             after_failure: !job.attempts.is_empty(),
         });
     }
     if !window_is_open(state, plans, job, now) {
-        return Some(Waiting::Window);
+        return Some(WaitReason::Window);
     }
     if state.running_in(job.spec.vault) >= VAULT_JOBS_MAX {
-        return Some(Waiting::VaultBusy);
+        return Some(WaitReason::VaultBusy);
     }
     if state.running_in(job.spec.vault) > 0 && is_being_deleted(state, job.spec.vault) {
-        return Some(Waiting::Alone);
+        return Some(WaitReason::Alone);
     }
     if job.spec.work.reach().needs_key() && presence.lacks_key(state, job.spec.vault) {
-        return Some(Waiting::Key);
+        return Some(WaitReason::Key);
     }
-    let is_backup = job.spec.work.reach() == Reach::Written;
+    let is_backup = job.spec.work.reach() == StoreRequirement::Written;
     if is_backup && presence.holds_backups(now_ms) {
-        return Some(Waiting::Index);
+        return Some(WaitReason::Index);
     }
     if is_backup && is_turning(state, job.spec.vault) {
-        return Some(Waiting::FailOver);
+        return Some(WaitReason::FailOver);
     }
     if is_short_of_stores(state, job) {
-        return Some(Waiting::Stores);
+        return Some(WaitReason::Stores);
     }
     let mut workers = Vec::new();
     for (worker_id, worker) in state.workers().iter().filter(|(_, worker)| !worker.removed) {
@@ -558,10 +558,10 @@ pub fn explain(
         });
         match unfit {
             Some(unfit) => workers.push((worker.name.clone(), unfit)),
-            None => return Some(Waiting::Next),
+            None => return Some(WaitReason::Next),
         }
     }
-    Some(Waiting::NoWorker(workers))
+    Some(WaitReason::NoWorker(workers))
 }
 
 #[cfg(test)]

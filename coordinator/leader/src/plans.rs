@@ -7,7 +7,7 @@ use tresor_vocabulary::ids::PolicyId;
 use tresor_vocabulary::zone;
 
 use super::limits::LimitPlans;
-use crate::schedule::{Calendar, CalendarError, Compiled, Retention, RetentionError, Schedule, Windows};
+use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Retention, RetentionError, Schedule, Windows};
 use crate::state::State;
 use crate::state::command::PolicySpec;
 use crate::state::entry::Time;
@@ -42,7 +42,7 @@ impl PlanError {
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// None if the policy has no schedule.
-    pub calendar: Option<Compiled>,
+    pub calendar: Option<CompiledCalendar>,
     /// None keeps all points.
     pub retention: Option<Retention>,
     /// The time zone that defines its days and weeks.

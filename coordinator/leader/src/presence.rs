@@ -10,13 +10,13 @@ use prost::Message as _;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, MachineId, MemberId, PointId, VaultId, WorkerId};
 
-use super::capabilities::Skills;
-use super::capacity::Rooms;
-use super::group_barrier::Moments;
-use super::index_warmup::Forming;
-use super::inventory::{Seen, Sightings};
+use super::capabilities::Capabilities;
+use super::capacity::StoreCapacities;
+use super::group_barrier::GroupBarriers;
+use super::index_warmup::IndexWarmup;
+use super::inventory::{ReportedVm, VmInventory};
 use super::limits::{is_host_of, running};
-use super::shares::{Given, Said, Shared, Shares};
+use super::shares::{ReportedShare, ShareGrant, SharedLimit, Shares};
 use super::timing::Timing;
 use super::unfinished::Unfinished;
 use crate::state::State;
@@ -49,7 +49,7 @@ pub struct JobProgress {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Held {
+struct LeaseTimer {
     epoch: Epoch,
     until: u64,
     progress: JobProgress,
@@ -57,14 +57,14 @@ struct Held {
 
 /// An attempt's last reported progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LastHeard {
+pub struct LastProgress {
     pub at: u64,
     pub progress: JobProgress,
 }
 
 /// A worker's last heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heard {
+pub struct LastHeartbeat {
     pub life: [u8; 16],
     pub at: u64,
     /// Its wall clock minus ours, milliseconds.
@@ -72,7 +72,7 @@ pub struct Heard {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SaidLease {
+pub struct ReportedLease {
     pub job: JobId,
     /// The fencing token.
     pub epoch: Epoch,
@@ -88,10 +88,10 @@ pub struct BeatAnswer {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Presence {
-    workers: BTreeMap<WorkerId, Heard>,
-    leases: BTreeMap<JobId, Held>,
+    workers: BTreeMap<WorkerId, LastHeartbeat>,
+    leases: BTreeMap<JobId, LeaseTimer>,
     /// The last progress of ended attempts. The oldest are evicted.
-    ended: BTreeMap<Epoch, LastHeard>,
+    ended: BTreeMap<Epoch, LastProgress>,
     /// Expiry of the certificate that each worker last presented, in Unix seconds.
     certificates: BTreeMap<WorkerId, i64>,
     /// Vaults whose newest catalogue was truncated.
@@ -105,23 +105,23 @@ pub struct Presence {
     reports: BTreeMap<JobId, (Epoch, Arc<v1::Report>)>,
     shares: Shares,
     /// Whether index slots lack owners.
-    forming: Forming,
+    forming: IndexWarmup,
     timing: Timing,
     /// In an `Arc`, because the whole struct is cloned for every pass.
-    machines: Arc<Sightings>,
+    machines: Arc<VmInventory>,
     /// Barriers of consistency groups in progress.
-    pub moments: Moments,
+    pub moments: GroupBarriers,
     /// Free space in stores.
-    pub rooms: Rooms,
+    pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
     /// Each worker's features, with the incarnation that reported them.
-    skills: BTreeMap<WorkerId, ([u8; 16], Skills)>,
+    skills: BTreeMap<WorkerId, ([u8; 16], Capabilities)>,
     /// Workers whose last heartbeat shows that they cannot check stores.
     pub without_checks: BTreeSet<WorkerId>,
     /// Coordinators that lack a feature of this version or have not reported it, with the features that they have.
-    behind: BTreeMap<MemberId, Skills>,
+    behind: BTreeMap<MemberId, Capabilities>,
     /// Points that detached processes read for jobs unknown to the log.
     read: BTreeMap<WorkerId, BTreeSet<PointId>>,
     /// On a single-command node, the vaults in which the command wants garbage collection and replication.
@@ -220,21 +220,21 @@ impl Presence {
         Self {
             shares: Shares::of_new_leader(now, timing.lease_ms, entry),
             timing,
-            moments: Moments::of_new_leader(entry),
+            moments: GroupBarriers::of_new_leader(entry),
             began: now,
             ..Self::default()
         }
     }
 
     /// Records the features of this incarnation of a worker.
-    pub fn note_skills(&mut self, worker: WorkerId, life: [u8; 16], skills: Skills) {
+    pub fn note_skills(&mut self, worker: WorkerId, life: [u8; 16], skills: Capabilities) {
         self.skills.insert(worker, (life, skills));
     }
 
     /// The features that a worker's current incarnation has reported. A standalone node's worker has all of them.
-    pub fn skills_of(&self, state: &State, worker: WorkerId) -> Skills {
+    pub fn skills_of(&self, state: &State, worker: WorkerId) -> Capabilities {
         if self.is_of_home {
-            return Skills::ALL;
+            return Capabilities::ALL;
         }
         let life = state.workers().get(&worker).and_then(|row| row.life);
         let said = self.skills.get(&worker).filter(|(said, _)| Some(*said) == life);
@@ -243,13 +243,13 @@ impl Presence {
 
     /// Whether a worker supports all features that this cluster uses.
     pub fn is_skilled(&self, state: &State, worker: WorkerId) -> bool {
-        self.skills_of(state, worker).covers(Skills::used(state))
+        self.skills_of(state, worker).covers(Capabilities::used(state))
     }
 
     /// Whether a worker's current incarnation is known to lack a feature that this cluster uses. False before its first heartbeat.
     pub fn is_outdated(&self, state: &State, worker: WorkerId) -> bool {
-        let needed = Skills::used(state);
-        if needed == Skills::default() {
+        let needed = Capabilities::used(state);
+        if needed == Capabilities::default() {
             return false;
         }
         let life = state.workers().get(&worker).and_then(|row| row.life);
@@ -257,12 +257,12 @@ impl Presence {
         is_heard && !self.skills_of(state, worker).covers(needed)
     }
 
-    pub fn note_behind(&mut self, members: BTreeMap<MemberId, Skills>) {
+    pub fn note_behind(&mut self, members: BTreeMap<MemberId, Capabilities>) {
         self.behind = members;
     }
 
     /// Coordinators that lack a needed feature, or have not reported it.
-    pub fn behind(&self, needed: Skills) -> impl Iterator<Item = MemberId> {
+    pub fn behind(&self, needed: Capabilities) -> impl Iterator<Item = MemberId> {
         let behind = self.behind.iter().filter(move |(_, skills)| !skills.covers(needed));
         behind.map(|(id, _)| *id)
     }
@@ -293,7 +293,7 @@ impl Presence {
     }
 
     /// Replaces the full list of VMs that a worker sees.
-    pub fn note_machines(&mut self, state: &State, worker: WorkerId, machines: BTreeMap<MachineId, Seen>) {
+    pub fn note_machines(&mut self, state: &State, worker: WorkerId, machines: BTreeMap<MachineId, ReportedVm>) {
         let is_there = |worker: WorkerId| state.workers().get(&worker).is_some_and(|row| !row.removed);
         if self.machines.are(worker, &machines) && self.machines.workers().all(is_there) {
             return;
@@ -303,7 +303,7 @@ impl Presence {
         known.note(worker, machines);
     }
 
-    pub fn machines(&self) -> &Sightings {
+    pub fn machines(&self) -> &VmInventory {
         &self.machines
     }
 
@@ -337,9 +337,9 @@ impl Presence {
         state: &State,
         worker: WorkerId,
         life: [u8; 16],
-        said: &BTreeMap<LimitSubject, Said>,
+        said: &BTreeMap<LimitSubject, ReportedShare>,
         now: u64,
-    ) -> BTreeMap<LimitSubject, Given> {
+    ) -> BTreeMap<LimitSubject, ShareGrant> {
         let Some(row) = state.workers().get(&worker) else {
             return BTreeMap::new();
         };
@@ -351,7 +351,7 @@ impl Presence {
         shared
             .map(|(subject, limit)| {
                 let jobs = running(state, subject);
-                let shared = Shared {
+                let shared = SharedLimit {
                     subject,
                     since: limit.since,
                     jobs: &jobs,
@@ -383,7 +383,7 @@ impl Presence {
 
     /// Records a worker's heartbeat.
     pub fn hear(&mut self, worker: WorkerId, life: [u8; 16], clock_ms: i64, now: u64) {
-        let heard = Heard {
+        let heard = LastHeartbeat {
             life,
             at: now,
             clock_ms,
@@ -397,7 +397,7 @@ impl Presence {
         state: &State,
         worker: WorkerId,
         life: [u8; 16],
-        said: &[SaidLease],
+        said: &[ReportedLease],
         now: u64,
     ) -> BeatAnswer {
         let mut answer = BeatAnswer::default();
@@ -413,7 +413,7 @@ impl Presence {
             }
             let before = self.leases.insert(
                 lease.job,
-                Held {
+                LeaseTimer {
                     epoch: lease.epoch,
                     until: now + self.timing.lease_ms,
                     progress: lease.progress.clone(),
@@ -442,7 +442,7 @@ impl Presence {
                 Some(held) if held.epoch == attempt.epoch => held,
                 other => {
                     other.into_iter().for_each(|held| self.note_ended(held));
-                    Held {
+                    LeaseTimer {
                         epoch: attempt.epoch,
                         until: now + self.timing.lease_ms,
                         progress: JobProgress::default(),
@@ -465,12 +465,12 @@ impl Presence {
         expired
     }
 
-    fn note_ended(&mut self, held: Held) {
+    fn note_ended(&mut self, held: LeaseTimer) {
         // The attempt never reported progress, so there is nothing to keep.
         if held.progress.stage.is_empty() {
             return;
         }
-        let last = LastHeard {
+        let last = LastProgress {
             at: held.until.saturating_sub(self.timing.lease_ms),
             progress: held.progress,
         };
@@ -481,11 +481,11 @@ impl Presence {
     }
 
     /// The last reported progress of an attempt, running or ended.
-    pub fn last_heard(&self, job: JobId, epoch: Epoch) -> Option<LastHeard> {
+    pub fn last_heard(&self, job: JobId, epoch: Epoch) -> Option<LastProgress> {
         let running = self.leases.get(&job).filter(|held| held.epoch == epoch);
         let running = running
             .filter(|held| !held.progress.stage.is_empty())
-            .map(|held| LastHeard {
+            .map(|held| LastProgress {
                 at: held.until.saturating_sub(self.timing.lease_ms),
                 progress: held.progress.clone(),
             });
@@ -493,7 +493,7 @@ impl Presence {
     }
 
     /// A worker's last heartbeat.
-    pub fn heard(&self, worker: WorkerId) -> Option<Heard> {
+    pub fn heard(&self, worker: WorkerId) -> Option<LastHeartbeat> {
         self.workers.get(&worker).copied()
     }
 

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
-use super::inventory::Seen;
+use super::inventory::ReportedVm;
 use super::presence::Presence;
-use crate::state::command::{Command, ItemSpec, MachineAt, MachineSpec, RuleSpec};
+use crate::state::command::{Command, ItemSpec, MachineSpec, RuleSpec, VmLocator};
 use crate::state::entry::Time;
 use crate::state::rows::Worker;
 use crate::state::rules::Rule;
@@ -22,7 +22,7 @@ const NAME_MAX: usize = 255;
 
 /// The protection status of a VM that a worker sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ProtectionStatus {
     /// The VM was never protected or unprotected.
     New,
     Protected(ItemId),
@@ -30,8 +30,8 @@ pub enum Standing {
     Unprotected,
 }
 
-impl Standing {
-    pub fn of(state: &State, machine: MachineId, seen: &Seen, worker: &Worker) -> Self {
+impl ProtectionStatus {
+    pub fn of(state: &State, machine: MachineId, seen: &ReportedVm, worker: &Worker) -> Self {
         if let Some(item) = state.protected_machine(machine) {
             return Self::Protected(item);
         }
@@ -61,7 +61,9 @@ pub fn machines_of_files(state: &State, presence: &Presence, item: ItemId) -> Ve
     }
     let of_item = presence.machines().all().filter(|(machine, at, seen)| {
         let worker = state.workers().get(at);
-        worker.is_some_and(|worker| Standing::of(state, *machine, seen, worker) == Standing::Protected(item))
+        worker.is_some_and(|worker| {
+            ProtectionStatus::of(state, *machine, seen, worker) == ProtectionStatus::Protected(item)
+        })
     });
     of_item.map(|(machine, ..)| machine).collect()
 }
@@ -72,7 +74,11 @@ fn is_host(host: &str, worker: &Worker) -> bool {
 }
 
 /// The first rule that matches a VM. `rules` must be in evaluation order.
-pub fn matching<'r>(rules: &[(&'r str, &'r Rule)], seen: &Seen, worker: &Worker) -> Option<(&'r str, &'r RuleSpec)> {
+pub fn matching<'r>(
+    rules: &[(&'r str, &'r Rule)],
+    seen: &ReportedVm,
+    worker: &Worker,
+) -> Option<(&'r str, &'r RuleSpec)> {
     let matches = |rule: &RuleSpec| {
         let mut wanted = rule.metadata.iter();
         is_host(&rule.host, worker)
@@ -120,7 +126,7 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
     }
     let due = presence.machines().all().filter_map(|(machine, worker, seen)| {
         let worker = state.workers().get(&worker)?;
-        if Standing::of(state, machine, seen, worker) != Standing::New {
+        if ProtectionStatus::of(state, machine, seen, worker) != ProtectionStatus::New {
             return None;
         }
         let (_, rule) = matching(&rules, seen, worker)?;
@@ -137,7 +143,7 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
                 allow_live: false,
                 allow_backing: false,
             },
-            machine: MachineSpec::new(MachineAt::Libvirt(machine)),
+            machine: MachineSpec::new(VmLocator::Libvirt(machine)),
             also: true,
         })
     });

@@ -40,7 +40,7 @@ pub(crate) type Holder = (WorkerId, [u8; 16]);
 
 /// A worker's heartbeat report about one limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Said {
+pub struct ReportedShare {
     /// The share that the worker enforces now.
     pub share: u32,
     /// The worker's number of tasks under the limit. 0 from workers that do not report it.
@@ -57,7 +57,7 @@ struct Holding {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Shared<'a> {
+pub struct SharedLimit<'a> {
     pub subject: &'a LimitSubject,
     pub since: u64,
     /// Running jobs under the limit, per worker.
@@ -65,7 +65,7 @@ pub struct Shared<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Given {
+pub struct ShareGrant {
     /// The share that the worker must enforce from now on.
     pub share: u32,
     /// The worker is due more than this, but others still hold it. The worker should ask again soon.
@@ -84,9 +84,16 @@ pub(crate) struct Shares {
 
 impl Shares {
     /// Answers a worker's heartbeat. `lease` is the lease duration in milliseconds.
-    pub(crate) fn exchange(&mut self, shared: Shared<'_>, holder: Holder, said: Said, now: u64, lease: u64) -> Given {
+    pub(crate) fn exchange(
+        &mut self,
+        shared: SharedLimit<'_>,
+        holder: Holder,
+        said: ReportedShare,
+        now: u64,
+        lease: u64,
+    ) -> ShareGrant {
         let known_from = *self.known_from.get_or_insert(now + lease + MARGIN_MS);
-        let Shared { subject, since, jobs } = shared;
+        let SharedLimit { subject, since, jobs } = shared;
         let is_known = now >= known_from || self.began.is_some_and(|began| since > began);
         let held = self.held.entry(subject.clone()).or_default();
         held.retain(|_, holding| holding.until > now && (holding.share > 0 || holding.uses > 0));
@@ -110,7 +117,7 @@ impl Shares {
             until: now + lease + MARGIN_MS,
         };
         held.insert(holder, holding);
-        Given {
+        ShareGrant {
             share,
             is_pending: share < wanted,
         }
@@ -158,14 +165,20 @@ mod tests {
         LimitSubject::Store(String::from("s3://b"))
     }
 
-    fn ask(shares: &mut Shares, holder: Holder, has: u32, jobs: &BTreeMap<WorkerId, u64>, now: u64) -> Given {
-        let said = Said { share: has, uses: 0 };
+    fn ask(shares: &mut Shares, holder: Holder, has: u32, jobs: &BTreeMap<WorkerId, u64>, now: u64) -> ShareGrant {
+        let said = ReportedShare { share: has, uses: 0 };
         says(shares, holder, said, jobs, now)
     }
 
-    fn says(shares: &mut Shares, holder: Holder, said: Said, jobs: &BTreeMap<WorkerId, u64>, now: u64) -> Given {
+    fn says(
+        shares: &mut Shares,
+        holder: Holder,
+        said: ReportedShare,
+        jobs: &BTreeMap<WorkerId, u64>,
+        now: u64,
+    ) -> ShareGrant {
         let subject = store();
-        let shared = Shared {
+        let shared = SharedLimit {
             subject: &subject,
             since: 5,
             jobs,
@@ -244,7 +257,7 @@ mod tests {
                         let (sent, share) = (now, acting[worker].share(now));
                         now += late;
                         let id = (WorkerId(worker as u64), [0; 16]);
-                        let said = Said { share, uses: uses[worker] };
+                        let said = ReportedShare { share, uses: uses[worker] };
                         let given = says(&mut shares, id, said, &jobs, now);
                         if is_answered {
                             acting[worker] = Acting { share: given.share, until: sent + LEASE };
@@ -269,7 +282,7 @@ mod tests {
         let (holder, helper) = ((WorkerId(1), [0; 16]), (WorkerId(2), [0; 16]));
         let jobs = BTreeMap::from([(holder.0, 1)]);
         let mut says = |holder, share, uses| {
-            let given = super::tests::says(&mut shares, holder, Said { share, uses }, &jobs, 100_000);
+            let given = super::tests::says(&mut shares, holder, ReportedShare { share, uses }, &jobs, 100_000);
             (given.share, given.is_pending)
         };
         assert_eq!(says(holder, 0, 1), (WHOLE, false), "a job is not counted twice");

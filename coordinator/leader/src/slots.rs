@@ -1,4 +1,4 @@
-//! Assigns index slots to workers. [`plan`] is pure, and [`Moves`] is the leader's memory between two plans.
+//! Assigns index slots to workers. [`plan`] is pure, and [`SlotBalancer`] is the leader's memory between two plans.
 //!
 //! Unowned slots are granted at once. A restarted worker gets its slots back with all their data. Slots of a dead, removed or missing
 //! worker go to the workers with the fewest. Slots of a live owner move only to rebalance, after a worker joins or drains.
@@ -46,7 +46,7 @@ pub(crate) const LACKS_MS: u64 = 10 * 60_000;
 pub(crate) const SETTLE_MS: i64 = 5000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stand {
+pub enum Liveness {
     /// The current incarnation sent a recent heartbeat, so the worker may get slots.
     Here,
     /// No recent heartbeat, or none yet to this leader. The worker keeps its slots.
@@ -58,13 +58,13 @@ pub enum Stand {
 /// A worker that serves index slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Server {
-    pub stand: Stand,
+    pub stand: Liveness,
     /// The worker should own no slots: it drains, or reaches fewer stores than others.
     pub drained: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Owned {
+pub struct SlotOwnership {
     pub worker: WorkerId,
     /// Whether the owner's current incarnation was granted this slot, and it needs no rebuild. Otherwise the slot is not properly served.
     pub(crate) is_live: bool,
@@ -112,13 +112,13 @@ fn hand_out(slots: impl IntoIterator<Item = u16>, gets: BTreeMap<WorkerId, usize
 
 /// Assigns the slots `0..count`, in a few steps per slot and worker. `owned` has the slots with an owner.
 /// `servers` has the workers that serve slots and are not removed.
-pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerId, Server>) -> Plan {
+pub fn plan(count: u16, owned: &BTreeMap<u16, SlotOwnership>, servers: &BTreeMap<WorkerId, Server>) -> Plan {
     // All workers that should own slots, as far as the leader knows. Only those that are online get slots now.
     let shares_in = |id: &WorkerId| {
         let server = servers.get(id);
-        server.is_some_and(|server| server.stand != Stand::Dead && !server.drained)
+        server.is_some_and(|server| server.stand != Liveness::Dead && !server.drained)
     };
-    let is_here = |id: &WorkerId| servers.get(id).is_some_and(|server| server.stand == Stand::Here);
+    let is_here = |id: &WorkerId| servers.get(id).is_some_and(|server| server.stand == Liveness::Here);
     let anyone_gets = servers.keys().any(|id| shares_in(id) && is_here(id));
     let mut loads: BTreeMap<WorkerId, usize> = servers.keys().filter(|id| shares_in(id)).map(|id| (*id, 0)).collect();
     let mut at_once = Vec::new();
@@ -132,7 +132,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
             continue;
         };
         let id = owner.worker;
-        let is_dead = servers.get(&id).is_none_or(|server| server.stand == Stand::Dead);
+        let is_dead = servers.get(&id).is_none_or(|server| server.stand == Liveness::Dead);
         if shares_in(&id) {
             *loads.entry(id).or_insert(0) += 1;
             if !owner.is_live && is_here(&id) {
@@ -193,7 +193,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
 
 /// The leader's rebalancing state. A new leader starts empty: it gives every worker a full lease term, and may send a batch at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Moves {
+pub struct SlotBalancer {
     /// When this leader began tracking, by its monotonic clock.
     since: Option<u64>,
     granted_at: Option<u64>,
@@ -209,7 +209,7 @@ pub struct Moves {
     count: Option<u16>,
 }
 
-impl Moves {
+impl SlotBalancer {
     /// Resets the state for a new term.
     pub fn begin(&mut self, now_ms: u64) {
         *self = Self {
@@ -239,9 +239,9 @@ impl Moves {
         let since = self.since.unwrap_or(now_ms);
         let heard = presence.heard(id).map_or(since, |heard| heard.at.max(since));
         let stand = match () {
-            () if presence.is_present(state, id, now_ms) => Stand::Here,
-            () if now_ms.saturating_sub(heard) < presence.timing().lease_ms => Stand::Quiet,
-            () => Stand::Dead,
+            () if presence.is_present(state, id, now_ms) => Liveness::Here,
+            () if now_ms.saturating_sub(heard) < presence.timing().lease_ms => Liveness::Quiet,
+            () => Liveness::Dead,
         };
         Some(Server {
             stand,
@@ -265,7 +265,7 @@ impl Moves {
             .collect();
         let mends = self.mended_at.is_none_or(|at| now_ms.saturating_sub(at) >= LACKS_MS);
         let rows = state.slots().iter().map(|(slot, row)| {
-            let owned = Owned {
+            let owned = SlotOwnership {
                 worker: row.worker,
                 // An incomplete slot is regranted to its owner, and starts empty.
                 is_live: lives.get(&row.worker) == Some(&Some(row.life)) && !(row.lacks && mends),
@@ -284,13 +284,13 @@ impl Moves {
         let servers: BTreeMap<WorkerId, (Server, Option<[u8; 16]>)> = rows
             .filter_map(|(id, row)| Some((*id, (self.server(state, presence, *id, now_ms)?, row.life))))
             .collect();
-        let may_have = |(server, _): &(Server, Option<[u8; 16]>)| server.stand != Stand::Dead && !server.drained;
+        let may_have = |(server, _): &(Server, Option<[u8; 16]>)| server.stand != Liveness::Dead && !server.drained;
         if !servers.values().any(may_have) {
             return false;
         }
         let answers = |slot: &&Slot| {
             let owner = servers.get(&slot.worker);
-            owner.is_some_and(|(server, life)| server.stand == Stand::Here && *life == Some(slot.life))
+            owner.is_some_and(|(server, life)| server.stand == Liveness::Here && *life == Some(slot.life))
         };
         state.slots().values().filter(answers).count() < usize::from(SLOTS)
     }
@@ -358,7 +358,7 @@ fn spare_who_reaches_less(state: &State, servers: &mut BTreeMap<WorkerId, Server
     let less = state.workers().iter().filter(|(_, row)| reaches_less(row));
     let less: BTreeSet<WorkerId> = less.map(|(id, _)| *id).collect();
     let may_have = |(id, server): (&WorkerId, &Server)| {
-        let may = !server.drained && server.stand != Stand::Dead;
+        let may = !server.drained && server.stand != Liveness::Dead;
         may && !less.contains(id)
     };
     if servers.iter().any(may_have) {

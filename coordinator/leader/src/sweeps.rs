@@ -15,15 +15,15 @@ use std::collections::BTreeSet;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
-use super::capabilities::{self, Skills};
+use super::capabilities::{self, Capabilities};
 use super::pass::DUE_MAX;
 use super::placement::reaches_store;
 use super::presence::Presence;
 use crate::state::State;
 use crate::state::command::{Command, JobSpec, SweepKind, SweepPart, SweepSpec, Work};
 use crate::state::entry::Time;
-use crate::state::rows::{FailedAt, VaultState};
-use crate::state::sweeps::{Cycle, Sweep};
+use crate::state::rows::{JobFailure, VaultState};
+use crate::state::sweeps::{Sweep, SweepRun};
 use crate::state::work::SweepJob;
 
 const HOUR: i64 = 3600 * 1000;
@@ -71,7 +71,7 @@ fn if_ready(state: &State, presence: &Presence, now_ms: u64, due: Vec<Command>) 
 
 /// Names of the coordinators and workers that have not reported support for pack lists. A cluster's first run waits for them.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
-    capabilities::unready(state, presence, Skills::FOR_LISTS, now_ms)
+    capabilities::unready(state, presence, Capabilities::FOR_LISTS, now_ms)
 }
 
 /// The next step of a vault's current run, or the start of a new run.
@@ -97,7 +97,7 @@ fn go_on(
     state: &State,
     presence: &Presence,
     vault: VaultId,
-    (row, cycle): (&Sweep, &Cycle),
+    (row, cycle): (&Sweep, &SweepRun),
     now: Time,
 ) -> Vec<Command> {
     let begin = cycle.begin;
@@ -131,14 +131,14 @@ fn go_on(
     }
     let parts = row.due().into_iter();
     let parts: Vec<SweepPart> = parts.filter(|part| state.open_part(vault, *part).is_none()).collect();
-    let is_cancelled = |failed: &FailedAt| failed.failure.kind == failure::Kind::Cancelled;
+    let is_cancelled = |failed: &JobFailure| failed.failure.kind == failure::Kind::Cancelled;
     let failed = cycle.failed.as_ref().filter(|_| !parts.is_empty());
     if let Some(failed) = failed.filter(|failed| !is_cancelled(failed) && !cycle.has_counted) {
         return end(&format!("job {} failed: {}", failed.job, failed.failure.message));
     }
     // ◆ Deletion by a committed list is retried however often it fails: the next run needs all objects of `moved/`.
     // A user who cancels a part wants a pause, but a single-command node cancels only leftovers.
-    let waits = |failed: &&FailedAt| !is_cancelled(failed) || !presence.is_of_one_command();
+    let waits = |failed: &&JobFailure| !is_cancelled(failed) || !presence.is_of_one_command();
     if let Some(failed) = failed.filter(|failed| failed.failure.kind == failure::Kind::Full) {
         // Queue no delayed job, so that newly deleted points can free space at once.
         let has_more = state

@@ -5,13 +5,13 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, PolicyId, 
 
 use super::certificates::used_certificates;
 use super::pass::{Cursor, EXPIRY_POINTS, catalogues_due, due_backups, expired_leases, expired_points};
-use super::placement::{Unfit, Waiting, choose, explain};
+use super::placement::{Unfit, WaitReason, choose, explain};
 use super::plans::Plans;
 use super::presence::{LEASE_MS, Presence, SILENT_MS};
 use crate::state::State;
 use crate::state::command::{
-    AdoptedPoint, Command, Completion, DiskSpec, Founding, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
-    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
+    AdoptedPoint, BootstrapSpec, Command, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
+    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
 use crate::state::entry::{Actor, Entry, Time};
 use crate::state::reply::Reply;
@@ -48,7 +48,7 @@ impl World {
             presence: Presence::default(),
             plans: Plans::default(),
         };
-        world.done(Command::Found(Founding {
+        world.done(Command::Found(BootstrapSpec {
             cluster: [9; 16],
             name: String::from("lab"),
             ca_certificate: Vec::new(),
@@ -111,9 +111,9 @@ impl World {
         }));
         let worker = self.worker(
             &format!("maker-of-{name}"),
-            WorkerFacts {
+            WorkerCapabilities {
                 permits: 1,
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
         );
         let epoch = self.lease(JobId(job), worker);
@@ -173,7 +173,7 @@ impl World {
         item
     }
 
-    fn worker(&mut self, name: &str, facts: WorkerFacts) -> WorkerId {
+    fn worker(&mut self, name: &str, facts: WorkerCapabilities) -> WorkerId {
         let worker = WorkerId(self.done(Command::AddWorker(WorkerSpec {
             name: name.to_owned(),
             token: None,
@@ -191,9 +191,9 @@ impl World {
     fn ready_worker(&mut self, name: &str) -> WorkerId {
         self.worker(
             name,
-            WorkerFacts {
+            WorkerCapabilities {
                 permits: 2,
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
         )
     }
@@ -252,7 +252,7 @@ impl World {
         choose(&self.state, &self.presence, &self.plans, worker, self.now, now_ms)
     }
 
-    fn explain(&self, job: JobId) -> Option<Waiting> {
+    fn explain(&self, job: JobId) -> Option<WaitReason> {
         explain(&self.state, &self.presence, &self.plans, job, self.now, 0)
     }
 
@@ -355,20 +355,20 @@ fn disks_labels_and_stores_decide_who_may_and_the_reasons_are_told() {
     let mut world = World::new();
     let item = world.item_at(10, VAULT, None, "host-b");
     let job = world.backup(item, VAULT);
-    assert_eq!(world.explain(job), Some(Waiting::NoWorker(vec![])));
+    assert_eq!(world.explain(job), Some(WaitReason::NoWorker(vec![])));
     let far = world.ready_worker("host-a");
     let blind = world.worker(
         "blind",
-        WorkerFacts {
+        WorkerCapabilities {
             permits: 1,
             stores: vec![String::from("s3://")],
             host: String::from("host-b"),
-            ..WorkerFacts::default()
+            ..WorkerCapabilities::default()
         },
     );
     assert_eq!(world.choose(far, 0), None);
     assert_eq!(world.choose(blind, 0), None);
-    let Some(Waiting::NoWorker(workers)) = world.explain(job) else {
+    let Some(WaitReason::NoWorker(workers)) = world.explain(job) else {
         panic!("{:?}", world.explain(job));
     };
     let host = Unfit::Host(String::from("host-b"));
@@ -378,7 +378,7 @@ fn disks_labels_and_stores_decide_who_may_and_the_reasons_are_told() {
         [(String::from("host-a"), host), (String::from("blind"), store)]
     );
     let near = world.ready_worker("host-b");
-    assert_eq!(world.explain(job), Some(Waiting::Next));
+    assert_eq!(world.explain(job), Some(WaitReason::Next));
     assert_eq!(world.choose(near, 0), Some(job));
     assert_eq!(world.choose(near, SILENT_MS), None, "not heard of for too long");
     world.done(Command::Drain {
@@ -424,9 +424,9 @@ fn another_life_of_a_worker_ends_what_its_earlier_one_had() {
     world.done(Command::Register {
         worker,
         life: [5; 16],
-        facts: WorkerFacts {
+        facts: WorkerCapabilities {
             permits: 2,
-            ..WorkerFacts::default()
+            ..WorkerCapabilities::default()
         },
         kept_life: None,
     });

@@ -11,17 +11,17 @@ use tresor_vocabulary::ids::{ItemId, VaultId};
 use super::outages::{self, Outages};
 use super::text::{OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
 use crate::lead::plans::Plans;
-use crate::schedule::{Calendar, CalendarError, Compiled, Schedule};
+use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Schedule};
 use crate::state::channels::{
-    Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, NOTES_MAX, Note, SENTENCE_MAX, Telling, Thing,
-    Told, ToldOf,
+    Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, MessageEntry, NOTES_MAX, NotificationBatch,
+    NotifiedKind, ReportKey, ReportRecord, SENTENCE_MAX,
 };
 use crate::state::entry::Time;
-use crate::state::rows::{FailedAt, Item, JobState, Vault};
+use crate::state::rows::{Item, JobFailure, JobState, Vault};
 use crate::state::work::Notice;
 use crate::state::{BATCH_MAX, State};
 use crate::store::ENTRY_BYTES_MAX;
-use crate::view::compliance::{Board, ItemState, count};
+use crate::view::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::view::convert::item_of;
 use crate::view::verdict::{self, verdict};
 
@@ -46,7 +46,7 @@ const NOTE_BYTES: usize = 64;
 const JOBS_MAX: usize = 200_000;
 
 /// Compiles a digest's schedule. Intervals count from `anchor`.
-pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<Compiled, CalendarError> {
+pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<CompiledCalendar, CalendarError> {
     let schedule: Schedule = digest.schedule.parse()?;
     let calendar = Calendar {
         schedule,
@@ -59,7 +59,7 @@ pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<Compiled, CalendarEr
 
 /// The compiled digest schedules, by channel.
 #[derive(Debug, Clone, Default)]
-pub struct Digests(BTreeMap<String, (u64, Option<Compiled>)>);
+pub struct Digests(BTreeMap<String, (u64, Option<CompiledCalendar>)>);
 
 impl Digests {
     pub fn refresh(&mut self, state: &State) {
@@ -87,20 +87,24 @@ impl Digests {
     }
 }
 
-struct Found {
+struct PendingNotice {
     /// The start of the grouping delay.
     since: Time,
     /// None if the event concerns all vaults.
     vault: Option<VaultId>,
-    note: Note,
-    told: Vec<(ToldOf, Option<Told>)>,
+    note: MessageEntry,
+    told: Vec<(ReportKey, Option<ReportRecord>)>,
     /// The counter under which a message tallies this event. Backups have none.
     counted: Option<&'static str>,
 }
 
-impl Found {
+impl PendingNotice {
     /// An event whose grouping delay starts at its note's time.
-    fn new(vault: impl Into<Option<VaultId>>, note: Note, told: Vec<(ToldOf, Option<Told>)>) -> Self {
+    fn new(
+        vault: impl Into<Option<VaultId>>,
+        note: MessageEntry,
+        told: Vec<(ReportKey, Option<ReportRecord>)>,
+    ) -> Self {
         Self {
             since: note.since,
             vault: vault.into(),
@@ -122,13 +126,19 @@ impl Found {
 /// The notifications due now, if any. `now` is the cluster's clock. Without `outages`, workers, coordinators and stores are not reported.
 ///
 /// Cost: scans every item, as a report does, and every job that ended within a day.
-pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Outages>, now: Time) -> Option<Telling> {
+pub fn due(
+    state: &State,
+    plans: &Plans,
+    digests: &Digests,
+    outages: Option<&Outages>,
+    now: Time,
+) -> Option<NotificationBatch> {
     if state.channels().is_empty() {
         return None;
     }
-    let board = Board::new(state, plans, now);
-    let mut found: BTreeMap<Cause, Vec<Found>> = BTreeMap::new();
-    let mut take = |cause: Cause, thing: Found| found.entry(cause).or_default().push(thing);
+    let board = ComplianceEvaluator::new(state, plans, now);
+    let mut found: BTreeMap<Cause, Vec<PendingNotice>> = BTreeMap::new();
+    let mut take = |cause: Cause, thing: PendingNotice| found.entry(cause).or_default().push(thing);
     // Jobs come before items: events truncated below must be found again, and job events would not be.
     look_at_jobs(state, now, &mut take);
     for (id, item) in state.items().iter().filter(|(_, item)| item.protected) {
@@ -141,7 +151,7 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
     for (id, vault) in state.vaults().iter() {
         told.extend(look_at_vault(state, *id, vault, now, &mut take));
     }
-    let mut telling = Telling {
+    let mut telling = NotificationBatch {
         seen: state.told_newest(),
         told,
         messages: Vec::new(),
@@ -149,7 +159,7 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
     };
     for (cause, mut things) in found {
         let oldest = things.iter().map(|thing| thing.since).min().unwrap_or(now);
-        let last = state.told().get(&ToldOf::Cause(cause)).map(|told| told.at);
+        let last = state.told().get(&ReportKey::Cause(cause)).map(|told| told.at);
         let is_quiet = last.is_some_and(|last| now.since(last) < QUIET_MS);
         if now.since(oldest) < GROUP_MS || is_quiet {
             continue;
@@ -172,7 +182,9 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
             }
         }
         telling.told.extend(things.into_iter().flat_map(|thing| thing.told));
-        telling.told.push((ToldOf::Cause(cause), Some(Told::new(now, 0, 0))));
+        telling
+            .told
+            .push((ReportKey::Cause(cause), Some(ReportRecord::new(now, 0, 0))));
     }
     for (name, channel) in state.channels().iter() {
         if let Some(at) = digests.due(name, channel, now) {
@@ -193,7 +205,7 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
 
 /// Drops notes until a message fits in `bytes`, but keeps at least one.
 fn fit(message: &mut Message, bytes: usize) {
-    let size = |note: &Note| {
+    let size = |note: &MessageEntry| {
         let texts = [&note.name, &note.vault, &note.policy, &note.why, &note.hint];
         NOTE_BYTES + texts.iter().map(|text| text.len()).sum::<usize>()
     };
@@ -210,12 +222,12 @@ fn fit(message: &mut Message, bytes: usize) {
 }
 
 /// Drops the reported problems of unprotected items and removed vaults, which need no recovery message.
-fn gone(state: &State) -> Vec<(ToldOf, Option<Told>)> {
+fn gone(state: &State) -> Vec<(ReportKey, Option<ReportRecord>)> {
     let is_protected = |id: &ItemId| state.items().get(id).is_some_and(|item| item.protected);
     let told = state.told().iter().map(|(of, _)| *of);
     let gone = told.filter(|of| match of {
-        ToldOf::Failing(id) | ToldOf::Late(id) => !is_protected(id),
-        ToldOf::Finding(id) => !state.vaults().contains(id),
+        ReportKey::Failing(id) | ReportKey::Late(id) => !is_protected(id),
+        ReportKey::Finding(id) => !state.vaults().contains(id),
         _ => false,
     });
     gone.take(GONE_MAX).map(|of| (of, None)).collect()
@@ -226,10 +238,10 @@ fn look_at_outages(
     state: &State,
     outages: &Outages,
     now: Time,
-    take: &mut impl FnMut(Cause, Found),
-) -> Vec<(ToldOf, Option<Told>)> {
-    let vault_of = |of: ToldOf| match of {
-        ToldOf::Store(vault, _) => Some(vault),
+    take: &mut impl FnMut(Cause, PendingNotice),
+) -> Vec<(ReportKey, Option<ReportRecord>)> {
+    let vault_of = |of: ReportKey| match of {
+        ReportKey::Store(vault, _) => Some(vault),
         _ => None,
     };
     let untold = outages.0.iter().filter(|(of, _)| !state.told().contains(of));
@@ -238,18 +250,22 @@ fn look_at_outages(
     let is_due = untold.clone().any(|(_, note)| now.since(note.since) >= GROUP_MS);
     for (of, note) in untold {
         if is_due && now.since(note.since) >= GROUP_MS / 4 {
-            let found = Found::new(vault_of(*of), note.clone(), vec![(*of, Some(Told::new(now, 0, 0)))]);
+            let found = PendingNotice::new(
+                vault_of(*of),
+                note.clone(),
+                vec![(*of, Some(ReportRecord::new(now, 0, 0)))],
+            );
             let counted = Some(OUTAGES);
-            take(Cause::Failure, Found { counted, ..found });
+            take(Cause::Failure, PendingNotice { counted, ..found });
         }
     }
     let mut gone = Vec::new();
-    let told = state.told().range(ToldOf::Newest..);
+    let told = state.told().range(ReportKey::Newest..);
     for (of, told) in told.filter(|(of, _)| of.is_outage() && !outages.0.contains_key(of)) {
         match outages::ended(state, *of, told.at) {
             Some(note) => take(
                 Cause::Recovery,
-                Found::new(vault_of(*of), note, vec![(*of, None)]).at_once(),
+                PendingNotice::new(vault_of(*of), note, vec![(*of, None)]).at_once(),
             ),
             None => gone.push((*of, None)),
         }
@@ -261,8 +277,8 @@ fn look_at_outages(
 /// before the last failure message up to a minute ago. A job's end has its proposal time, and may be applied less than a minute late.
 ///
 /// Catalogue jobs are skipped because the cluster repeats them. Claim jobs are skipped because the vault's creator waits for them.
-fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
-    let told = state.told().get(&ToldOf::Cause(Cause::Failure));
+fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, PendingNotice)) {
+    let told = state.told().get(&ReportKey::Cause(Cause::Failure));
     let told = told.map(|told| told.at.plus(-GROUP_MS));
     // Ignore failures from before the first channel existed.
     let heard = state.channels().iter().map(|(_, channel)| channel.since).min();
@@ -284,16 +300,16 @@ fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
         let failure = job.failure.as_ref().or(of_attempt);
         let why = failure.map_or("the reason is unknown", |failure| failure.message.as_str());
         let item = item_of(state, job).and_then(|item| state.items().get(&item));
-        let note = Note {
+        let note = MessageEntry {
             since: ended,
             job: id.0,
             why: sentence(&format!("{kind}: {why}")),
             hint: failure.map(|failure| sentence(&failure.hint)).unwrap_or_default(),
             ..item.map_or_else(|| vault_note(vault), |item| item_note(state, item))
         };
-        let found = Found {
+        let found = PendingNotice {
             counted: Some(counted),
-            ..Found::new(job.spec.vault, note, Vec::new())
+            ..PendingNotice::new(job.spec.vault, note, Vec::new())
         };
         take(Cause::Failure, found);
     }
@@ -301,13 +317,13 @@ fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
 
 fn look_at_item(
     state: &State,
-    board: &Board<'_>,
+    board: &ComplianceEvaluator<'_>,
     id: ItemId,
     item: &Item,
     now: Time,
-    take: &mut impl FnMut(Cause, Found),
+    take: &mut impl FnMut(Cause, PendingNotice),
 ) {
-    let (failing, late) = (ToldOf::Failing(id), ToldOf::Late(id));
+    let (failing, late) = (ReportKey::Failing(id), ReportKey::Late(id));
     let (told_failing, told_late) = (state.told().get(&failing), state.told().get(&late));
     let vault = item.spec.vault;
     let late_since = board.late_at(state, item).filter(|at| *at <= now);
@@ -316,10 +332,10 @@ fn look_at_item(
         Some(failed) if item.failures > 0 => {
             let is_new = told_failing.is_none_or(|told| told.number != failed.job.0 && now.since(told.at) >= REPEAT_MS);
             if is_new {
-                let told = vec![(failing, Some(Told::new(now, failed.job.0, 0)))];
+                let told = vec![(failing, Some(ReportRecord::new(now, failed.job.0, 0)))];
                 take(
                     Cause::Failure,
-                    Found::new(vault, failing_note(state, item, failed), told),
+                    PendingNotice::new(vault, failing_note(state, item, failed), told),
                 );
             }
         }
@@ -329,8 +345,8 @@ fn look_at_item(
     match late_since {
         Some(since) if told_late.is_none() => {
             let note = late_note(state, board, item, since);
-            let told = vec![(late, Some(Told::new(now, 0, 0)))];
-            take(Cause::Late, Found::new(vault, note, told));
+            let told = vec![(late, Some(ReportRecord::new(now, 0, 0)))];
+            take(Cause::Late, PendingNotice::new(vault, note, told));
         }
         None if told_late.is_some() => ended.push(late),
         _ => {}
@@ -341,7 +357,7 @@ fn look_at_item(
         return;
     }
     let since = told_failing.into_iter().chain(told_late).map(|told| told.at).min();
-    let note = Note {
+    let note = MessageEntry {
         since: since.unwrap_or(now),
         why: match item.last_success {
             Some(last) if Some(last) >= since => format!("backed up again at {last}"),
@@ -349,12 +365,12 @@ fn look_at_item(
         },
         ..item_note(state, item)
     };
-    let found = Found {
+    let found = PendingNotice {
         since: item
             .last_success
             .filter(|last| Some(*last) >= since)
             .unwrap_or_default(),
-        ..Found::new(vault, note, ended.into_iter().map(|of| (of, None)).collect())
+        ..PendingNotice::new(vault, note, ended.into_iter().map(|of| (of, None)).collect())
     };
     take(Cause::Recovery, found);
 }
@@ -365,14 +381,14 @@ fn look_at_vault(
     id: VaultId,
     vault: &Vault,
     now: Time,
-    take: &mut impl FnMut(Cause, Found),
-) -> Option<(ToldOf, Option<Told>)> {
-    let of = ToldOf::Finding(id);
+    take: &mut impl FnMut(Cause, PendingNotice),
+) -> Option<(ReportKey, Option<ReportRecord>)> {
+    let of = ReportKey::Finding(id);
     let told = state.told().get(&of);
     let harmed = state.points_in(id).harmed;
     let verified = state.found_wrong(id);
     let job = verified.map_or(0, |verified| verified.job.0);
-    let mut note = Note {
+    let mut note = MessageEntry {
         since: verified.map_or(now, |verified| verified.at),
         job,
         count: harmed,
@@ -390,46 +406,49 @@ fn look_at_vault(
         // Only a later job is news. The current result may be the remainder of what an earlier job reported.
         let is_new = told.is_none_or(|told| harmed > told.count || job > told.number);
         if is_new {
-            let told = vec![(of, Some(Told::new(now, job, harmed)))];
-            take(Cause::Finding, Found::new(id, note, told).at_once());
+            let told = vec![(of, Some(ReportRecord::new(now, job, harmed)))];
+            take(Cause::Finding, PendingNotice::new(id, note, told).at_once());
             return None;
         }
         let told = told.filter(|told| harmed < told.count)?;
-        return Some((of, Some(Told { count: harmed, ..*told })));
+        return Some((of, Some(ReportRecord { count: harmed, ..*told })));
     }
     if let Some(told) = told {
         note.since = told.at;
         note.why = String::from("there is no known damage any more");
         note.hint = String::new();
-        take(Cause::Recovery, Found::new(id, note, vec![(of, None)]).at_once());
+        take(
+            Cause::Recovery,
+            PendingNotice::new(id, note, vec![(of, None)]).at_once(),
+        );
     }
     None
 }
 
-fn vault_note(vault: &Vault) -> Note {
-    Note {
-        thing: Thing::Vault,
+fn vault_note(vault: &Vault) -> MessageEntry {
+    MessageEntry {
+        thing: NotifiedKind::Vault,
         name: vault.spec.name.clone(),
         vault: vault.spec.name.clone(),
-        ..Note::default()
+        ..MessageEntry::default()
     }
 }
 
-fn item_note(state: &State, item: &Item) -> Note {
+fn item_note(state: &State, item: &Item) -> MessageEntry {
     let vault = state.vaults().get(&item.spec.vault);
     let policy = item.spec.policy.and_then(|policy| state.policies().get(&policy));
-    Note {
-        thing: Thing::Item,
+    MessageEntry {
+        thing: NotifiedKind::Item,
         name: item.spec.name.clone(),
         vault: vault.map(|vault| vault.spec.name.clone()).unwrap_or_default(),
         policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
         last_good: item.last_success,
-        ..Note::default()
+        ..MessageEntry::default()
     }
 }
 
-fn failing_note(state: &State, item: &Item, failed: &FailedAt) -> Note {
-    Note {
+fn failing_note(state: &State, item: &Item, failed: &JobFailure) -> MessageEntry {
+    MessageEntry {
         since: failed.time,
         job: failed.job.0,
         count: u64::from(item.failures),
@@ -439,8 +458,8 @@ fn failing_note(state: &State, item: &Item, failed: &FailedAt) -> Note {
     }
 }
 
-fn late_note(state: &State, board: &Board<'_>, item: &Item, since: Time) -> Note {
-    Note {
+fn late_note(state: &State, board: &ComplianceEvaluator<'_>, item: &Item, since: Time) -> MessageEntry {
+    MessageEntry {
         since,
         why: sentence(&board.late_because(state, item, since)),
         ..item_note(state, item)
@@ -466,7 +485,7 @@ fn is_for(channel: &ChannelSpec, vault: VaultId) -> bool {
 }
 
 /// The message of a cause for one channel, if the channel subscribes to any of the events.
-fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> Option<Message> {
+fn message(cause: Cause, channel: &ChannelSpec, things: &[PendingNotice], now: Time) -> Option<Message> {
     if !channel.on.contains(&cause) {
         return None;
     }
@@ -478,7 +497,7 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> 
         *counts.entry(word).or_default() += 1;
     }
     let mut notes = things.map(|thing| &thing.note);
-    let named: Vec<Note> = notes.by_ref().take(NOTES_MAX).cloned().collect();
+    let named: Vec<MessageEntry> = notes.by_ref().take(NOTES_MAX).cloned().collect();
     let message = Message {
         cause,
         at: now,
@@ -493,11 +512,11 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> 
 }
 
 /// Builds a channel's digest: the status of its items, and the backups between the previous digest and `at`.
-fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Time) -> Message {
+fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at: Time, now: Time) -> Message {
     let spec = &channel.spec;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut by_state = tresor_proto::v1::ItemCounts::default();
-    let mut wrong: Vec<Note> = Vec::new();
+    let mut wrong: Vec<MessageEntry> = Vec::new();
     let mut more = 0;
     for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
         let Some(item) = state.items().get(&id).filter(|item| is_for(spec, item.spec.vault)) else {

@@ -12,11 +12,11 @@ use tokio::net::UdpSocket;
 use tresor_vocabulary::causes::chain;
 
 use super::secret::Secret;
-use super::send::{CONNECT_TIME, Letter, NotTaken};
+use super::send::{CONNECT_TIME, DeliveryError, OutgoingMessage};
 use super::text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum TlsMode {
     /// Implicit TLS.
     Tls,
     /// Mandatory STARTTLS.
@@ -27,7 +27,7 @@ pub enum Way {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    pub way: Way,
+    pub way: TlsMode,
     pub host: String,
     pub port: u16,
     /// None disables authentication.
@@ -48,9 +48,9 @@ impl Server {
     pub fn read(text: &str) -> Result<Self, ServerError> {
         let url = url::Url::parse(text.trim()).map_err(|_| ServerError::Form)?;
         let (way, port) = match url.scheme() {
-            "smtps" => (Way::Tls, 465),
-            "smtp" => (Way::StartTls, 587),
-            "smtp+plain" => (Way::Plain, 25),
+            "smtps" => (TlsMode::Tls, 465),
+            "smtp" => (TlsMode::StartTls, 587),
+            "smtp+plain" => (TlsMode::Plain, 25),
             _ => return Err(ServerError::Form),
         };
         if url.password().is_some() {
@@ -66,7 +66,7 @@ impl Server {
         // A user may be an address, whose `@` is written directly or as a percent code.
         let user = url.username().replace("%40", "@").replace("%2B", "+");
         let user = Some(user).filter(|user| !user.is_empty());
-        if user.is_some() && way == Way::Plain {
+        if user.is_some() && way == TlsMode::Plain {
             return Err(ServerError::UserWithoutTls);
         }
         Ok(Self {
@@ -78,9 +78,9 @@ impl Server {
     }
 }
 
-fn mailbox(text: &str) -> Result<Mailbox, NotTaken> {
+fn mailbox(text: &str) -> Result<Mailbox, DeliveryError> {
     text.parse()
-        .map_err(|error| NotTaken::new(format!("{text} is not a mail address: {error}"), true))
+        .map_err(|error| DeliveryError::new(format!("{text} is not a mail address: {error}"), true))
 }
 
 /// Whether a text is a mail address, with or without a display name.
@@ -88,8 +88,8 @@ pub fn is_address(text: &str) -> bool {
     text.parse::<Mailbox>().is_ok()
 }
 
-fn compose(to: &[String], from: &str, letter: &Letter) -> Result<lettre::Message, NotTaken> {
-    let broken = |error: lettre::error::Error| NotTaken::new(format!("could not write the mail: {error}"), true);
+fn compose(to: &[String], from: &str, letter: &OutgoingMessage) -> Result<lettre::Message, DeliveryError> {
+    let broken = |error: lettre::error::Error| DeliveryError::new(format!("could not write the mail: {error}"), true);
     let from = mailbox(from)?;
     let domain = Address::domain(&from.email).to_owned();
     let subject = format!("[{}] {}", letter.head.cluster_name, letter.title());
@@ -157,19 +157,19 @@ pub(super) async fn send(
     from: &str,
     server: &str,
     secret: &Secret,
-    letter: &Letter,
-) -> Result<String, NotTaken> {
+    letter: &OutgoingMessage,
+) -> Result<String, DeliveryError> {
     let server = Server::read(server);
-    let server = server.map_err(|error| NotTaken::new(format!("the mail server's URL {error}"), true))?;
+    let server = server.map_err(|error| DeliveryError::new(format!("the mail server's URL {error}"), true))?;
     let mail = compose(to, from, letter)?;
     let tls = |host: &str| {
         TlsParameters::new(host.to_owned())
-            .map_err(|error| NotTaken::unclear(format!("could not prepare TLS: {}", chain(&error))))
+            .map_err(|error| DeliveryError::unclear(format!("could not prepare TLS: {}", chain(&error))))
     };
     let tls = match server.way {
-        Way::Tls => Tls::Wrapper(tls(&server.host)?),
-        Way::StartTls => Tls::Required(tls(&server.host)?),
-        Way::Plain => Tls::None,
+        TlsMode::Tls => Tls::Wrapper(tls(&server.host)?),
+        TlsMode::StartTls => Tls::Required(tls(&server.host)?),
+        TlsMode::Plain => Tls::None,
     };
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let mut transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&server.host)
@@ -185,7 +185,7 @@ pub(super) async fn send(
             let words: Vec<&str> = answer.message().collect();
             Ok(format!("SMTP {}: {}", answer.code(), words.join(" ")))
         }
-        Err(error) => Err(NotTaken::new(chain(&error), error.is_permanent())),
+        Err(error) => Err(DeliveryError::new(chain(&error), error.is_permanent())),
     }
 }
 
@@ -225,8 +225,8 @@ mod tests {
             stream.write_all(b"421 not now\r\n").await.unwrap();
             line
         });
-        let letter = Letter {
-            head: super::super::text::Letterhead {
+        let letter = OutgoingMessage {
+            head: super::super::text::MessageHeader {
                 cluster: String::new(),
                 cluster_name: String::from("prod"),
                 channel: String::from("ops"),
@@ -255,9 +255,9 @@ mod tests {
         let read = |text: &str| Server::read(text).unwrap();
         assert_eq!(read("smtps://ops@mail.example.org").port, 465);
         let server = read("smtp://ops%40example.org@mail.example.org:2525");
-        assert_eq!((server.way, server.port), (Way::StartTls, 2525));
+        assert_eq!((server.way, server.port), (TlsMode::StartTls, 2525));
         assert_eq!(server.user.as_deref(), Some("ops@example.org"));
-        assert_eq!(read("smtp+plain://localhost").way, Way::Plain);
+        assert_eq!(read("smtp+plain://localhost").way, TlsMode::Plain);
         assert_eq!(Server::read("smtps://ops:pw@mail"), Err(ServerError::Password));
         assert_eq!(Server::read("smtp+plain://ops@mail"), Err(ServerError::UserWithoutTls));
         for wrong in ["mail.example.org", "http://mail", "smtps://", "smtp://mail/path"] {

@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::hex;
 
 use super::mail;
 use super::secret::Secret;
-use super::text::{self, Letterhead, TEST, TEST_TITLE};
+use super::text::{self, MessageHeader, TEST, TEST_TITLE};
 use crate::decide::sentence;
 use crate::state::channels::{ChannelSpec, Message, Target};
 
@@ -27,14 +27,14 @@ const SIGNATURE_HEADER: &str = "X-Tresor-Signature";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct NotTaken {
+pub struct DeliveryError {
     /// The reason, with secrets redacted.
     pub why: String,
     /// The receiver rejected the message permanently.
     pub(crate) is_refusal: bool,
 }
 
-impl NotTaken {
+impl DeliveryError {
     pub(super) fn new(why: impl Into<String>, is_refusal: bool) -> Self {
         let why = why.into();
         Self { why, is_refusal }
@@ -46,15 +46,15 @@ impl NotTaken {
 }
 
 #[derive(Debug, Clone)]
-pub struct Letter {
-    pub head: Letterhead,
+pub struct OutgoingMessage {
+    pub head: MessageHeader,
     /// Lets the receiver detect duplicates.
     pub id: String,
     pub message: Message,
     pub is_test: bool,
 }
 
-impl Letter {
+impl OutgoingMessage {
     fn event(&self) -> &'static str {
         if self.is_test { TEST } else { self.message.cause.text() }
     }
@@ -68,7 +68,7 @@ impl Letter {
 }
 
 /// Sends a message, and returns the receiver's response. Ends within `WHOLE_TIME`.
-pub async fn send(channel: &ChannelSpec, secret: &Secret, letter: &Letter) -> Result<String, NotTaken> {
+pub async fn send(channel: &ChannelSpec, secret: &Secret, letter: &OutgoingMessage) -> Result<String, DeliveryError> {
     let sent = async {
         match &channel.target {
             Target::Webhook { .. } => {
@@ -86,10 +86,10 @@ pub async fn send(channel: &ChannelSpec, secret: &Secret, letter: &Letter) -> Re
     };
     let answer = tokio::time::timeout(WHOLE_TIME, sent).await.unwrap_or_else(|_| {
         let why = format!("no answer within {} s", WHOLE_TIME.as_secs());
-        Err(NotTaken::unclear(why))
+        Err(DeliveryError::unclear(why))
     });
     let clean = |text: String| sentence(&secret.redact(&text));
-    answer.map(clean).map_err(|error| NotTaken {
+    answer.map(clean).map_err(|error| DeliveryError {
         why: clean(error.why),
         ..error
     })
@@ -102,9 +102,14 @@ pub(crate) fn signature(key: &str, body: &[u8]) -> String {
     format!("sha256={}", hex(tag.as_ref()))
 }
 
-async fn post(secret: &Secret, letter: &Letter, body: Vec<u8>, is_signed: bool) -> Result<String, NotTaken> {
+async fn post(
+    secret: &Secret,
+    letter: &OutgoingMessage,
+    body: Vec<u8>,
+    is_signed: bool,
+) -> Result<String, DeliveryError> {
     // reqwest's errors contain the URL, and ours is secret.
-    let unclear = |error: reqwest::Error| NotTaken::unclear(chain(&error.without_url()));
+    let unclear = |error: reqwest::Error| DeliveryError::unclear(chain(&error.without_url()));
     // One client per message: messages are rare, and the host's certificates may change. Redirects are off, as they could leak a token.
     let client = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIME)
@@ -141,9 +146,12 @@ async fn post(secret: &Secret, letter: &Letter, body: Vec<u8>, is_signed: bool) 
         return Ok(said);
     }
     if status.is_redirection() {
-        return Err(NotTaken::new(format!("{said}; Tresor does not follow redirects"), true));
+        return Err(DeliveryError::new(
+            format!("{said}; Tresor does not follow redirects"),
+            true,
+        ));
     }
     // 408, 425 and 429 are retryable, like 5xx.
     let is_patience = matches!(status.as_u16(), 408 | 425 | 429);
-    Err(NotTaken::new(said, status.is_client_error() && !is_patience))
+    Err(DeliveryError::new(said, status.is_client_error() && !is_patience))
 }

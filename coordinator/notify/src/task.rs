@@ -12,15 +12,15 @@ use tresor_vocabulary::ids::hex;
 use super::decide::{Digests, due};
 use super::outages::Outages;
 use super::secret::Secret;
-use super::send::{self, Letter, NotTaken};
-use super::text::{self, Letterhead};
+use super::send::{self, DeliveryError, OutgoingMessage};
+use super::text::{self, MessageHeader};
 use crate::clocks::Clock;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::node::{Handle, NodeError};
 use crate::security::ClusterKey;
 use crate::state::State;
-use crate::state::channels::{Channel, Parcel, SendOutcome};
+use crate::state::channels::{Channel, OutboxMessage, SendOutcome};
 use crate::state::command::Command;
 use crate::state::conditions::CONDITIONS_FORM;
 use crate::state::entry::{Actor, Time};
@@ -36,8 +36,14 @@ pub(crate) const KEPT_MS: i64 = 24 * 3600 * 1000;
 const REFUSED_MAX: u32 = 3;
 
 /// The outcome to log after a delivery attempt. `refused` is how often the receiver rejected the message before. Pure.
-pub fn outcome(sent: Result<(), NotTaken>, channel: &Channel, parcel: &Parcel, refused: u32, now: Time) -> SendOutcome {
-    let Err(NotTaken { why: error, is_refusal }) = sent else {
+pub fn outcome(
+    sent: Result<(), DeliveryError>,
+    channel: &Channel,
+    parcel: &OutboxMessage,
+    refused: u32,
+    now: Time,
+) -> SendOutcome {
+    let Err(DeliveryError { why: error, is_refusal }) = sent else {
         return SendOutcome::Taken;
     };
     let failed = channel.trouble.as_ref().map_or(0, |trouble| trouble.attempts) as usize;
@@ -53,10 +59,10 @@ pub fn outcome(sent: Result<(), NotTaken>, channel: &Channel, parcel: &Parcel, r
     }
 }
 
-pub fn letterhead(state: &State, channel: &str) -> Letterhead {
+pub fn letterhead(state: &State, channel: &str) -> MessageHeader {
     let cluster = state.cluster();
     let policies = state.policies().values().map(|policy| &policy.spec);
-    Letterhead {
+    MessageHeader {
         cluster: cluster.map(|cluster| hex(&cluster.id)).unwrap_or_default(),
         cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
         channel: channel.to_owned(),
@@ -67,16 +73,16 @@ pub fn letterhead(state: &State, channel: &str) -> Letterhead {
     }
 }
 
-struct Due {
+struct DueDelivery {
     number: u64,
     channel: Channel,
-    parcel: Parcel,
-    head: Letterhead,
+    parcel: OutboxMessage,
+    head: MessageHeader,
     refused: u32,
 }
 
 /// The oldest message of each channel that is not backing off and has no delivery in progress.
-fn to_send(state: &State, under_way: &BTreeSet<String>, refused: &BTreeMap<u64, u32>, now: Time) -> Vec<Due> {
+fn to_send(state: &State, under_way: &BTreeSet<String>, refused: &BTreeMap<u64, u32>, now: Time) -> Vec<DueDelivery> {
     let mut seen = under_way.clone();
     let mut all = Vec::new();
     for (number, parcel) in state.outbox().iter() {
@@ -87,7 +93,7 @@ fn to_send(state: &State, under_way: &BTreeSet<String>, refused: &BTreeMap<u64, 
         if rests || !seen.insert(parcel.channel.clone()) {
             continue;
         }
-        all.push(Due {
+        all.push(DueDelivery {
             number: *number,
             channel: channel.clone(),
             parcel: parcel.clone(),
@@ -107,15 +113,15 @@ struct Attempt {
 
 /// The context that each delivery attempt needs. Cheap to clone.
 #[derive(Clone)]
-struct Means {
+struct DeliveryContext {
     handle: Handle,
     clock: Arc<dyn Clock>,
     key: Arc<ClusterKey>,
 }
 
 /// The coordinator's task that decides on notifications and sends them.
-pub struct Teller {
-    means: Means,
+pub struct Notifier {
+    means: DeliveryContext,
     plans: Plans,
     digests: Digests,
     outages: Outages,
@@ -126,11 +132,11 @@ pub struct Teller {
     attempts: JoinSet<Attempt>,
 }
 
-impl Teller {
+impl Notifier {
     /// `key` decrypts the secrets of channels.
     pub fn new(handle: Handle, clock: Arc<dyn Clock>, key: Arc<ClusterKey>, presence: Arc<Mutex<Presence>>) -> Self {
         Self {
-            means: Means { handle, clock, key },
+            means: DeliveryContext { handle, clock, key },
             plans: Plans::default(),
             digests: Digests::default(),
             outages: Outages::default(),
@@ -213,7 +219,7 @@ impl Teller {
 
     /// The current outages. None while an older coordinator keeps the log version too low for outage messages.
     async fn find_outages(&mut self) -> Option<Outages> {
-        let Means { handle, clock, .. } = &self.means;
+        let DeliveryContext { handle, clock, .. } = &self.means;
         let standing = handle.standing().await.ok()?;
         let silent = standing
             .members
@@ -284,8 +290,8 @@ impl Teller {
     }
 }
 
-async fn attempt(means: Means, due: Due) -> Attempt {
-    let Due {
+async fn attempt(means: DeliveryContext, due: DueDelivery) -> Attempt {
+    let DueDelivery {
         number,
         channel,
         parcel,
@@ -294,7 +300,7 @@ async fn attempt(means: Means, due: Due) -> Attempt {
     } = due;
     let sent = match Secret::unwrap(&channel.spec.secret, &means.key) {
         Ok(secret) => {
-            let letter = Letter {
+            let letter = OutgoingMessage {
                 id: text::id(&head, number),
                 head: head.with_console(&secret.console),
                 message: parcel.message.clone(),
@@ -302,7 +308,7 @@ async fn attempt(means: Means, due: Due) -> Attempt {
             };
             send::send(&channel.spec, &secret, &letter).await.map(drop)
         }
-        Err(error) => Err(NotTaken::unclear(error.to_string())),
+        Err(error) => Err(DeliveryError::unclear(error.to_string())),
     };
     let now = means.handle.read(|state| means.clock.now(state));
     Attempt {

@@ -3,10 +3,12 @@
 use super::decide::{Digests, GROUP_MS, QUIET_MS, REPEAT_MS, due};
 use super::outages::Outages;
 use super::send::signature;
-use super::text::{self, Letterhead};
+use super::text::{self, MessageHeader};
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
-use crate::state::channels::{Cause, ChannelSpec, DigestSpec, Message, SendOutcome, Target, Telling, ToldOf};
+use crate::state::channels::{
+    Cause, ChannelSpec, DigestSpec, Message, NotificationBatch, ReportKey, SendOutcome, Target,
+};
 use crate::state::command::{Command, Failure, Fault, JobSpec, PolicySpec, RestoreTarget, StoreFinding, Work};
 use crate::state::entry::Time;
 use crate::state::work::{RestoreJob, VerifyJob};
@@ -47,7 +49,7 @@ fn story() -> Story {
     story
 }
 
-fn decided(story: &Story) -> Option<Telling> {
+fn decided(story: &Story) -> Option<NotificationBatch> {
     let (mut plans, mut digests) = (Plans::default(), Digests::default());
     plans.refresh(&story.state);
     digests.refresh(&story.state);
@@ -264,7 +266,7 @@ fn a_store_that_is_away_is_one_message_and_not_one_for_each_item() {
     };
     assert_eq!((message.notes.len(), message.more), (50, 70));
     assert_eq!(text::title(message), "backups of 120 items failed");
-    let body = text::body(&Letterhead::default(), message);
+    let body = text::body(&MessageHeader::default(), message);
     assert!(
         body.contains("50 of them: the disk is not there (hint: look at the disk)"),
         "{body}"
@@ -333,7 +335,7 @@ fn a_restore_or_a_verify_that_fails_is_told_once_with_its_job() {
     );
     assert_eq!(text::title(message), "restore of web failed");
     assert_eq!(text::look(note), format!("tresor job show {}", job.0));
-    let body = text::body(&Letterhead::default(), message);
+    let body = text::body(&MessageHeader::default(), message);
     assert!(body.starts_with("web (vault main, policy gold, since "), "{body}");
     assert_eq!(body.matches("tresor ").count(), 1, "{body}");
     assert_eq!(looks_later(&mut story), []);
@@ -348,7 +350,7 @@ fn a_restore_or_a_verify_that_fails_is_told_once_with_its_job() {
     story.fails(web);
     let told = looks_later(&mut story);
     assert_eq!(text::title(&told[0].1), "2 jobs failed");
-    let body = text::body(&Letterhead::default(), &told[0].1);
+    let body = text::body(&MessageHeader::default(), &told[0].1);
     assert!(body.starts_with("verifies failed: 1\n\n"), "{body}");
     assert_eq!(looks_later(&mut story), []);
 }
@@ -557,10 +559,10 @@ fn what_is_not_protected_any_more_is_forgotten_without_a_word() {
     let web = protected(&mut story, "web");
     story.fails(web);
     looks_later(&mut story);
-    assert!(story.state.told().contains(&ToldOf::Failing(web)));
+    assert!(story.state.told().contains(&ReportKey::Failing(web)));
     story.does(Command::Unprotect { item: web });
     assert_eq!(looks_later(&mut story), []);
-    assert!(!story.state.told().contains(&ToldOf::Failing(web)));
+    assert!(!story.state.told().contains(&ReportKey::Failing(web)));
 }
 
 #[test]
@@ -660,11 +662,11 @@ fn the_body_of_a_webhook_is_as_it_is_documented() {
     let web = protected(&mut story, "web");
     let job = story.fails(web);
     let told = looks_later(&mut story);
-    let head = Letterhead {
+    let head = MessageHeader {
         cluster: "07".repeat(16),
         cluster_name: String::from("prod"),
         channel: String::from("ops"),
-        ..Letterhead::default()
+        ..MessageHeader::default()
     };
     let id = text::id(&head, 7 * 256 + 3);
     assert_eq!(id, "070707070707-7-3");
@@ -688,7 +690,7 @@ fn the_body_of_a_webhook_is_as_it_is_documented() {
 fn a_message_links_to_the_page_of_its_only_thing_or_to_the_overview() {
     let mut story = story();
     let [web, db, mail] = ["web 1&2", "db", "mail"].map(|name| protected(&mut story, name));
-    let head = Letterhead::default().with_console("https://backup.example.org");
+    let head = MessageHeader::default().with_console("https://backup.example.org");
     let link = |message: &Message| text::link(&head, message).unwrap();
     story.fails(web);
     let failed = looks_later(&mut story).remove(0).1;
@@ -710,7 +712,7 @@ fn a_message_links_to_the_page_of_its_only_thing_or_to_the_overview() {
     let several = looks_later(&mut story).remove(0).1;
     assert_eq!((several.cause, several.notes.len()), (Cause::Failure, 2));
     assert_eq!(link(&several), "https://backup.example.org/");
-    let none = Letterhead::default();
+    let none = MessageHeader::default();
     assert_eq!(text::link(&none, &failed), None);
     assert_eq!(text::below_title(&none, &failed), text::body(&none, &failed));
 }
@@ -738,11 +740,11 @@ fn people_read_times_by_the_clocks_of_the_policys_zone_and_programs_in_utc() {
 
 #[test]
 fn what_chats_read_as_markup_is_written_out() {
-    let head = Letterhead {
+    let head = MessageHeader {
         cluster: String::new(),
         cluster_name: String::from("prod"),
         channel: String::from("ops"),
-        ..Letterhead::default()
+        ..MessageHeader::default()
     };
     let body: serde_json::Value = serde_json::from_slice(&text::slack(&head, "a <b> & c", None, "")).unwrap();
     assert_eq!(body["text"], "*prod*: a &lt;b&gt; &amp; c");

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tresor_vocabulary::shell;
 use tresor_vocabulary::zone::in_zone;
 
-use crate::state::channels::{Cause, MESSAGES_MAX, Message, Note, Thing};
+use crate::state::channels::{Cause, MESSAGES_MAX, Message, MessageEntry, NotifiedKind};
 use crate::state::entry::Time;
 use crate::view::verdict::{DAMAGED, NOT_SAFE};
 
@@ -22,7 +22,7 @@ pub(crate) const VERIFIES_FAILED: &str = "verifies failed";
 pub(crate) const OUTAGES: &str = "outages";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Letterhead {
+pub struct MessageHeader {
     /// The cluster's id, hexadecimal.
     pub cluster: String,
     pub cluster_name: String,
@@ -33,7 +33,7 @@ pub struct Letterhead {
     pub console: String,
 }
 
-impl Letterhead {
+impl MessageHeader {
     pub fn with_console(self, address: &str) -> Self {
         Self {
             console: address.to_owned(),
@@ -52,18 +52,18 @@ impl Letterhead {
     }
 
     /// The console page with details about a note.
-    fn page_of(&self, note: &Note) -> Option<String> {
+    fn page_of(&self, note: &MessageEntry) -> Option<String> {
         match note.thing {
             _ if is_of_job(note) => self.page("/job", &[("id", &note.job.to_string())]),
-            Thing::Item => self.page("/item", &[("name", &note.name), ("vault", &note.vault)]),
-            Thing::Vault => self.page("/vault", &[("name", &note.name)]),
-            Thing::Store => self.page("/vault", &[("name", &note.vault)]),
-            Thing::Worker | Thing::Coordinator => self.page("/cluster", &[]),
+            NotifiedKind::Item => self.page("/item", &[("name", &note.name), ("vault", &note.vault)]),
+            NotifiedKind::Vault => self.page("/vault", &[("name", &note.name)]),
+            NotifiedKind::Store => self.page("/vault", &[("name", &note.vault)]),
+            NotifiedKind::Worker | NotifiedKind::Coordinator => self.page("/cluster", &[]),
         }
     }
 
     /// Converts the times in a text to the time zone of the note's policy.
-    fn local(&self, note: &Note, text: &str) -> String {
+    fn local(&self, note: &MessageEntry, text: &str) -> String {
         self.zones
             .get(&note.policy)
             .map_or_else(|| text.to_owned(), |zone| in_zone(text, zone))
@@ -71,7 +71,7 @@ impl Letterhead {
 }
 
 /// The id by which a receiver detects duplicates.
-pub fn id(head: &Letterhead, number: u64) -> String {
+pub fn id(head: &MessageHeader, number: u64) -> String {
     let short = head.cluster.get(..12).unwrap_or(&head.cluster);
     let max = MESSAGES_MAX as u64;
     format!("{short}-{}-{}", number / max, number % max)
@@ -92,8 +92,8 @@ pub(crate) fn title(message: &Message) -> String {
     match (message.cause, only) {
         (Cause::Failure, only) => failed(message, all, only),
         (Cause::Recovery, Some(only)) => match only.thing {
-            Thing::Item => format!("{} is protected again", only.name),
-            Thing::Vault => format!("vault {} has no known damage any more", only.name),
+            NotifiedKind::Item => format!("{} is protected again", only.name),
+            NotifiedKind::Vault => format!("vault {} has no known damage any more", only.name),
             thing => format!("{} {} works again", thing.word(), only.name),
         },
         (Cause::Recovery, None) if message.notes.iter().any(|note| note.thing.is_infrastructure()) => {
@@ -117,7 +117,7 @@ pub(crate) fn title(message: &Message) -> String {
     }
 }
 
-fn failed(message: &Message, all: u64, only: Option<&Note>) -> String {
+fn failed(message: &Message, all: u64, only: Option<&MessageEntry>) -> String {
     let [restores, verifies] = [RESTORES_FAILED, VERIFIES_FAILED].map(|word| number(message, word));
     let Some(only) = only else {
         let outages = number(message, OUTAGES);
@@ -133,33 +133,33 @@ fn failed(message: &Message, all: u64, only: Option<&Note>) -> String {
     let name = &only.name;
     match (only.thing, restores, verifies) {
         // The point is gone, so nobody knows its item.
-        (Thing::Vault, 1.., _) => format!("restore from vault {name} failed"),
-        (Thing::Vault, ..) => format!("verify of vault {name} failed"),
-        (Thing::Item, 1.., _) => format!("restore of {name} failed"),
-        (Thing::Item, _, 1..) => format!("verify of {name} failed"),
-        (Thing::Item, ..) => format!("backup of {name} failed"),
-        (Thing::Store, ..) => format!("store {name} of vault {} is in danger", only.vault),
+        (NotifiedKind::Vault, 1.., _) => format!("restore from vault {name} failed"),
+        (NotifiedKind::Vault, ..) => format!("verify of vault {name} failed"),
+        (NotifiedKind::Item, 1.., _) => format!("restore of {name} failed"),
+        (NotifiedKind::Item, _, 1..) => format!("verify of {name} failed"),
+        (NotifiedKind::Item, ..) => format!("backup of {name} failed"),
+        (NotifiedKind::Store, ..) => format!("store {name} of vault {} is in danger", only.vault),
         (thing, ..) => format!("{} {name} does not answer", thing.word()),
     }
 }
 
 /// Whether the message is about a single job. A message about a failing item counts failures in a row instead.
-fn is_of_job(note: &Note) -> bool {
-    note.job != 0 && (note.thing == Thing::Vault || note.count == 0)
+fn is_of_job(note: &MessageEntry) -> bool {
+    note.job != 0 && (note.thing == NotifiedKind::Vault || note.count == 0)
 }
 
 /// The CLI command that shows details about a note.
-pub fn look(note: &Note) -> String {
+pub fn look(note: &MessageEntry) -> String {
     match note.thing {
         _ if is_of_job(note) => format!("tresor job show {}", note.job),
-        Thing::Item => format!("tresor explain item {}", shell::word(&note.name)),
-        Thing::Vault => format!("tresor point list --vault {}", note.name),
-        Thing::Worker | Thing::Coordinator | Thing::Store => String::from("tresor status"),
+        NotifiedKind::Item => format!("tresor explain item {}", shell::word(&note.name)),
+        NotifiedKind::Vault => format!("tresor point list --vault {}", note.name),
+        NotifiedKind::Worker | NotifiedKind::Coordinator | NotifiedKind::Store => String::from("tresor status"),
     }
 }
 
 /// The message's main link: the page of its only note, or else the overview.
-pub(crate) fn link(head: &Letterhead, message: &Message) -> Option<String> {
+pub(crate) fn link(head: &MessageHeader, message: &Message) -> Option<String> {
     match message.notes.as_slice() {
         [only] if count(message) == 1 && message.cause != Cause::Digest => head.page_of(only),
         _ => head.page("/", &[]),
@@ -167,7 +167,7 @@ pub(crate) fn link(head: &Letterhead, message: &Message) -> Option<String> {
 }
 
 /// The link and the body, which follow the title.
-pub(crate) fn below_title(head: &Letterhead, message: &Message) -> String {
+pub(crate) fn below_title(head: &MessageHeader, message: &Message) -> String {
     let body = body(head, message);
     match link(head, message) {
         Some(link) => format!("{link}\n\n{body}"),
@@ -175,15 +175,15 @@ pub(crate) fn below_title(head: &Letterhead, message: &Message) -> String {
     }
 }
 
-fn named(note: &Note) -> String {
+fn named(note: &MessageEntry) -> String {
     let mut text = match note.thing {
-        Thing::Item => format!("{} (vault {}", note.name, note.vault),
+        NotifiedKind::Item => format!("{} (vault {}", note.name, note.vault),
         thing => format!("{} {} (", thing.word(), note.name),
     };
     if !note.policy.is_empty() {
         let _ = write!(text, ", policy {}", note.policy);
     }
-    if note.thing == Thing::Item {
+    if note.thing == NotifiedKind::Item {
         text.push_str(", ");
     }
     let _ = write!(text, "since {})", note.since);
@@ -191,8 +191,8 @@ fn named(note: &Note) -> String {
 }
 
 /// The readable body. Notes with the same reason are grouped.
-pub fn body(head: &Letterhead, message: &Message) -> String {
-    let mut groups: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
+pub fn body(head: &MessageHeader, message: &Message) -> String {
+    let mut groups: BTreeMap<(&str, &str), Vec<&MessageEntry>> = BTreeMap::new();
     for note in &message.notes {
         groups.entry((&note.why, &note.hint)).or_default().push(note);
     }
@@ -238,7 +238,7 @@ pub fn body(head: &Letterhead, message: &Message) -> String {
 }
 
 #[derive(Serialize)]
-struct ThingShown<'m> {
+struct WebhookItem<'m> {
     kind: &'static str,
     name: &'m str,
     vault: &'m str,
@@ -265,7 +265,7 @@ struct Body<'m> {
     title: String,
     text: String,
     link: Option<String>,
-    items: Vec<ThingShown<'m>>,
+    items: Vec<WebhookItem<'m>>,
     more: u64,
     counts: BTreeMap<String, u64>,
 }
@@ -275,8 +275,8 @@ fn some(text: &str) -> Option<&str> {
 }
 
 /// The body of a webhook.
-pub(crate) fn json(head: &Letterhead, id: String, message: &Message, event: &'static str) -> Vec<u8> {
-    let items = message.notes.iter().map(|note| ThingShown {
+pub(crate) fn json(head: &MessageHeader, id: String, message: &Message, event: &'static str) -> Vec<u8> {
+    let items = message.notes.iter().map(|note| WebhookItem {
         kind: note.thing.word(),
         name: &note.name,
         vault: &note.vault,
@@ -319,7 +319,7 @@ pub(crate) const TEST: &str = "test";
 pub(crate) const TEST_TITLE: &str = "this is a test: notifications arrive here";
 
 /// The payload for Slack and compatible services. The link stays outside the body's code block, where it would not be clickable.
-pub fn slack(head: &Letterhead, title: &str, link: Option<&str>, body: &str) -> Vec<u8> {
+pub fn slack(head: &MessageHeader, title: &str, link: Option<&str>, body: &str) -> Vec<u8> {
     let mut text = format!("*{}*: {title}", head.cluster_name);
     if let Some(link) = link {
         let _ = write!(text, "\n{link}");

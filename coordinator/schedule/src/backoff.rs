@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::pauses::Pauses;
+use tresor_vocabulary::pauses::BackoffBounds;
 
 use super::draw;
 
@@ -16,7 +16,7 @@ use super::draw;
 fn rule_of(kind: Kind) -> Option<Rule> {
     let rule = |attempts_max, first_s, longest_s, elsewhere_after| Rule {
         attempts_max,
-        pauses: Pauses {
+        pauses: BackoffBounds {
             first: Duration::from_secs(first_s),
             longest: Duration::from_secs(longest_s),
         },
@@ -48,7 +48,7 @@ fn rule_of(kind: Kind) -> Option<Rule> {
 struct Rule {
     /// Includes the first attempt.
     attempts_max: u32,
-    pauses: Pauses,
+    pauses: BackoffBounds,
     /// After this many failures, another worker is preferred.
     elsewhere_after: u32,
 }

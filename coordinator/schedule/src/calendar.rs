@@ -9,7 +9,7 @@
 //! 3. A start is never later than the next occurrence, so nothing is postponed again and again. Runs that wait for the same window become one.
 //! 4. Nothing starts while the windows are closed, not even a missed run.
 //!
-//! A pass makes one [`Standing`] for each calendar, and asks it for each item. If the item ran for the newest occurrence, that
+//! A pass makes one [`CalendarInstant`] for each calendar, and asks it for each item. If the item ran for the newest occurrence, that
 //! costs a comparison, and otherwise a hash. A caller that remembers the moment of [`Decision::Wait`] need not ask before it.
 
 use std::time::Duration;
@@ -61,11 +61,11 @@ impl Calendar {
     }
 
     /// Compiles the calendar, once for each policy. `every` counts from `anchor`, when the policy was made.
-    pub fn compile(&self, anchor: Timestamp) -> Result<Compiled, CalendarError> {
+    pub fn compile(&self, anchor: Timestamp) -> Result<CompiledCalendar, CalendarError> {
         self.schedule.validate()?;
         let zone = zone::find(&self.zone)?;
         self.check_jitter()?;
-        Ok(Compiled {
+        Ok(CompiledCalendar {
             occurrences: Occurrences::new(&self.schedule, zone, anchor).map_err(ScheduleError::from)?,
             jitter: SignedDuration::try_from(self.jitter).map_err(|_| CalendarError::Jitter { found: self.jitter })?,
             open_hours: self.windows.as_ref().map(OpenHours::new).transpose()?,
@@ -111,13 +111,13 @@ pub enum Decision {
 
 /// A calendar compiled for queries. All items of a policy share it.
 #[derive(Debug, Clone)]
-pub struct Compiled {
+pub struct CompiledCalendar {
     occurrences: Occurrences,
     jitter: SignedDuration,
     open_hours: Option<OpenHours>,
 }
 
-impl Compiled {
+impl CompiledCalendar {
     pub fn zone(&self) -> &TimeZone {
         self.occurrences.zone()
     }
@@ -170,11 +170,11 @@ impl Compiled {
     }
 
     /// Evaluates the calendar at `now`, for all its items. This costs some twenty calls of [`Self::next_after`], once per calendar and pass.
-    pub fn standing(&self, now: Timestamp) -> Standing<'_> {
+    pub fn standing(&self, now: Timestamp) -> CalendarInstant<'_> {
         let just_before = |at: Timestamp| at.checked_sub(SignedDuration::from_nanos(1)).ok();
         let newest = self.newest_at(now);
         let next = self.next_after(now);
-        Standing {
+        CalendarInstant {
             calendar: self,
             now,
             opens: self.next_open(now),
@@ -188,8 +188,8 @@ impl Compiled {
 
 /// A calendar evaluated at one moment: the values that all its items share.
 #[derive(Debug, Clone)]
-pub struct Standing<'c> {
-    calendar: &'c Compiled,
+pub struct CalendarInstant<'c> {
+    calendar: &'c CompiledCalendar,
     now: Timestamp,
     /// The earliest time from `now` on at which work may start.
     opens: Option<Timestamp>,
@@ -201,7 +201,7 @@ pub struct Standing<'c> {
     after_next: Option<Timestamp>,
 }
 
-impl Standing<'_> {
+impl CalendarInstant<'_> {
     /// What to do with an item now. `last_run` is the occurrence for which it last ran, and the calendar counts from `since`.
     pub fn decide(&self, item: &[u8], last_run: Option<Timestamp>, since: Timestamp) -> Decision {
         match self.missed(item, last_run, since) {

@@ -22,7 +22,7 @@ fn calendar(schedule: &str, zone: &str, jitter_s: u64, windows: Option<&str>) ->
     }
 }
 
-fn compiled(schedule: &str, jitter_s: u64, windows: Option<&str>) -> Compiled {
+fn compiled(schedule: &str, jitter_s: u64, windows: Option<&str>) -> CompiledCalendar {
     calendar(schedule, "Europe/Berlin", jitter_s, windows)
         .compile(at("2026-01-01T00:00:00Z"))
         .unwrap()

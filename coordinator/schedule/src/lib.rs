@@ -27,7 +27,7 @@ pub mod words;
 
 pub use backoff::retry_at;
 pub use calendar::Calendar;
-pub use calendar::{CalendarError, Compiled, Decision, Standing};
+pub use calendar::{CalendarError, CalendarInstant, CompiledCalendar, Decision};
 pub use recurrence::Schedule;
 pub use retention::{PointView, Retention, RetentionError, Verdict, plan};
 pub use window::{Windows, WindowsError};

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use super::calendar::Compiled;
+use super::calendar::CompiledCalendar;
 use super::retention::{Bucket, Retention, RuleKind};
 
-/// Most runs that are simulated for [`Holds`]: about a tenth of a second. Six runs a day for forty years fit.
+/// Most runs that are simulated for [`PointCountEstimate`]: about a tenth of a second. Six runs a day for forty years fit.
 const SIMULATED_RUNS_MAX: usize = 100_000;
 /// After this many runs, a schedule counts as too dense to simulate.
 const DENSITY_RUNS: usize = 1000;
@@ -27,14 +27,14 @@ pub struct Run {
 /// The most points that retention keeps for an item, if every run succeeds.
 /// Legal holds and `keep_until` add to it, and so does one point between a run and its pruning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Holds {
+pub struct PointCountEstimate {
     pub points_max: u64,
     /// Whether the number was simulated, until 28 years after every rule was full. Otherwise it is an upper bound for any schedule.
     pub is_simulated: bool,
 }
 
 /// The runs whose occurrences are after `after`.
-pub fn next_runs(calendar: &Compiled, after: Timestamp) -> impl Iterator<Item = Run> + '_ {
+pub fn next_runs(calendar: &CompiledCalendar, after: Timestamp) -> impl Iterator<Item = Run> + '_ {
     let mut after = after;
     std::iter::from_fn(move || {
         let first = calendar.next_after(after)?;
@@ -56,19 +56,19 @@ pub fn next_runs(calendar: &Compiled, after: Timestamp) -> impl Iterator<Item = 
 }
 
 /// How many points the rules keep at most, with this calendar.
-pub fn holds(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Holds {
+pub fn holds(calendar: &CompiledCalendar, retention: &Retention, now: Timestamp) -> PointCountEstimate {
     // The newest point is also the newest of its hour, its day and so on, but it counts once.
     let never_more: u64 = retention.rules().map(|(_, count)| u64::from(count)).sum::<u64>()
         - (retention.rules().count() as u64).saturating_sub(1);
-    simulated(calendar, retention, now).unwrap_or(Holds {
+    simulated(calendar, retention, now).unwrap_or(PointCountEstimate {
         points_max: never_more,
         is_simulated: false,
     })
 }
 
 /// Simulates the calendar. Returns `None` if that would take too many runs.
-fn simulated(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Option<Holds> {
-    let mut kept = Kept::new(retention);
+fn simulated(calendar: &CompiledCalendar, retention: &Retention, now: Timestamp) -> Option<PointCountEstimate> {
+    let mut kept = RetentionSimulation::new(retention);
     let mut points_max = 0;
     let beyond = SignedDuration::from_hours(SIMULATED_YEARS * 366 * 24);
     let mut end = None;
@@ -78,7 +78,7 @@ fn simulated(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Opti
             return None;
         }
         if end.is_some_and(|end| run.starts_from > end) {
-            return Some(Holds {
+            return Some(PointCountEstimate {
                 points_max,
                 is_simulated: true,
             });
@@ -94,7 +94,7 @@ fn simulated(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Opti
 
 /// The points that [`plan`](super::plan) would keep. Points are added one by one, the oldest first. A point is the
 /// newest of its period until the next one of the same period comes.
-struct Kept {
+struct RetentionSimulation {
     rules: Vec<KeptByRule>,
     /// For each kept point, the number of rules that keep it.
     points: BTreeMap<Timestamp, u32>,
@@ -107,7 +107,7 @@ struct KeptByRule {
     newest: VecDeque<(Option<Bucket>, Timestamp)>,
 }
 
-impl Kept {
+impl RetentionSimulation {
     fn new(retention: &Retention) -> Self {
         let rule = |(rule, count)| KeptByRule {
             rule,

@@ -10,7 +10,7 @@ fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-fn calendar(schedule: &str, jitter: &str, windows: Option<&str>) -> Compiled {
+fn calendar(schedule: &str, jitter: &str, windows: Option<&str>) -> CompiledCalendar {
     Calendar {
         schedule: schedule.parse().unwrap(),
         zone: "Europe/Berlin".to_owned(),
@@ -75,7 +75,7 @@ fn a_dense_schedule_has_the_bound_that_no_schedule_exceeds() {
         .unwrap();
     assert_eq!(
         holds(&calendar, &retention, at("2026-11-20T12:00:00Z")),
-        Holds {
+        PointCountEstimate {
             points_max: 52 - 5,
             is_simulated: false
         }
@@ -88,7 +88,7 @@ fn a_sparse_schedule_is_simulated_and_holds_fewer_than_the_sum_of_its_rules() {
     let daily = calendar("daily 02:00", "0s", None);
     // The last three are among the seven days.
     let retention: Retention = "last 3, daily 7".parse().unwrap();
-    let seven = Holds {
+    let seven = PointCountEstimate {
         points_max: 7,
         is_simulated: true,
     };
@@ -114,7 +114,7 @@ proptest! {
         let calendar = calendar(schedule, "0s", None);
         let now = Timestamp::from_second(start).unwrap();
         let holds = holds(&calendar, &retention, now);
-        let mut simulated = Kept::new(&retention);
+        let mut simulated = RetentionSimulation::new(&retention);
         let mut points: Vec<PointView<u32>> = Vec::new();
         let mut most = 0;
         for (id, run) in (0..).zip(next_runs(&calendar, now).take(500)) {

@@ -70,7 +70,7 @@ pub enum AuthorityError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The DER certificate, for the node.
     pub der: Vec<u8>,
     /// The parsed certificate, for the log.
@@ -151,7 +151,7 @@ impl Authority {
     }
 
     /// Issues a node certificate for a CSR. It is valid for `NODE_LIFETIME`, or until the CA expires if that is sooner.
-    pub fn issue(&self, request: &[u8], name: PeerName, now: i64) -> Result<Issued, AuthorityError> {
+    pub fn issue(&self, request: &[u8], name: PeerName, now: i64) -> Result<IssuedCertificate, AuthorityError> {
         self.issue_at(request, name, &[], now)
     }
 
@@ -162,7 +162,7 @@ impl Authority {
         name: PeerName,
         hosts: &[String],
         now: i64,
-    ) -> Result<Issued, AuthorityError> {
+    ) -> Result<IssuedCertificate, AuthorityError> {
         let validity = lasting(now, NODE_LIFETIME, self.ca.validity().not_after);
         // The CA has expired, so the new certificate would be expired, too.
         if validity.not_after <= now {
@@ -175,7 +175,12 @@ impl Authority {
     }
 
     /// As [`Self::issue`], with an explicit validity period.
-    pub fn issue_for(&self, request: &[u8], name: PeerName, validity: Validity) -> Result<Issued, AuthorityError> {
+    pub fn issue_for(
+        &self,
+        request: &[u8],
+        name: PeerName,
+        validity: Validity,
+    ) -> Result<IssuedCertificate, AuthorityError> {
         self.sign(request, name, &[], validity)
     }
 
@@ -185,7 +190,7 @@ impl Authority {
         name: PeerName,
         hosts: &[String],
         validity: Validity,
-    ) -> Result<Issued, AuthorityError> {
+    ) -> Result<IssuedCertificate, AuthorityError> {
         if name.cluster != self.cluster {
             return Err(AuthorityError::OtherCluster(name));
         }
@@ -215,7 +220,7 @@ impl Authority {
         finish(&mut params, validity, self.ca.validity().not_after)?;
         let issuer = Issuer::from_ca_cert_der(self.ca.der(), &self.key).map_err(AuthorityError::Sign)?;
         let certificate = params.signed_by(&key, &issuer).map_err(AuthorityError::Sign)?;
-        Ok(Issued {
+        Ok(IssuedCertificate {
             certificate: PeerCertificate::from_der(certificate.der())?,
             der: certificate.der().to_vec(),
         })

@@ -20,7 +20,7 @@ use tresor_coordinator_state as state;
 
 pub use authority::Authority;
 pub use authority::AuthorityError;
-pub use role::{Permission, Role, Standing, allows};
+pub use role::{CallerRole, Permission, Role, allows};
 pub use token::TokenHash;
 pub use wrapping::ClusterKey;
 pub use wrapping::{Purpose, WrapError};

@@ -92,14 +92,14 @@ impl FromStr for Role {
 
 /// The role of an authenticated caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Standing {
+pub enum CallerRole {
     /// A caller with an API token of this role, or on the local socket.
     Person(Role),
     /// A caller with a node certificate.
     Node(NodeRole),
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for CallerRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Person(role) => role.fmt(f),
@@ -170,10 +170,10 @@ impl fmt::Display for Permission {
     }
 }
 
-pub fn allows(standing: Standing, permission: Permission) -> bool {
+pub fn allows(standing: CallerRole, permission: Permission) -> bool {
     use Permission as P;
     match standing {
-        Standing::Person(role) => {
+        CallerRole::Person(role) => {
             let roles: &[Role] = match permission {
                 P::ReadState => &Role::ALL,
                 P::ReadAudit => &[Role::Admin, Role::Auditor],
@@ -186,8 +186,8 @@ pub fn allows(standing: Standing, permission: Permission) -> bool {
             };
             roles.contains(&role)
         }
-        Standing::Node(NodeRole::Coordinator) => matches!(permission, P::ReadState | P::Peer | P::Renew),
-        Standing::Node(NodeRole::Worker) => matches!(permission, P::Agent | P::Renew),
+        CallerRole::Node(NodeRole::Coordinator) => matches!(permission, P::ReadState | P::Peer | P::Renew),
+        CallerRole::Node(NodeRole::Worker) => matches!(permission, P::Agent | P::Renew),
     }
 }
 
@@ -219,10 +219,10 @@ mod tests {
 
     #[test]
     fn the_table_above_is_what_is_allowed() {
-        let standings: Vec<Standing> = Role::ALL
+        let standings: Vec<CallerRole> = Role::ALL
             .into_iter()
-            .map(Standing::Person)
-            .chain(NodeRole::ALL.into_iter().map(Standing::Node))
+            .map(CallerRole::Person)
+            .chain(NodeRole::ALL.into_iter().map(CallerRole::Node))
             .collect();
         let source = include_str!("role.rs");
         let written: Vec<&str> = source
@@ -254,14 +254,14 @@ mod tests {
     #[test]
     fn a_node_may_nothing_that_people_may_but_look() {
         for permission in Permission::ALL {
-            let person = allows(Standing::Person(Role::Admin), permission);
+            let person = allows(CallerRole::Person(Role::Admin), permission);
             for node in NodeRole::ALL {
-                let node = allows(Standing::Node(node), permission);
+                let node = allows(CallerRole::Node(node), permission);
                 assert!(!(person && node) || permission == Permission::ReadState, "{permission}");
             }
             for role in Role::ALL {
                 assert!(
-                    person || !allows(Standing::Person(role), permission),
+                    person || !allows(CallerRole::Person(role), permission),
                     "{role} may {permission} and an admin may not"
                 );
             }

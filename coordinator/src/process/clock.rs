@@ -142,12 +142,12 @@ async fn compare(handle: &Handle, vaults: &[VaultId]) -> Result<(), NodeError> {
 
 /// The last large clock step, if unconfirmed, and when this process first saw it.
 #[derive(Debug, Default)]
-struct Watched {
+struct ClockStepTracker {
     step: Option<Time>,
     since: Duration,
 }
 
-impl Watched {
+impl ClockStepTracker {
     /// Whether there was no other step for a day.
     fn is_steady(&mut self, step: Option<Time>, now: Duration) -> bool {
         if step != self.step {
@@ -159,7 +159,7 @@ impl Watched {
 
 /// Confirms a clock step after a day without another one. Runs until dropped, for a standalone node that runs for months.
 pub async fn keep(handle: &Handle, user: u32) {
-    let (begun, mut watched) = (Instant::now(), Watched::default());
+    let (begun, mut watched) = (Instant::now(), ClockStepTracker::default());
     loop {
         tokio::time::sleep(LOOK).await;
         let step = handle.read(|state| {
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn who_serves_a_home_believes_a_step_after_a_day_without_another() {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        let mut watched = Watched::default();
+        let mut watched = ClockStepTracker::default();
         assert!(!watched.is_steady(None, hours(100)), "nothing is doubted");
         assert!(!watched.is_steady(Some(START), hours(101)));
         assert!(!watched.is_steady(Some(START.plus(-DAY)), hours(120)), "it went back");

@@ -123,9 +123,9 @@ pub async fn begin_catalogues(handle: &Handle, lent: &BTreeSet<VaultId>) -> Resu
 }
 
 /// Counts running and runnable jobs. `lent` are the vaults whose keys this command lends. Other lenders wait for their own jobs.
-pub fn jobs_under_way(handle: &Handle, lent: &BTreeSet<VaultId>) -> UnderWay {
+pub fn jobs_under_way(handle: &Handle, lent: &BTreeSet<VaultId>) -> JobsInProgress {
     handle.read(|state| {
-        let mut under_way = UnderWay::default();
+        let mut under_way = JobsInProgress::default();
         let has_key = |vault: &VaultId| lent.contains(vault) || state.vaults().get(vault).is_some_and(Vault::has_key);
         for job in state.open_jobs().filter_map(|id| state.jobs().get(&id)) {
             let is_for_worker = has_key(&job.spec.vault) && !job.spec.work.is_done_by_command();
@@ -147,7 +147,7 @@ pub fn jobs_under_way(handle: &Handle, lent: &BTreeSet<VaultId>) -> UnderWay {
 
 /// See [`jobs_under_way`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UnderWay {
+pub struct JobsInProgress {
     /// Leased jobs.
     pub running: usize,
     /// Jobs that wait for nothing but a worker.

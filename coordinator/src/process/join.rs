@@ -7,8 +7,8 @@ use tresor_proto::v1;
 use tresor_proto::v1::join_client::JoinClient;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 
+use super::bootstrap_cluster::MakeError;
 use super::folder::Folder;
-use super::found::MakeError;
 use crate::security::ClusterKey;
 use crate::store::rocks::Rocks;
 use crate::store::{Membership, Stamp, Store};

@@ -6,19 +6,19 @@
 //! raft/           log, vote, rows
 //! ```
 
+mod bootstrap_cluster;
 pub mod clock;
 pub mod embedded;
 mod folder;
-mod found;
 mod join;
-mod refound;
+mod recover_cluster;
 mod removed;
 mod salvage;
 mod serve;
 
+pub use bootstrap_cluster::{Founding, found};
 pub use folder::Folder;
-pub use found::{Founding, found};
 pub use join::{Joining, join};
-pub use refound::{Refounding, refound};
-pub use salvage::{Inventory, Remains, RemainsError, key_of_vault, load_cluster_key};
-pub use serve::{Bound, Embedding, ServeSettings, StartError, serve};
+pub use recover_cluster::{RecoverySettings, refound};
+pub use salvage::{SalvageError, SalvageSummary, SalvagedState, key_of_vault, load_cluster_key};
+pub use serve::{BoundAddresses, Embedding, ServeSettings, StartError, serve};

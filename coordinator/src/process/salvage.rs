@@ -23,7 +23,7 @@ const READ_BYTES: usize = 4 << 20;
 
 /// Why a lost cluster's state cannot be salvaged.
 #[derive(Debug, thiserror::Error)]
-pub enum RemainsError {
+pub enum SalvageError {
     /// The backup file cannot be read.
     #[error("read {}", path.display())]
     File {
@@ -92,7 +92,7 @@ pub enum RemainsError {
 
 /// The salvaged state and key of a lost cluster.
 #[derive(Debug)]
-pub struct Remains {
+pub struct SalvagedState {
     pub(super) state: State,
     /// The state includes the log up to this index.
     pub(super) applied: u64,
@@ -105,7 +105,7 @@ pub struct Remains {
 
 /// A summary of the salvaged state, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inventory {
+pub struct SalvageSummary {
     /// The lost cluster's name, if it is known.
     pub name: String,
     /// A description of the source: a backup, a log or catalogues.
@@ -135,15 +135,15 @@ fn read_if_backup(file: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-impl Remains {
+impl SalvagedState {
     /// Salvages from a file that `tresor cluster backup` wrote, with the lost cluster's key. Blocks on disk I/O.
-    pub fn of_backup(file: &Path, key: &Path) -> Result<Self, RemainsError> {
+    pub fn of_backup(file: &Path, key: &Path) -> Result<Self, SalvageError> {
         let key = ClusterKey::load(key)?;
-        let bytes = read_if_backup(file).map_err(|source| RemainsError::File {
+        let bytes = read_if_backup(file).map_err(|source| SalvageError::File {
             path: file.to_owned(),
             source,
         })?;
-        let (header, rows) = archive::read(&bytes).map_err(|source| RemainsError::Backup {
+        let (header, rows) = archive::read(&bytes).map_err(|source| SalvageError::Backup {
             path: file.to_owned(),
             source,
         })?;
@@ -161,7 +161,7 @@ impl Remains {
     /// Salvages from a coordinator's directory without changing it. Blocks on disk I/O. Fails with `StoreError::Locked` while it runs.
     /// All log entries are applied, even those not known to be committed, because other members may have acknowledged them.
     /// Later entries that only other members had are lost.
-    pub fn of_folder(folder: &Folder) -> Result<Self, RemainsError> {
+    pub fn of_folder(folder: &Folder) -> Result<Self, SalvageError> {
         let name = folder.identity()?.name();
         let key = folder.key()?;
         let stamp = Stamp {
@@ -178,13 +178,13 @@ impl Remains {
                 // A leader's first entry is empty, and membership changes do not carry over to the new cluster.
                 if entry.kind == EntryKind::Command && !entry.data.is_empty() {
                     let index = entry.index;
-                    let entry = Entry::decode(&entry.data).map_err(|source| RemainsError::Entry { index, source })?;
+                    let entry = Entry::decode(&entry.data).map_err(|source| SalvageError::Entry { index, source })?;
                     state.apply(index, &entry);
                 }
             }
         }
         let Some(cluster) = state.cluster() else {
-            return Err(RemainsError::Empty(folder.path().to_owned()));
+            return Err(SalvageError::Empty(folder.path().to_owned()));
         };
         let from = format!(
             "the log of coordinator {} of cluster {} ({}), up to entry {} of {}",
@@ -198,15 +198,15 @@ impl Remains {
     }
 
     /// Salvages from vault catalogues in any order, with the lost cluster's key. If two contain the same policy, the newer one wins.
-    pub fn of_catalogues(catalogues: &[Vec<u8>], key: ClusterKey) -> Result<Self, RemainsError> {
+    pub fn of_catalogues(catalogues: &[Vec<u8>], key: ClusterKey) -> Result<Self, SalvageError> {
         let mut decoded = Vec::with_capacity(catalogues.len());
         for bytes in catalogues {
             decoded.push(catalogue::decode(bytes)?);
         }
         decoded.sort_by_key(|catalogue| catalogue.header.index);
-        let newest = decoded.last().ok_or(RemainsError::NoCatalogue)?.header.clone();
+        let newest = decoded.last().ok_or(SalvageError::NoCatalogue)?.header.clone();
         if let Some(other) = decoded.iter().find(|other| other.header.cluster != newest.cluster) {
-            return Err(RemainsError::Several {
+            return Err(SalvageError::Several {
                 one: newest.cluster_name,
                 other: other.header.cluster_name.clone(),
             });
@@ -236,11 +236,11 @@ impl Remains {
         self
     }
 
-    fn new(state: State, applied: u64, key: ClusterKey, from: String) -> Result<Self, RemainsError> {
+    fn new(state: State, applied: u64, key: ClusterKey, from: String) -> Result<Self, SalvageError> {
         // Fail early on a wrong cluster key, with which no worker could open a vault.
         for (id, vault) in state.vaults().iter().filter(|(_, vault)| vault.has_key()) {
             if let Err(source) = key.unwrap_from_log(Purpose::VaultKey(*id), &vault.spec.key) {
-                return Err(RemainsError::VaultKey {
+                return Err(SalvageError::VaultKey {
                     vault: vault.spec.name.clone(),
                     source,
                 });
@@ -256,9 +256,9 @@ impl Remains {
     }
 
     /// Summarises the salvaged state.
-    pub fn inventory(&self) -> Inventory {
+    pub fn inventory(&self) -> SalvageSummary {
         let state = &self.state;
-        Inventory {
+        SalvageSummary {
             name: state.cluster().map(|cluster| cluster.name.clone()).unwrap_or_default(),
             from: self.from.clone(),
             time: state.now(),
@@ -284,7 +284,7 @@ pub fn key_of_vault(cluster_key: &Path, vault: VaultId) -> Result<Zeroizing<[u8;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
-    use super::super::{Founding, Refounding, found, refound};
+    use super::super::{Founding, RecoverySettings, found, refound};
     use super::*;
     use crate::state::command::Command;
     use crate::state::entry::Actor;
@@ -325,8 +325,8 @@ mod tests {
         Store::open(Rocks::open(&folder.raft_path())?, stamp)
     }
 
-    fn refounding() -> Refounding {
-        Refounding {
+    fn refounding() -> RecoverySettings {
+        RecoverySettings {
             cluster: None,
             name: String::from("c1"),
             address: String::from("localhost:7420"),
@@ -389,11 +389,11 @@ mod tests {
         store.append(vec![logged], None, Durability::Synced).unwrap();
         assert!(store.hard().commit < index);
         // A directory that is in use is not read.
-        let refused = Remains::of_folder(&lost.folder).unwrap_err();
-        assert!(matches!(refused, RemainsError::Store(StoreError::Locked)), "{refused}");
+        let refused = SalvagedState::of_folder(&lost.folder).unwrap_err();
+        assert!(matches!(refused, SalvageError::Store(StoreError::Locked)), "{refused}");
         drop(store);
 
-        let remains = Remains::of_folder(&lost.folder).unwrap();
+        let remains = SalvagedState::of_folder(&lost.folder).unwrap();
         assert_eq!(remains.applied, index);
         let (_, last) = remains.state.audit().last().unwrap();
         assert_eq!(last.object, "look: at it");
@@ -408,20 +408,20 @@ mod tests {
         assert_ne!(before.name().cluster, after.name().cluster);
         assert_ne!(before.ca().fingerprint(), after.ca().fingerprint());
         assert_eq!(after.ca().fingerprint(), again.fingerprint);
-        let state = Remains::of_folder(&lost.next).unwrap().state;
+        let state = SalvagedState::of_folder(&lost.next).unwrap().state;
         assert_eq!(state.cluster().unwrap().id, again.cluster);
         state.check_invariants(state.marks().applied).unwrap();
         let secret = state.cluster().unwrap().ca_key.clone();
         let wrapped = postcard::from_bytes(&secret).unwrap();
         lost.next.key().unwrap().unwrap(Purpose::Authority, &wrapped).unwrap();
         // Recovery never overwrites an existing coordinator.
-        let remains = Remains::of_folder(&lost.folder).unwrap();
+        let remains = SalvagedState::of_folder(&lost.folder).unwrap();
         assert!(refound(&lost.next, remains, refounding()).is_err());
     }
 
     #[test]
     fn names_that_others_gave_are_told_escaped() {
-        let error = RemainsError::Several {
+        let error = SalvageError::Several {
             one: String::from("te\u{1b}[2Jst"),
             other: String::from("a\nb"),
         };
@@ -450,20 +450,20 @@ mod tests {
         let file = root.path().join("backup");
         let bytes: Vec<u8> = Archive::new(&story.state, 42).collect::<Vec<_>>().concat();
         fs::write(&file, &bytes).unwrap();
-        let refused = Remains::of_backup(&file, &paths[1]).unwrap_err();
+        let refused = SalvagedState::of_backup(&file, &paths[1]).unwrap_err();
         assert!(
-            matches!(&refused, RemainsError::VaultKey { vault, source: WrapError::OtherKey { .. } } if vault == "main"),
+            matches!(&refused, SalvageError::VaultKey { vault, source: WrapError::OtherKey { .. } } if vault == "main"),
             "{refused}"
         );
-        let inventory = Remains::of_backup(&file, &paths[0]).unwrap().inventory();
+        let inventory = SalvagedState::of_backup(&file, &paths[0]).unwrap().inventory();
         assert_eq!((inventory.items, inventory.points), (1, 1));
         assert_eq!(inventory.vaults, ["main"]);
         assert_eq!(key_of_vault(&paths[0], MAIN).unwrap(), right.vault_key(MAIN));
         assert_ne!(right.vault_key(MAIN), right.vault_key(VaultId([3; 16])));
         fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
         assert!(matches!(
-            Remains::of_backup(&file, &paths[0]),
-            Err(RemainsError::Backup { .. })
+            SalvagedState::of_backup(&file, &paths[0]),
+            Err(SalvageError::Backup { .. })
         ));
     }
 }

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::tls::SharedIdentity;
-use tresor_proto::tls::inside::InsideIncoming;
+use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 
@@ -18,13 +18,13 @@ use crate::clocks::{Clock, SystemClock};
 use crate::lead::timing::Timing;
 use crate::node::driver::Upkeep;
 use crate::node::{Driver, Handle, task};
-use crate::notify::task::Teller;
+use crate::notify::task::Notifier;
 use crate::raft::{Config, CoreError};
-use crate::rpc::agent::KeysHere;
+use crate::rpc::agent::LocalVaultKeys;
 use crate::rpc::context::Services;
 use crate::rpc::metrics::Metrics;
 use crate::rpc::peer::PeerService;
-use crate::rpc::server::{self, Listeners, ServeError, Served};
+use crate::rpc::server::{self, Listeners, ServeError, ServerParts};
 use crate::security::{Authority, ClusterKey};
 use crate::store::rocks::Rocks;
 use crate::store::{Stamp, Store, StoreError};
@@ -55,18 +55,18 @@ pub struct Embedding {
     /// Connections from the user's other commands; `None` if this command runs alone.
     pub local: Option<LocalIncoming>,
     /// In-process connections from the worker and the command itself.
-    pub inside: InsideIncoming,
+    pub inside: InProcessIncoming,
     /// The periodic maintenance that the leader runs.
     pub upkeep: Upkeep,
     /// The vault keys that are available in the home.
-    pub keys: Arc<dyn KeysHere>,
+    pub keys: Arc<dyn LocalVaultKeys>,
     /// Renders the worker's metrics, if it has any, in Prometheus' text format.
     pub numbers: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
 /// The addresses that the listeners are bound to.
 #[derive(Debug, Clone)]
-pub struct Bound {
+pub struct BoundAddresses {
     /// This coordinator's member id.
     pub member: MemberId,
     /// The TLS listener's address.
@@ -131,7 +131,7 @@ pub async fn serve(
     folder: &Folder,
     settings: ServeSettings,
     embedding: Option<Embedding>,
-    ready: impl FnOnce(&Bound, &Handle),
+    ready: impl FnOnce(&BoundAddresses, &Handle),
     stop: CancellationToken,
 ) -> Result<(), StartError> {
     let identity = SharedIdentity::new(folder.identity()?);
@@ -152,7 +152,7 @@ pub async fn serve(
         inside,
         http: bind(settings.http.as_deref()).await?,
     };
-    let bound = Bound {
+    let bound = BoundAddresses {
         member: stamp.node,
         listen: listeners
             .network
@@ -193,7 +193,7 @@ pub async fn serve(
         Arc::clone(&shared_key),
         &settings.zone,
     );
-    let served = Served {
+    let served = ServerParts {
         services,
         key: key.clone(),
         identity: identity.clone(),
@@ -213,7 +213,7 @@ pub async fn serve(
     ));
     if upkeep == Upkeep::All {
         // A coordinator that runs for a single command exits before it could send a notification.
-        let teller = Teller::new(running.handle.clone(), clock, shared_key, Arc::clone(&running.presence));
+        let teller = Notifier::new(running.handle.clone(), clock, shared_key, Arc::clone(&running.presence));
         tokio::spawn(teller.run(serving_stop.clone()));
     }
     let removal = heard_of_removal(running.handle.clone(), identity, joined);

@@ -10,7 +10,7 @@ use super::network::{Event, Place};
 use crate::node::error::NodeError;
 use crate::node::handle::Membership;
 use crate::state::command::{
-    Command, DiskSpec, Founding, ItemSpec, JobSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec, Work,
+    BootstrapSpec, Command, DiskSpec, ItemSpec, JobSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec, Work,
 };
 use crate::state::entry::{Actor, Time};
 use crate::state::reply;
@@ -58,7 +58,7 @@ impl Client {
             token: None,
         };
         let mut script = vec![
-            Command::Found(Founding {
+            Command::Found(BootstrapSpec {
                 cluster: CLUSTER,
                 name: String::from("simulated"),
                 ca_certificate: Vec::new(),

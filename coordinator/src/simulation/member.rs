@@ -9,9 +9,9 @@ use super::mutation::disk_lie;
 use super::network::{Event, Network, Place};
 use crate::lead::placement;
 use crate::lead::plans::Plans;
-use crate::lead::presence::{BeatAnswer, SaidLease};
+use crate::lead::presence::{BeatAnswer, ReportedLease};
 use crate::lead::retries;
-use crate::node::driver::{Answer, Ask, Did, Driver, Now, Sender, TICK_MS};
+use crate::node::driver::{ClockReading, Driver, DriverOutput, DriverRequest, DriverResponse, SenderInfo, TICK_MS};
 use crate::node::error::NodeError;
 use crate::node::handle::Membership as Change;
 use crate::raft::{Config, SnapshotId};
@@ -52,7 +52,7 @@ pub(super) enum Call {
     Beat {
         worker: WorkerId,
         life: [u8; 16],
-        said: Vec<SaidLease>,
+        said: Vec<ReportedLease>,
     },
     Fail {
         worker: WorkerId,
@@ -184,8 +184,8 @@ impl Member {
         }
     }
 
-    fn time(&self, now: u64) -> Now {
-        Now {
+    fn time(&self, now: u64) -> ClockReading {
+        ClockReading {
             ms: now,
             wall: Time(START + i64::try_from(now).unwrap() + self.wall_off),
         }
@@ -272,7 +272,7 @@ impl Member {
                 let _ = driver.receive(
                     from,
                     &bytes,
-                    Sender {
+                    SenderInfo {
                         clock_ms,
                         form: ENTRY_FORM,
                     },
@@ -312,9 +312,9 @@ impl Member {
         let not_leader = || Reply::Error(NodeError::NotLeader(driver.core().standing().leader));
         let shared = driver.state();
         let (ask, for_lease) = match call {
-            Call::Change { actor, key, command } => (Ask::Change { actor, key, command }, None),
-            Call::Membership(change) => (Ask::Membership(change), None),
-            Call::Read => (Ask::Barrier, None),
+            Call::Change { actor, key, command } => (DriverRequest::Change { actor, key, command }, None),
+            Call::Membership(change) => (DriverRequest::Membership(change), None),
+            Call::Read => (DriverRequest::Barrier, None),
             Call::Fail {
                 worker,
                 job,
@@ -335,7 +335,7 @@ impl Member {
                     retry_at,
                 };
                 (
-                    Ask::Change {
+                    DriverRequest::Change {
                         actor: Actor::Worker(worker),
                         key: None,
                         command,
@@ -357,7 +357,7 @@ impl Member {
                     Some(job) => {
                         let command = Command::Lease { job, worker, life };
                         (
-                            Ask::Change {
+                            DriverRequest::Change {
                                 actor: Actor::Worker(worker),
                                 key: None,
                                 command,
@@ -391,7 +391,7 @@ impl Member {
             }
         };
         self.asked += 1;
-        let is_read = matches!(ask, Ask::Barrier);
+        let is_read = matches!(ask, DriverRequest::Barrier);
         self.waiting.insert(
             self.asked,
             Waits {
@@ -422,7 +422,7 @@ impl Member {
         }
     }
 
-    fn send(&mut self, did: Did<MemoryView>, around: &mut Around<'_>) {
+    fn send(&mut self, did: DriverOutput<MemoryView>, around: &mut Around<'_>) {
         let me = Place::Member(self.id);
         for message in did.messages {
             let event = MemberEvent::Raft {
@@ -472,18 +472,18 @@ impl Member {
         }
     }
 
-    fn answer(&self, waits: &Waits, answer: Result<Answer, NodeError>) -> Reply {
+    fn answer(&self, waits: &Waits, answer: Result<DriverResponse, NodeError>) -> Reply {
         let driver = self.driver.as_ref().unwrap();
         let shared = driver.state();
         let state = shared.read().unwrap();
         match answer {
             Err(error) => Reply::Error(error),
-            Ok(Answer::Done) if waits.is_read => Reply::Seen(Seen {
+            Ok(DriverResponse::Done) if waits.is_read => Reply::Seen(Seen {
                 items: state.items().iter().map(|(id, _)| *id).collect(),
                 points: state.points().iter().map(|(id, _)| *id).collect(),
             }),
-            Ok(Answer::Done) => Reply::Done,
-            Ok(Answer::Applied(applied)) => match (waits.for_lease, applied.reply) {
+            Ok(DriverResponse::Done) => Reply::Done,
+            Ok(DriverResponse::Applied(applied)) => match (waits.for_lease, applied.reply) {
                 (Some(job), crate::state::reply::Reply::Leased { .. }) => Reply::Lease {
                     id: job,
                     job: Box::new(state.jobs().get(&job).unwrap().clone()),

@@ -4,22 +4,22 @@ use std::cell::Cell;
 
 use tresor_vocabulary::rule::{Rule, without};
 
-use crate::store::faulty::Lie;
+use crate::store::faulty::SilentFault;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutation {
     /// The disk, or the code that writes to it, breaks a promise.
-    Disk(Lie),
+    Disk(SilentFault),
     /// The production code skips a rule.
     Without(Rule),
 }
 
 thread_local! {
-    static LIE: Cell<Option<Lie>> = const { Cell::new(None) };
+    static LIE: Cell<Option<SilentFault>> = const { Cell::new(None) };
 }
 
 /// The promise that disks break in this thread.
-pub(super) fn disk_lie() -> Option<Lie> {
+pub(super) fn disk_lie() -> Option<SilentFault> {
     LIE.get()
 }
 

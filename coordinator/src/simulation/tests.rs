@@ -2,7 +2,7 @@ use tresor_vocabulary::rule::Rule;
 
 use super::mutation::{Mutation, with_mutation};
 use super::world::{Report, World};
-use crate::store::faulty::Lie;
+use crate::store::faulty::SilentFault;
 use tresor_testkit::random::for_seeds;
 
 /// Fixed seeds of the long tier, and those of them that the gate runs.
@@ -84,17 +84,17 @@ fn assert_found(mutation: Mutation, recorded: u64) {
 
 #[test]
 fn a_sync_that_is_skipped_is_found() {
-    assert_found(Mutation::Disk(Lie::ForgetsSyncs), 2);
+    assert_found(Mutation::Disk(SilentFault::ForgetsSyncs), 2);
 }
 
 #[test]
 fn messages_sent_before_what_they_promise_is_synced_are_found() {
-    assert_found(Mutation::Disk(Lie::SyncsLate), 266);
+    assert_found(Mutation::Disk(SilentFault::SyncsLate), 266);
 }
 
 #[test]
 fn rows_stored_without_their_entry_are_found() {
-    assert_found(Mutation::Disk(Lie::LosesApplied), 0);
+    assert_found(Mutation::Disk(SilentFault::LosesApplied), 0);
 }
 
 #[test]

@@ -10,9 +10,9 @@ use tresor_vocabulary::ids::{Epoch, JobId, MemberId, PointId, SessionId, WorkerI
 use super::check::Ledger;
 use super::member::{Around, Call, MemberEvent, Reply, SLOTS, SlotView};
 use super::network::{Event, Place};
-use crate::lead::presence::{BEAT_MS, JobProgress, LEASE_MS, SaidLease};
+use crate::lead::presence::{BEAT_MS, JobProgress, LEASE_MS, ReportedLease};
 use crate::node::error::NodeError;
-use crate::state::command::{Command, CommittedPoint, Completion, Outcome, VaultClaim, Work, WorkerFacts};
+use crate::state::command::{Command, CommittedPoint, Completion, Outcome, VaultClaim, Work, WorkerCapabilities};
 use crate::state::entry::{Actor, Time};
 use crate::state::reply;
 use crate::state::rows::Job;
@@ -281,11 +281,11 @@ impl Worker {
                 );
             }
             Some(worker) => {
-                let facts = WorkerFacts {
+                let facts = WorkerCapabilities {
                     host: format!("w{}", self.number),
                     permits: 2,
                     serves: format!("w{}:1", self.number),
-                    ..WorkerFacts::default()
+                    ..WorkerCapabilities::default()
                 };
                 let command = Command::Register {
                     worker,
@@ -323,7 +323,7 @@ impl Worker {
         let said = self
             .running
             .iter()
-            .map(|(job, running)| SaidLease {
+            .map(|(job, running)| ReportedLease {
                 job: *job,
                 epoch: running.epoch,
                 progress: JobProgress::default(),

@@ -17,7 +17,7 @@ pub struct WorkerSpec {
 
 /// The capabilities that a worker process registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkerFacts {
+pub struct WorkerCapabilities {
     pub host: String,
     pub version: String,
     pub labels: BTreeMap<String, String>,
@@ -33,7 +33,7 @@ pub struct WorkerFacts {
     pub region: String,
 }
 
-impl Default for WorkerFacts {
+impl Default for WorkerCapabilities {
     fn default() -> Self {
         Self {
             host: String::new(),

@@ -11,7 +11,7 @@ use super::command::{Command, StoreChange, StoreFinding, SweepKind};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
 use super::reply::Reply;
-use super::rows::Audited;
+use super::rows::AuditRecord;
 use super::texts::shortened;
 use super::{AUDIT_MAX, State, is_outside};
 
@@ -35,12 +35,12 @@ pub struct AuditBroken {
 }
 
 /// The audit text of a log entry. It is built before the entry is applied, because the object may be gone afterwards.
-pub(super) struct Described {
+pub(super) struct AuditDescription {
     action: String,
     object: String,
 }
 
-impl Described {
+impl AuditDescription {
     /// Describes an event that is not a log entry.
     pub(super) fn new(action: &str, object: &str) -> Self {
         Self {
@@ -294,7 +294,7 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
 }
 
 /// Hashes an entry's sequence number, its length-prefixed fields, and the previous hash.
-fn chain(seq: u64, entry: &Audited) -> [u8; 32] {
+fn chain(seq: u64, entry: &AuditRecord) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
     hasher.update(&entry.previous);
     hasher.update(&seq.to_le_bytes());
@@ -307,7 +307,7 @@ fn chain(seq: u64, entry: &Audited) -> [u8; 32] {
 }
 
 impl State {
-    pub(super) fn remember(&mut self, what: Described, actor: &Actor, reply: &Reply) {
+    pub(super) fn remember(&mut self, what: AuditDescription, actor: &Actor, reply: &Reply) {
         let outcome = match reply {
             Reply::Refused(refusal) => format!("refused: {}", refusal.code()),
             Reply::Made(number) => format!("done: {number}"),
@@ -315,7 +315,7 @@ impl State {
             Reply::Done | Reply::Item(_) | Reply::Leased { .. } => String::from("done"),
         };
         let seq = self.clock.audit_next;
-        let mut entry = Audited {
+        let mut entry = AuditRecord {
             time: self.clock.now,
             actor: actor.clone(),
             action: what.action,

@@ -23,7 +23,7 @@ use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
 use super::reply::{Refusal, Reply};
-use super::stores::{PackName, Standing, Store};
+use super::stores::{PackName, ReplicaState, Store};
 use super::texts::check_batch;
 
 /// The most backlog rows per vault. A store that lags further is resynced instead.
@@ -35,7 +35,7 @@ const PARTS_MAX: usize = 1 << 12;
 
 /// The objects that one process uploaded for a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartPut {
+pub struct PartUpload {
     pub part: u64,
     /// The part's packs are numbered `0..packs`.
     pub packs: u32,
@@ -52,31 +52,31 @@ pub struct PackRun {
 
 /// Where the objects of a session are, in a vault with several stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Placed {
+pub struct ObjectPlacement {
     /// Stores that have all of the session's objects, and everything that these reference.
     pub whole_in: Vec<u16>,
-    pub parts: Vec<PartPut>,
+    pub parts: Vec<PartUpload>,
     /// Packs of other sessions that new recipe leaves and nodes reference.
     pub relies: Vec<PackRun>,
 }
 
 /// A backlog row: what a log entry committed before all stores had it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owed {
+pub struct BacklogRow {
     pub at: Time,
     /// The cluster that the vault's claim names.
     pub cluster: u64,
     pub session: SessionId,
     /// The points that the entry committed.
     pub points: Vec<PointId>,
-    pub placed: Placed,
+    pub placed: ObjectPlacement,
     /// The bytes that the session uploaded.
     pub bytes: u64,
     /// The entry made a pack list take effect.
     pub is_list: bool,
 }
 
-impl Owed {
+impl BacklogRow {
     /// The last pack that the session uploaded.
     fn last(&self) -> Option<PackName> {
         let part = self.placed.parts.iter().rev().find(|part| part.packs > 0)?;
@@ -106,7 +106,7 @@ impl Owed {
 
 /// A copy job's progress report for its store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Copied {
+pub struct CopyProgress {
     /// All backlog rows up to this entry are processed.
     pub done: u64,
     /// All points up to this entry are complete and visible in the store.
@@ -129,7 +129,7 @@ pub struct Copied {
 
 /// A store's replication lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Behind {
+pub struct ReplicationLag {
     /// Points that are incomplete in the store.
     pub points: u64,
     /// Missing bytes, as far as the backlog counts them.
@@ -189,7 +189,7 @@ impl State {
         writing.iter().filter(has_parents).count() < usize::from(row.least)
     }
 
-    pub(super) fn owed_after(&self, vault: VaultId, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
+    pub(super) fn owed_after(&self, vault: VaultId, after: u64) -> impl Iterator<Item = (u64, &BacklogRow)> {
         let rows = self.owed.range((vault, after.saturating_add(1))..=(vault, u64::MAX));
         rows.map(|((_, index), row)| (*index, row))
     }
@@ -204,7 +204,7 @@ impl State {
     }
 
     /// The backlog rows that a store lacks after an entry, in log order. Key changes are excluded ([`Self::old_keys_since`]).
-    pub fn owed_to(&self, vault: VaultId, number: u16, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
+    pub fn owed_to(&self, vault: VaultId, number: u16, after: u64) -> impl Iterator<Item = (u64, &BacklogRow)> {
         let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
         let store = store.filter(|store| store.takes());
         let level = store.map_or(u64::MAX, |store| store.level);
@@ -214,15 +214,15 @@ impl State {
     }
 
     /// A store's replication lag. In a store that needs a resync, all points count as missing.
-    pub fn behind(&self, vault: VaultId, number: u16) -> Behind {
-        let mut behind = Behind::default();
+    pub fn behind(&self, vault: VaultId, number: u16) -> ReplicationLag {
+        let mut behind = ReplicationLag::default();
         for (_, row) in self.owed_to(vault, number, 0) {
             behind.points += row.points.len() as u64;
             behind.bytes = behind.bytes.saturating_add(row.bytes);
             behind.since.get_or_insert(row.at);
         }
         let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
-        if let Some(Standing::Doubted { since, .. }) = store.map(|store| &store.standing) {
+        if let Some(ReplicaState::Doubted { since, .. }) = store.map(|store| &store.standing) {
             behind.points = self.points_in(vault).all;
             behind.bytes = behind.bytes.max(self.stored_in(vault));
             behind.since = Some(*since);
@@ -257,7 +257,7 @@ impl State {
         &self,
         (vault, session): (VaultId, SessionId),
         work: &Work,
-        placed: Option<&Placed>,
+        placed: Option<&ObjectPlacement>,
     ) -> Result<Vec<u16>, Refusal> {
         let row = self.stores.get(&vault);
         let Some(row) = row.filter(|row| !row.is_alone() && work.writes_packs()) else {
@@ -282,7 +282,7 @@ impl State {
         let is_whole = |number: &u16| {
             let store = row.stores.get(number);
             let counts = store.is_some_and(|store| match store.standing {
-                Standing::Counts { since } => since <= session.0,
+                ReplicaState::Counts { since } => since <= session.0,
                 _ => false,
             });
             let has_parents = || parents.iter().all(|parent| self.is_whole_in(vault, *number, *parent));
@@ -309,10 +309,11 @@ impl State {
         &mut self,
         (vault, session): (VaultId, SessionId),
         points: Vec<PointId>,
-        (placed, whole_in): (Option<&Placed>, Vec<u16>),
+        (placed, whole_in): (Option<&ObjectPlacement>, Vec<u16>),
         counts: Counts,
     ) {
-        let is_nothing = |placed: &Placed| placed.parts.is_empty() && placed.relies.is_empty() && points.is_empty();
+        let is_nothing =
+            |placed: &ObjectPlacement| placed.parts.is_empty() && placed.relies.is_empty() && points.is_empty();
         if whole_in.is_empty() || placed.is_some_and(is_nothing) {
             return;
         }
@@ -320,12 +321,12 @@ impl State {
             // The session's packs are unknown. Any resync that starts from now on finds them.
             return self.doubt_others(vault, "a backup wrote to the main store alone");
         };
-        let row = Owed {
+        let row = BacklogRow {
             at: self.clock.now,
             cluster: self.cluster_in(vault),
             session,
             points,
-            placed: Placed {
+            placed: ObjectPlacement {
                 whole_in: whole_in.clone(),
                 ..placed.clone()
             },
@@ -351,7 +352,7 @@ impl State {
         claim.map_or(0, |claim| claim.cluster)
     }
 
-    pub(super) fn enter_owed(&mut self, vault: VaultId, index: u64, row: Owed) {
+    pub(super) fn enter_owed(&mut self, vault: VaultId, index: u64, row: BacklogRow) {
         if self.is_settled(vault, (index, &row)) {
             return;
         }
@@ -368,7 +369,7 @@ impl State {
         index: u64,
         actor: &Actor,
         (id, epoch): (JobId, Epoch),
-        copied: &Copied,
+        copied: &CopyProgress,
     ) -> Result<Reply, Refusal> {
         let (job, attempt) = self.attempt(id, epoch)?;
         Self::check_speaker(actor, attempt)?;
@@ -382,7 +383,7 @@ impl State {
         index: u64,
         (vault, number): (VaultId, u16),
         session: SessionId,
-        copied: &Copied,
+        copied: &CopyProgress,
     ) -> Result<Reply, Refusal> {
         check_batch("harmed", &copied.harmed)?;
         let row = self.stores.get(&vault);
@@ -400,7 +401,7 @@ impl State {
         let level = if is_early { before } else { copied.level.max(before) };
         let takes = store.takes();
         // ◆ A resync that started before the store was last marked for resync does not clear the mark.
-        let is_of_doubt = matches!(store.standing, Standing::Doubted { at, .. } if at < session.0);
+        let is_of_doubt = matches!(store.standing, ReplicaState::Doubted { at, .. } if at < session.0);
         let becomes_whole = copied.is_compared && is_of_doubt && !is_early;
         let has_lost_moves = self.has_lost_moves(vault, copied);
         let settled = copied.mended.with(&copied.lost);
@@ -423,7 +424,7 @@ impl State {
                 store.damage = left;
             }
             if becomes_whole {
-                store.standing = Standing::Counts { since: index };
+                store.standing = ReplicaState::Counts { since: index };
                 store.damage = Damage::default();
             }
             if is_mended {
@@ -452,7 +453,7 @@ impl State {
     }
 
     /// ◆ Whether lost packs belong to no point's session. Garbage collection wrote those, so they may hold data that the newest list moved.
-    fn has_lost_moves(&self, vault: VaultId, copied: &Copied) -> bool {
+    fn has_lost_moves(&self, vault: VaultId, copied: &CopyProgress) -> bool {
         let meets = |span: &Span, lost: &Span| span.first <= lost.last && lost.first <= span.last;
         let is_lost = |span: Span| copied.lost.spans().iter().any(|lost| meets(&span, lost));
         let rows = self.owed_after(vault, 0).take_while(|(index, _)| *index <= copied.done);
@@ -473,13 +474,13 @@ impl State {
     pub(super) fn has_beside(&self, vault: VaultId, (number, store): (u16, &Store), others: &[(u16, &Store)]) -> bool {
         let rows = self.owed_after(vault, 0).filter(|(_, owed)| owed.points.is_empty());
         // A drained store still gets key changes, and may be the last one that has them.
-        let concerns = |owed: &Owed| store.takes() || owed.is_of_keys();
+        let concerns = |owed: &BacklogRow| store.takes() || owed.is_of_keys();
         let mut theirs = rows.filter(|owed| concerns(owed.1) && !lacks((number, store), *owed));
         theirs.any(|owed| others.iter().all(|other| lacks(*other, owed)))
     }
 
     /// Whether no store lacks anything of a row.
-    fn is_settled(&self, vault: VaultId, row: (u64, &Owed)) -> bool {
+    fn is_settled(&self, vault: VaultId, row: (u64, &BacklogRow)) -> bool {
         let Some(stores) = self.stores.get(&vault) else {
             return true;
         };
@@ -520,7 +521,7 @@ impl State {
         let last = others.min_by_key(|(_, store)| store.level);
         let last = last.map(|(number, store)| match &store.standing {
             // Keep the reason, so that a new store still shows as new.
-            Standing::Doubted { why, .. } => (number, why.clone()),
+            ReplicaState::Doubted { why, .. } => (number, why.clone()),
             _ => (number, String::from("it is too far behind")),
         });
         if let Some((number, why)) = last {
@@ -545,6 +546,6 @@ impl State {
 }
 
 /// Whether a store lacks something of a row.
-pub(super) fn lacks((number, store): (u16, &Store), (index, row): (u64, &Owed)) -> bool {
+pub(super) fn lacks((number, store): (u16, &Store), (index, row): (u64, &BacklogRow)) -> bool {
     (store.level < index || row.is_of_keys()) && !row.placed.whole_in.contains(&number)
 }

@@ -21,7 +21,7 @@ pub const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The newest certificate that a worker used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Newest {
+pub struct NewestCertificate {
     /// The expiry time, Unix seconds.
     pub ends: i64,
 }
@@ -38,7 +38,7 @@ impl State {
         for (worker, ends) in used {
             // The worker may have been removed since the leader proposed this.
             if self.present_worker(*worker).is_ok() {
-                self.certificates.insert(*worker, Newest { ends: *ends });
+                self.certificates.insert(*worker, NewestCertificate { ends: *ends });
                 noted += 1;
             }
         }

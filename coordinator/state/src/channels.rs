@@ -114,7 +114,7 @@ pub struct ChannelSpec {
 
 /// A channel's current delivery failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelTrouble {
+pub struct DeliveryFailure {
     pub since: Time,
     pub error: String,
     pub attempts: u32,
@@ -135,11 +135,11 @@ pub struct Channel {
     /// Messages that were dropped undelivered.
     pub lost: u64,
     pub taken_at: Option<Time>,
-    pub trouble: Option<ChannelTrouble>,
+    pub trouble: Option<DeliveryFailure>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ToldOf {
+pub enum ReportKey {
     /// The last notification with this cause.
     Cause(Cause),
     Failing(ItemId),
@@ -156,20 +156,20 @@ pub enum ToldOf {
     Store(VaultId, u16),
 }
 
-impl ToldOf {
+impl ReportKey {
     pub fn is_outage(self) -> bool {
         matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..))
     }
 }
 
-impl Telling {
+impl NotificationBatch {
     /// Whether it names a worker, coordinator or store, which older log versions do not support.
     pub(super) fn is_of_outages(&self) -> bool {
         self.told.iter().any(|(of, _)| of.is_outage())
     }
 }
 
-impl RowKey for ToldOf {
+impl RowKey for ReportKey {
     fn to_bytes(&self) -> Vec<u8> {
         let (kind, key) = match self {
             Self::Cause(cause) => (0, vec![*cause as u8]),
@@ -205,7 +205,7 @@ impl RowKey for ToldOf {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Told {
+pub struct ReportRecord {
     pub at: Time,
     /// The failed job, the verify that found damage, or the newest entry's index.
     pub number: u64,
@@ -213,7 +213,7 @@ pub struct Told {
     pub count: u64,
 }
 
-impl Told {
+impl ReportRecord {
     pub fn new(at: Time, number: u64, count: u64) -> Self {
         Self { at, number, count }
     }
@@ -221,7 +221,7 @@ impl Told {
 
 /// The kind of object that a note is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Thing {
+pub enum NotifiedKind {
     #[default]
     Item,
     Vault,
@@ -230,7 +230,7 @@ pub enum Thing {
     Store,
 }
 
-impl Thing {
+impl NotifiedKind {
     pub fn word(self) -> &'static str {
         match self {
             Self::Item => "item",
@@ -249,8 +249,8 @@ impl Thing {
 
 /// One object that a message lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Note {
-    pub thing: Thing,
+pub struct MessageEntry {
+    pub thing: NotifiedKind,
     pub name: String,
     pub vault: String,
     /// The policy's name; may be empty.
@@ -272,7 +272,7 @@ pub struct Note {
 pub struct Message {
     pub cause: Cause,
     pub at: Time,
-    pub notes: Vec<Note>,
+    pub notes: Vec<MessageEntry>,
     /// The number of further objects that `notes` omits.
     pub more: u64,
     /// A digest's totals, or the number of restores and verifies among the failures.
@@ -281,19 +281,19 @@ pub struct Message {
 
 /// A message in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct OutboxMessage {
     pub channel: String,
     pub message: Message,
     pub attempts: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Telling {
+pub struct NotificationBatch {
     /// The newest entry that reported anything, as the proposer knew it. If there is a newer one, this is refused, so
     /// that nothing is reported twice for one reason.
     pub seen: u64,
     /// Updates to the record of what was reported; `None` deletes a row.
-    pub told: Vec<(ToldOf, Option<Told>)>,
+    pub told: Vec<(ReportKey, Option<ReportRecord>)>,
     pub messages: Vec<(String, Message)>,
     /// Channels whose digest was handled, with its scheduled time.
     pub digests: Vec<(String, Time)>,
@@ -347,7 +347,7 @@ fn check_message(message: &Message) -> Result<(), Refusal> {
 impl State {
     /// The newest entry that reported anything; 0: none.
     pub fn told_newest(&self) -> u64 {
-        self.told.get(&ToldOf::Newest).map_or(0, |told| told.number)
+        self.told.get(&ReportKey::Newest).map_or(0, |told| told.number)
     }
 
     fn check_channel(&self, spec: &ChannelSpec) -> Result<(), Refusal> {
@@ -410,12 +410,12 @@ impl State {
         self.outbox.retain(|_, parcel| parcel.channel != name);
         if self.channels.is_empty() {
             // No channel is left to receive the recovery messages. The next new channel is notified of the problems of that time.
-            self.told.retain(|of, _| *of == ToldOf::Newest);
+            self.told.retain(|of, _| *of == ReportKey::Newest);
         }
         Ok(Reply::Done)
     }
 
-    pub(super) fn tell(&mut self, index: u64, telling: &Telling) -> Result<Reply, Refusal> {
+    pub(super) fn tell(&mut self, index: u64, telling: &NotificationBatch) -> Result<Reply, Refusal> {
         if telling.seen != self.told_newest() {
             return Err(Refusal::fenced("something was told meanwhile: look again"));
         }
@@ -429,10 +429,10 @@ impl State {
         }
         for (of, told) in &telling.told {
             let is_there = match of {
-                ToldOf::Failing(item) | ToldOf::Late(item) => self.items.contains(item),
-                ToldOf::Finding(vault) | ToldOf::Store(vault, _) => self.vaults.contains(vault),
-                ToldOf::Cause(_) | ToldOf::Worker(_) | ToldOf::Coordinator(_) => true,
-                ToldOf::Newest => false,
+                ReportKey::Failing(item) | ReportKey::Late(item) => self.items.contains(item),
+                ReportKey::Finding(vault) | ReportKey::Store(vault, _) => self.vaults.contains(vault),
+                ReportKey::Cause(_) | ReportKey::Worker(_) | ReportKey::Coordinator(_) => true,
+                ReportKey::Newest => false,
             };
             match told {
                 Some(told) if is_there => self.told.insert(*of, *told),
@@ -440,7 +440,8 @@ impl State {
                 _ => self.told.remove(of),
             };
         }
-        self.told.insert(ToldOf::Newest, Told::new(self.clock.now, index, 0));
+        self.told
+            .insert(ReportKey::Newest, ReportRecord::new(self.clock.now, index, 0));
         for (channel, at) in &telling.digests {
             self.channels
                 .change(channel, |row| row.digest_at = row.digest_at.max(*at));
@@ -455,7 +456,7 @@ impl State {
                 self.outbox.remove(&waiting[0]);
                 self.channels.change(channel, |row| row.lost += 1);
             }
-            let parcel = Parcel {
+            let parcel = OutboxMessage {
                 channel: channel.clone(),
                 message: message.clone(),
                 attempts: 0,
@@ -489,7 +490,7 @@ impl State {
                 row.refused += 1;
                 row.lost += u64::from(matches!(outcome, SendOutcome::Lost { .. }));
                 let before = row.trouble.take();
-                row.trouble = Some(ChannelTrouble {
+                row.trouble = Some(DeliveryFailure {
                     since: before.as_ref().map_or(now, |trouble| trouble.since),
                     error: error.clone(),
                     attempts: before.map_or(0, |trouble| trouble.attempts).saturating_add(1),

@@ -16,7 +16,7 @@ use super::audit::{BELIEVED, CONFIRMED, NOTED, REFOUNDED, STOPPED, TURNED};
 use super::command::Command;
 use super::entry::{Actor, Time};
 use super::reply::{Refusal, Reply};
-use super::rows::{Audited, JobState};
+use super::rows::{AuditRecord, JobState};
 use super::{FOUNDED_AGAIN, State, UNDO_MS};
 
 /// 2026-01-01. A clock that shows a time before this program was written is wrong.
@@ -29,7 +29,7 @@ const RESTED: &str = "rest";
 const YOUNG_MS: i64 = 24 * 3600 * 1000;
 
 /// Whether an audit entry made the clock trusted again.
-pub(super) fn settles(entry: &Audited) -> bool {
+pub(super) fn settles(entry: &AuditRecord) -> bool {
     matches!(entry.action.as_str(), CONFIRMED | BELIEVED) && entry.outcome == "done"
 }
 

@@ -1,13 +1,13 @@
 //! Bootstraps the cluster and raises its log version.
 
-use super::command::Founding;
+use super::command::BootstrapSpec;
 use super::reply::{Refusal, Reply};
 use super::rows::Cluster;
 use super::texts::{check_blob, check_label};
 use super::{FIRST_FORM, State};
 
 impl State {
-    pub(super) fn found(&mut self, index: u64, founding: &Founding) -> Result<Reply, Refusal> {
+    pub(super) fn found(&mut self, index: u64, founding: &BootstrapSpec) -> Result<Reply, Refusal> {
         if !self.cluster.is_empty() {
             return Err(Refusal::exists("cluster", &founding.name));
         }

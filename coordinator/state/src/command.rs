@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::{
     Epoch, ItemId, JobId, MachineId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId,
 };
 
-use super::channels::{ChannelSpec, SendOutcome, Telling};
+use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
 use super::entry::Time;
 use super::hosts::HOSTS_FORM;
@@ -17,20 +17,21 @@ use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
 use super::sign_ins::VISITS_FORM;
 
-pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerFacts, WorkerSpec};
-pub use super::backlog::{Copied, PackRun, PartPut, Placed};
+pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
+pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};
 pub use super::conditions::{Fault, Lifecycle, StoreFinding};
-pub use super::groups::{MachinePoint, MachinesDone, Note, Together};
+pub use super::groups::{GroupBackupResult, GroupQuiesce, MachinePoint, PointNote};
 pub use super::items::{DiskSpec, ItemSpec};
-pub use super::machines::{Hold, Hook, MachineAt, MachineSpec};
-pub use super::outcome::{CommittedPoint, Completion, Examination, Failure, Outcome, VaultClaim};
+pub use super::machines::{Hook, MachineSpec, QuiesceMode, VmLocator};
+pub use super::outcome::{CommittedPoint, Completion, Failure, Outcome, VaultClaim, VerifyOutcome};
 pub use super::rules::RuleSpec;
-pub use super::sign_ins::VisitSpec;
+pub use super::sign_ins::SignInSpec;
 pub use super::stores::{FIRST_STORE, PackName, StoreChange, StoreSpec, StoreTask};
 pub use super::sweeps::{
-    Adoption, Freed, ListName, ListSaid, SWEEP_PARTS_MAX, Struck, SweepKind, SweepPart, SweepSpec, Swept,
+    Adoption, CondemnedBatch, FreedTotals, ListName, PackListSummary, SWEEP_PARTS_MAX, SweepKind, SweepPart,
+    SweepPartResult, SweepSpec,
 };
-pub use super::work::{JobSpec, MachineTarget, Made, Reach, RestoreTarget, Urgency, Work};
+pub use super::work::{JobSpec, MachineTarget, MemberBackupCounts, RestoreTarget, StoreRequirement, Urgency, Work};
 
 /// A request to change the state.
 ///
@@ -39,7 +40,7 @@ pub use super::work::{JobSpec, MachineTarget, Made, Reach, RestoreTarget, Urgenc
 #[strum_discriminants(name(CommandKind), derive(PartialOrd))]
 pub enum Command {
     /// Bootstraps the cluster. It is the first command of a log.
-    Found(Founding),
+    Found(BootstrapSpec),
     /// Allows entries of log version `to`. The leader first checks that every member supports it: any other would stop at the first such entry.
     RaiseVersion {
         to: u16,
@@ -168,7 +169,7 @@ pub enum Command {
         worker: WorkerId,
         /// The process's random incarnation id.
         life: [u8; 16],
-        facts: WorkerFacts,
+        facts: WorkerCapabilities,
         /// The incarnation that last used the slot databases, if they are unchanged since; `None` if they are missing or untrusted.
         kept_life: Option<[u8; 16]>,
     },
@@ -223,7 +224,7 @@ pub enum Command {
         name: String,
     },
     /// Queues notifications, and records what they report.
-    Tell(Telling),
+    Tell(NotificationBatch),
     /// Records the outcome of a delivery attempt.
     NoteSent {
         message: u64,
@@ -286,7 +287,7 @@ pub enum Command {
         version: Option<u64>,
         spec: PolicySpec,
         /// How the group's VMs are quiesced; `None`: each is backed up separately.
-        together: Option<Together>,
+        together: Option<GroupQuiesce>,
     },
     /// Adds a rule that protects new VMs automatically.
     AddRule {
@@ -382,7 +383,7 @@ pub enum Command {
     NoteCopied {
         job: JobId,
         epoch: Epoch,
-        copied: Copied,
+        copied: CopyProgress,
     },
     /// Sets the write quorum: the number of stores in which a point must be complete to commit.
     SetLeast {
@@ -396,7 +397,7 @@ pub enum Command {
         points: Vec<PointId>,
     },
     /// Signs a browser in to the console.
-    StartVisit(VisitSpec),
+    StartVisit(SignInSpec),
     /// Signs a browser out.
     EndVisit {
         visit: TokenId,
@@ -477,7 +478,7 @@ fn joins_days(schedule: &str) -> bool {
 
 /// The parameters for bootstrapping a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapSpec {
     /// The random cluster id, which is in every certificate.
     pub cluster: [u8; 16],
     pub name: String,

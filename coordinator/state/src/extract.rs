@@ -8,7 +8,7 @@ use super::table::RowChange;
 
 /// Selects one row of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowOf {
+pub enum RowSelector {
     /// The marks: clock, versions, the head of the audit trail.
     Marks,
     Vault(VaultId),
@@ -55,20 +55,20 @@ impl State {
     }
 
     /// A row in its stored form, if it exists. The literals are table numbers.
-    pub fn stored(&self, row: RowOf) -> Option<RowChange> {
+    pub fn stored(&self, row: RowSelector) -> Option<RowChange> {
         match row {
-            RowOf::Marks => self.marks.stored(1, &()),
-            RowOf::Vault(id) => self.vaults.stored(3, &id),
-            RowOf::Examined(id) => self.examined.stored(20, &id),
-            RowOf::Policy(id) => self.policies.stored(4, &id),
-            RowOf::Item(id) => self.items.stored(5, &id),
-            RowOf::Point(id) => self.points.stored(6, &id),
-            RowOf::GivenUp(id) => self.given_up.stored(7, &id),
-            RowOf::Machine(id) => self.machines.stored(22, &id),
-            RowOf::Note(id) => self.notes.stored(25, &id),
-            RowOf::Together(id) => self.together.stored(26, &id),
-            RowOf::Sweep(id) => self.sweeps.stored(27, &id),
-            RowOf::Stores(id) => self.stores.stored(29, &id),
+            RowSelector::Marks => self.marks.stored(1, &()),
+            RowSelector::Vault(id) => self.vaults.stored(3, &id),
+            RowSelector::Examined(id) => self.examined.stored(20, &id),
+            RowSelector::Policy(id) => self.policies.stored(4, &id),
+            RowSelector::Item(id) => self.items.stored(5, &id),
+            RowSelector::Point(id) => self.points.stored(6, &id),
+            RowSelector::GivenUp(id) => self.given_up.stored(7, &id),
+            RowSelector::Machine(id) => self.machines.stored(22, &id),
+            RowSelector::Note(id) => self.notes.stored(25, &id),
+            RowSelector::Together(id) => self.together.stored(26, &id),
+            RowSelector::Sweep(id) => self.sweeps.stored(27, &id),
+            RowSelector::Stores(id) => self.stores.stored(29, &id),
         }
     }
 }

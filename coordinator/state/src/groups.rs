@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, SessionId, VaultId};
 
-use super::command::{CommittedPoint, Failure, JobSpec, Made, PolicySpec, Work};
+use super::command::{CommittedPoint, Failure, JobSpec, MemberBackupCounts, PolicySpec, Work};
 use super::entry::Time;
-use super::machines::Hold;
+use super::machines::QuiesceMode;
 use super::reply::{Refusal, Reply};
 use super::rows::Item;
 use super::texts::{cleaned, cleaned_lines};
@@ -23,14 +23,14 @@ pub const TOGETHER_MAX: usize = 64;
 
 /// How a consistency group's VMs are quiesced, so that their points share one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Together {
+pub enum GroupQuiesce {
     /// Freezes the VMs whose items ask for that, and pauses the others.
     Freeze,
     /// Pauses all VMs.
     Suspend,
 }
 
-impl Together {
+impl GroupQuiesce {
     pub const ALL: [Self; 2] = [Self::Freeze, Self::Suspend];
 
     pub fn word(self) -> &'static str {
@@ -41,18 +41,18 @@ impl Together {
     }
 
     /// How a VM is quiesced in the group, given its item's `own` setting.
-    pub fn hold(self, own: Hold) -> Hold {
+    pub fn hold(self, own: QuiesceMode) -> QuiesceMode {
         match (self, own) {
-            (Self::Freeze, Hold::Freeze) => Hold::Freeze,
+            (Self::Freeze, QuiesceMode::Freeze) => QuiesceMode::Freeze,
             // A VM that kept writing would not share the group's instant.
-            _ => Hold::Suspend,
+            _ => QuiesceMode::Suspend,
         }
     }
 }
 
 /// Optional details of a point.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Note {
+pub struct PointNote {
     /// Why the point is not more consistent; empty if nothing is missing.
     pub less: Box<str>,
     /// The group instant that the point shares with others; 0: none.
@@ -67,7 +67,7 @@ pub struct Note {
 pub struct MachinePoint {
     pub item: ItemId,
     pub point: CommittedPoint,
-    pub note: Note,
+    pub note: PointNote,
     /// All disks were read in full.
     pub read_all: bool,
     /// The dirty bitmap had missed a change.
@@ -76,7 +76,7 @@ pub struct MachinePoint {
 
 /// The per-VM results of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct MachinesDone {
+pub struct GroupBackupResult {
     /// At least one.
     pub made: Vec<MachinePoint>,
     pub failed: Vec<(ItemId, Failure)>,
@@ -99,7 +99,7 @@ impl State {
         id: PolicyId,
         version: Option<u64>,
         spec: &PolicySpec,
-        together: Option<Together>,
+        together: Option<GroupQuiesce>,
     ) -> Result<Reply, Refusal> {
         let reply = match version {
             None => self.create_policy(index, id, spec)?,
@@ -134,7 +134,7 @@ impl State {
         index: u64,
         (vault, session): (VaultId, SessionId),
         work: &Work,
-        done: &MachinesDone,
+        done: &GroupBackupResult,
     ) -> Result<(), Refusal> {
         let moment = match work {
             Work::Together(GroupBackupJob { moment, .. }) => *moment,
@@ -163,7 +163,7 @@ impl State {
     }
 
     /// Commits the validated points of VMs.
-    pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &MachinesDone) {
+    pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &GroupBackupResult) {
         let now = self.clock.now;
         let keep_until = match work {
             Work::Backup(BackupJob { keep_until, .. }) => *keep_until,
@@ -171,7 +171,7 @@ impl State {
         };
         for made in &done.made {
             self.commit_point(made.item, keep_until, started, &made.point);
-            let note = Note {
+            let note = PointNote {
                 less: cleaned(&made.note.less).into(),
                 moment: made.note.moment,
                 lease: match work {
@@ -180,7 +180,7 @@ impl State {
                 },
                 more: cleaned_lines(&made.note.more).into(),
             };
-            if note != Note::default() {
+            if note != PointNote::default() {
                 self.notes.insert(made.point.point, note);
             }
             if let Some(machine) = self.machines.get_mut(&made.item) {
@@ -196,10 +196,10 @@ impl State {
     }
 
     /// Records in a group job which VMs have their points.
-    pub(super) fn note_made(&mut self, id: JobId, done: &MachinesDone) {
+    pub(super) fn note_made(&mut self, id: JobId, done: &GroupBackupResult) {
         self.change_job(id, |job| {
             if let Work::Together(GroupBackupJob { made, .. }) = &mut job.spec.work {
-                made.extend(done.made.iter().map(|machine| Made {
+                made.extend(done.made.iter().map(|machine| MemberBackupCounts {
                     item: machine.item,
                     bytes_logical: machine.point.counts.bytes_logical,
                     bytes_read: machine.point.counts.bytes_read,
@@ -211,7 +211,7 @@ impl State {
     }
 
     /// Continues a job with the failed VMs, after the points of the others are committed.
-    pub(super) fn go_on_with_failed(&mut self, id: JobId, done: &MachinesDone) {
+    pub(super) fn go_on_with_failed(&mut self, id: JobId, done: &GroupBackupResult) {
         let Some((_, failure)) = done.failed.first() else {
             return;
         };

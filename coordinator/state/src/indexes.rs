@@ -5,12 +5,12 @@ use std::ops::Bound;
 
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, PolicyId, VaultId, WorkerId};
 
-use super::backlog::Owed;
+use super::backlog::BacklogRow;
 use super::command::Work;
 use super::entry::{IdempotencyKey, Time};
 use super::machines::Machine;
-use super::queue::{Needs, Queue, needs};
-use super::rows::{Answered, Item, Job, JobState, Point};
+use super::queue::{PlacementTables, Queue, needs};
+use super::rows::{CachedReply, Item, Job, JobState, Point};
 use super::stores::StoreTask;
 use super::sweeps::SweepPart;
 use super::{ENDED_JOBS_MAX, State};
@@ -18,7 +18,7 @@ use crate::work::{StoreJob, SweepJob};
 use Change::{Comes, Goes};
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Views {
+pub(super) struct SecondaryIndexes {
     /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
@@ -81,14 +81,14 @@ pub struct PointCounts {
 
 /// Jobs that a worker runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RunningOn {
+pub struct WorkerLoad {
     /// Those that take a permit.
     pub permits: u64,
     /// Detached jobs ([`Work::is_apart`]).
     pub apart: u64,
 }
 
-impl Views {
+impl SecondaryIndexes {
     pub(super) fn of(state: &State) -> Self {
         let mut views = Self::default();
         for (&id, item) in state.items.iter() {
@@ -148,7 +148,7 @@ impl Views {
     }
 
     /// `needs` must be the same as when the job was indexed.
-    pub(super) fn note_job(&mut self, change: Change, id: JobId, job: &Job, needs: Needs<'_>) {
+    pub(super) fn note_job(&mut self, change: Change, id: JobId, job: &Job, needs: PlacementTables<'_>) {
         let vault = job.spec.vault;
         if job.spec.work == Work::Catalogue {
             put(&mut self.catalogues_of, (vault, id), change);
@@ -204,7 +204,7 @@ impl Views {
         count(&mut self.given_up_in, vault, change);
     }
 
-    pub(super) fn note_owed(&mut self, change: Change, (vault, index): (VaultId, u64), row: &Owed) {
+    pub(super) fn note_owed(&mut self, change: Change, (vault, index): (VaultId, u64), row: &BacklogRow) {
         count(&mut self.owed_in, vault, change);
         if row.is_of_keys() {
             put_under(&mut self.keys_owed, vault, index, change);
@@ -385,7 +385,7 @@ impl State {
     }
 
     /// The cached reply for an idempotency key and command kind.
-    pub fn answer(&self, key: &IdempotencyKey, kind: u8) -> Option<&Answered> {
+    pub fn answer(&self, key: &IdempotencyKey, kind: u8) -> Option<&CachedReply> {
         let number = self.views.answers.get(&(*key, kind))?;
         self.answers.get(number)
     }
@@ -468,9 +468,9 @@ impl State {
         self.views.leases_of.get(&worker).into_iter().flatten().copied()
     }
 
-    pub fn running_on(&self, worker: WorkerId) -> RunningOn {
+    pub fn running_on(&self, worker: WorkerId) -> WorkerLoad {
         let jobs = self.leases_of(worker).filter_map(|id| self.jobs.get(&id));
-        jobs.fold(RunningOn::default(), |mut running, job| {
+        jobs.fold(WorkerLoad::default(), |mut running, job| {
             match job.spec.work.is_apart() {
                 true => running.apart += 1,
                 false => running.permits += 1,

@@ -27,12 +27,12 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::channels::{CHANNELS_MAX, WAITING_MAX};
 use super::command::Work;
-use super::cycles::FORGOTTEN_MAX;
-use super::indexes::Views;
+use super::indexes::SecondaryIndexes;
 use super::limits::LIMITS_MAX;
 use super::rows::{JobState, Vault, VaultState};
 use super::rules::RULES_MAX;
 use super::sign_ins::VISITS_MAX;
+use super::sweep_runs::FORGOTTEN_MAX;
 use super::{
     ANSWERS_MAX, AUDIT_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, ITEMS_MAX, NODES_MAX, OPEN_JOBS_MAX, POINTS_MAX, SLOTS,
     State, TOKENS_MAX, VAULTS_MAX,
@@ -189,7 +189,7 @@ impl State {
         if self.marks.get(&()).is_some_and(|marks| *marks != self.clock) {
             return Err(String::from("the clock and its row differ"));
         }
-        if Views::of(self) != self.views {
+        if SecondaryIndexes::of(self) != self.views {
             let why = "what is computed from the rows is not as if computed anew";
             return Err(why.to_owned());
         }

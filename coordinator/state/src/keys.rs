@@ -1,15 +1,15 @@
 //! Tracks which stores of a vault have its newest keys.
 //!
-//! A key change adds a backlog row ([`Owed`]) without packs and points. ◆ A store's level says nothing about keys: a resynced store gets its level
+//! A key change adds a backlog row ([`BacklogRow`]) without packs and points. ◆ A store's level says nothing about keys: a resynced store gets its level
 //! from the log, and may still open with revoked keys. So each row stays until all stores have these keys, including drained ones.
 
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::State;
-use super::backlog::{Owed, Placed};
+use super::backlog::{BacklogRow, ObjectPlacement};
 use super::entry::Time;
 
-impl Owed {
+impl BacklogRow {
     /// Whether the row stands for a key change.
     pub(super) fn is_of_keys(&self) -> bool {
         let put = &self.placed;
@@ -19,7 +19,7 @@ impl Owed {
 
 impl State {
     /// Records a key change. `placed` names the stores with the new keys. Older workers omit it, and update only the main store.
-    pub(super) fn owe_keys(&mut self, vault: VaultId, placed: Option<&Placed>) {
+    pub(super) fn owe_keys(&mut self, vault: VaultId, placed: Option<&ObjectPlacement>) {
         let Some(main) = self.stores.get(&vault).map(|row| row.main) else {
             return;
         };
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Whether some store with these changed keys is believed to be reachable.
-    fn can_read(&self, vault: VaultId, row: &Owed) -> bool {
+    fn can_read(&self, vault: VaultId, row: &BacklogRow) -> bool {
         let Some(stores) = self.stores.get(&vault) else {
             return false;
         };
@@ -73,7 +73,7 @@ impl State {
     }
 
     /// The changed keys that a store lacks, the oldest first. A new store lacks none: nothing opens it before it gets keys.
-    fn keys_owed_to(&self, vault: VaultId, number: u16) -> impl Iterator<Item = &Owed> {
+    fn keys_owed_to(&self, vault: VaultId, number: u16) -> impl Iterator<Item = &BacklogRow> {
         let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
         let has_keys = store.is_some_and(|store| store.stays() && store.heard.is_some());
         let changes = self.views.keys_owed.get(&vault).filter(|_| has_keys);

@@ -13,11 +13,11 @@ use super::command::{CommittedPoint, Completion, Failure, Outcome, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
-use super::rows::{Attempt, FailedAt, Job, JobState, Point, Session};
+use super::rows::{Attempt, Job, JobFailure, JobState, Point, Session};
 use super::slots::check_bits;
 use super::stores::Stores;
 use super::texts::shortened;
-use super::work::{Completed, Ending};
+use super::work::{AttemptEnding, Completed};
 use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
 use crate::work::{GroupBackupJob, StoreJob};
 
@@ -243,7 +243,7 @@ impl State {
                     && let Some(item) = self.items.get_mut(item)
                 {
                     item.failures += 1;
-                    item.last_failure = Some(FailedAt {
+                    item.last_failure = Some(JobFailure {
                         time: now,
                         failure: failure.clone(),
                         job: id,
@@ -318,9 +318,9 @@ impl State {
         };
         let ending = work.kind().complete(self, &done)?;
         let (counts, point) = match ending {
-            Ending::Done(counts) | Ending::Again(counts) => (counts, None),
-            Ending::Point(counts, point) => (counts, Some(point)),
-            Ending::Settled => return Ok(Reply::Done),
+            AttemptEnding::Done(counts) | AttemptEnding::Again(counts) => (counts, None),
+            AttemptEnding::Point(counts, point) => (counts, Some(point)),
+            AttemptEnding::Settled => return Ok(Reply::Done),
         };
         self.close_session(completion.session);
         let now = self.clock.now;
@@ -331,7 +331,7 @@ impl State {
             // Add, because a deletion has several successful attempts, and a group job may have points from earlier ones.
             job.counts += counts;
         });
-        if matches!(ending, Ending::Again(_)) {
+        if matches!(ending, AttemptEnding::Again(_)) {
             self.change_job(id, |job| job.state = JobState::Queued { not_before: now });
             return Ok(Reply::Done);
         }

@@ -10,7 +10,7 @@
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, VaultId};
 
 use super::State;
-use super::backlog::Copied;
+use super::backlog::CopyProgress;
 use super::command::Command;
 use super::entry::Actor;
 use super::reply::{Refusal, Reply};
@@ -49,7 +49,7 @@ impl State {
     /// The command that records the points that a copy job leaves out. `None` if the log has them already, or the attempt is over.
     ///
     /// ◆ It must precede the progress report. After that report, nothing else shows that the store lacks these points.
-    pub fn leaving_out(&self, (job, epoch): (JobId, Epoch), copied: &Copied) -> Option<Command> {
+    pub fn leaving_out(&self, (job, epoch): (JobId, Epoch), copied: &CopyProgress) -> Option<Command> {
         let (row, _) = self.attempt(job, epoch).ok()?;
         let (vault, store) = row.copies_to()?;
         let is_news = |point: &&PointId| self.points.contains(point) && !self.is_left_out(vault, store, **point);

@@ -47,7 +47,6 @@ pub mod table;
 mod actors;
 mod admission;
 mod adopt;
-mod answers;
 mod audit;
 pub mod backlog;
 pub mod certificates;
@@ -55,7 +54,6 @@ pub mod channels;
 mod clock;
 mod cluster;
 pub mod conditions;
-mod cycles;
 mod dates;
 mod deleted;
 mod extract;
@@ -76,17 +74,19 @@ mod outcome;
 mod points;
 mod policies;
 pub mod queue;
-mod refound;
+mod recover_cluster;
 mod removals;
+mod reply_cache;
 pub mod rules;
 pub mod sign_ins;
 mod slots;
 mod store_membership;
 mod store_roles;
+mod store_sweeps;
 pub mod stores;
 mod subject;
+mod sweep_runs;
 pub mod sweeps;
-mod swept;
 mod texts;
 mod tokens;
 mod vaults;
@@ -104,31 +104,32 @@ use tresor_vocabulary::ids::{
     ItemId, JobId, MachineId, MemberId, PointId, PolicyId, SessionId, TokenId, VaultId, WorkerId,
 };
 
-use backlog::Owed;
-use certificates::Newest;
-use channels::{Channel, Parcel, Told, ToldOf};
+use backlog::BacklogRow;
+use certificates::NewestCertificate;
+use channels::{Channel, OutboxMessage, ReportKey, ReportRecord};
 use command::Command;
 use conditions::Conditions;
 use entry::{Actor, Entry, Time};
 use error::LoadError;
-use groups::{Note, Together};
-use indexes::Views;
+use groups::{GroupQuiesce, PointNote};
+use indexes::SecondaryIndexes;
 use limits::{Limit, LimitSubject};
-use machines::{Declined, Machine};
+use machines::{ExcludedVm, Machine};
 use reply::Refusal;
 use rows::{
-    Answered, Audited, Cluster, GivenUp, Item, Job, Marks, Member, Point, Policy, Session, Slot, Token, Vault, Worker,
+    AuditRecord, CachedReply, Cluster, GivenUp, Item, Job, LogCounters, Member, Point, Policy, Session, Slot, Token,
+    Vault, Worker,
 };
 use rules::Rule;
-use sign_ins::Visit;
+use sign_ins::BrowserSignIn;
 use stores::Stores;
-use sweeps::{Forgotten, Sweep};
+use sweeps::{PurgeRequest, Sweep};
 use table::{RowChange, Table};
-use verify_results::Examined;
+use verify_results::VerifyHistory;
 
-pub use extract::RowOf;
+pub use extract::RowSelector;
 pub use points::UNDO_MS;
-pub use refound::{FOUNDED_AGAIN, Refounding};
+pub use recover_cluster::{FOUNDED_AGAIN, RecoverySpec};
 pub use reply::Reply;
 pub use slots::SLOTS;
 pub use subject::Subject;
@@ -166,7 +167,7 @@ pub const ANSWERS_MS: i64 = 24 * 3600 * 1000;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct State {
     cluster: Table<(), Cluster>,
-    marks: Table<(), Marks>,
+    marks: Table<(), LogCounters>,
     members: Table<MemberId, Member>,
     vaults: Table<VaultId, Vault>,
     policies: Table<PolicyId, Policy>,
@@ -178,33 +179,33 @@ pub struct State {
     sessions: Table<SessionId, Session>,
     slots: Table<u16, Slot>,
     tokens: Table<TokenId, Token>,
-    audit: Table<u64, Audited>,
-    answers: Table<u64, Answered>,
+    audit: Table<u64, AuditRecord>,
+    answers: Table<u64, CachedReply>,
     limits: Table<LimitSubject, Limit>,
     channels: Table<String, Channel>,
-    outbox: Table<u64, Parcel>,
-    told: Table<ToldOf, Told>,
-    examined: Table<VaultId, Examined>,
-    certificates: Table<WorkerId, Newest>,
+    outbox: Table<u64, OutboxMessage>,
+    told: Table<ReportKey, ReportRecord>,
+    examined: Table<VaultId, VerifyHistory>,
+    certificates: Table<WorkerId, NewestCertificate>,
     /// VM settings, for items that are VMs.
     machines: Table<ItemId, Machine>,
-    declined: Table<MachineId, Declined>,
+    declined: Table<MachineId, ExcludedVm>,
     rules: Table<String, Rule>,
-    notes: Table<PointId, Note>,
+    notes: Table<PointId, PointNote>,
     /// Policies whose VMs form a consistency group.
-    together: Table<PolicyId, Together>,
+    together: Table<PolicyId, GroupQuiesce>,
     /// Garbage collection state, for vaults that have had a run.
     sweeps: Table<VaultId, Sweep>,
     /// Purge requests, by the entry that made them.
-    forgotten: Table<u64, Forgotten>,
+    forgotten: Table<u64, PurgeRequest>,
     /// Only replicated vaults have a row.
     stores: Table<VaultId, Stores>,
     /// The replication backlog, by vault and committing entry.
-    owed: Table<(VaultId, u64), Owed>,
+    owed: Table<(VaultId, u64), BacklogRow>,
     /// The stores that have deleted a given-up point's manifest.
     deleted: Table<PointId, Vec<u16>>,
     /// Browsers that are signed in.
-    visits: Table<TokenId, Visit>,
+    visits: Table<TokenId, BrowserSignIn>,
     /// Where items were last backed up, for jobs that have left the history or soon will.
     hosts: Table<ItemId, String>,
     /// The stores that lack a point because copy jobs left it out.
@@ -215,9 +216,9 @@ pub struct State {
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
-    views: Views,
+    views: SecondaryIndexes,
     /// The working copy of the `marks` row, so that an entry writes that row only once.
-    clock: Marks,
+    clock: LogCounters,
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
@@ -263,7 +264,7 @@ impl State {
             }
         }
         state.clock = state.marks.get(&()).cloned().unwrap_or_default();
-        state.views = Views::of(&state);
+        state.views = SecondaryIndexes::of(&state);
         Ok(state)
     }
 
@@ -283,7 +284,7 @@ impl State {
             self.keep_clock();
             return reply;
         }
-        let what = audit::Described::of(self, entry);
+        let what = audit::AuditDescription::of(self, entry);
         let reply = match self.decide(index, entry) {
             Ok(reply) => reply,
             Err(refusal) => Reply::Refused(refusal),
@@ -498,7 +499,7 @@ impl State {
             conditions: self.conditions.clone(),
             key_copy: self.key_copy.clone(),
             logs: logs::Logs::default(),
-            views: Views::default(),
+            views: SecondaryIndexes::default(),
             clock: self.clock.clone(),
         }
     }
@@ -545,7 +546,7 @@ impl State {
     }
 
     /// The clock, the versions and what else changes with every entry.
-    pub fn marks(&self) -> &Marks {
+    pub fn marks(&self) -> &LogCounters {
         &self.clock
     }
 
@@ -575,16 +576,16 @@ impl State {
     }
 
     /// VMs that a user has unprotected.
-    pub fn declined(&self) -> &Table<MachineId, Declined> {
+    pub fn declined(&self) -> &Table<MachineId, ExcludedVm> {
         &self.declined
     }
 
-    pub fn notes(&self) -> &Table<PointId, Note> {
+    pub fn notes(&self) -> &Table<PointId, PointNote> {
         &self.notes
     }
 
     /// The quiescing mode of each policy that is a consistency group.
-    pub fn together(&self) -> &Table<PolicyId, Together> {
+    pub fn together(&self) -> &Table<PolicyId, GroupQuiesce> {
         &self.together
     }
 
@@ -599,7 +600,7 @@ impl State {
     }
 
     /// Purge requests whose data are not deleted yet, by the entry that made them.
-    pub fn forgotten(&self) -> &Table<u64, Forgotten> {
+    pub fn forgotten(&self) -> &Table<u64, PurgeRequest> {
         &self.forgotten
     }
 
@@ -621,12 +622,12 @@ impl State {
     }
 
     /// Undelivered messages by number, oldest first.
-    pub fn outbox(&self) -> &Table<u64, Parcel> {
+    pub fn outbox(&self) -> &Table<u64, OutboxMessage> {
         &self.outbox
     }
 
     /// What notifications have already reported.
-    pub fn told(&self) -> &Table<ToldOf, Told> {
+    pub fn told(&self) -> &Table<ReportKey, ReportRecord> {
         &self.told
     }
 
@@ -656,11 +657,11 @@ impl State {
     }
 
     /// Console sign-ins, including some expired ones.
-    pub fn visits(&self) -> &Table<TokenId, Visit> {
+    pub fn visits(&self) -> &Table<TokenId, BrowserSignIn> {
         &self.visits
     }
 
-    pub fn audit(&self) -> &Table<u64, Audited> {
+    pub fn audit(&self) -> &Table<u64, AuditRecord> {
         &self.audit
     }
 }

@@ -25,14 +25,14 @@ pub const READ_ALL_EVERY: u32 = 30;
 
 /// How a VM is located.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MachineAt {
+pub enum VmLocator {
     /// By its UUID, which survives migration.
     Libvirt(MachineId),
     /// By the QMP socket of its QEMU, on the item's host.
     Qmp(String),
 }
 
-impl MachineAt {
+impl VmLocator {
     pub fn id(&self) -> Option<MachineId> {
         match self {
             Self::Libvirt(id) => Some(*id),
@@ -43,7 +43,7 @@ impl MachineAt {
 
 /// How a guest is quiesced while its backup starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
+pub enum QuiesceMode {
     /// Its file systems are frozen.
     Freeze,
     /// The VM is paused.
@@ -51,7 +51,7 @@ pub enum Hold {
     Nothing,
 }
 
-impl Hold {
+impl QuiesceMode {
     pub const ALL: [Self; 3] = [Self::Freeze, Self::Suspend, Self::Nothing];
 
     pub fn word(self) -> &'static str {
@@ -76,8 +76,8 @@ pub struct Hook {
 /// How a VM is backed up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSpec {
-    pub at: MachineAt,
-    pub hold: Hold,
+    pub at: VmLocator,
+    pub hold: QuiesceMode,
     /// The mount points to freeze; none: all.
     pub mounts: Vec<String>,
     pub hook: Option<Hook>,
@@ -87,10 +87,10 @@ pub struct MachineSpec {
 
 impl MachineSpec {
     /// The default settings, which freeze all file systems.
-    pub fn new(at: MachineAt) -> Self {
+    pub fn new(at: VmLocator) -> Self {
         Self {
             at,
-            hold: Hold::Freeze,
+            hold: QuiesceMode::Freeze,
             mounts: Vec::new(),
             hook: None,
             read_all_every: READ_ALL_EVERY,
@@ -126,7 +126,7 @@ impl Machine {
 
 /// A VM that a user has unprotected. No rule protects it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Declined {
+pub struct ExcludedVm {
     pub at: Time,
     /// The VM's former item, which may no longer exist.
     pub item: ItemId,
@@ -134,7 +134,7 @@ pub struct Declined {
 }
 
 fn check_machine_spec(spec: &MachineSpec) -> Result<(), Refusal> {
-    if let MachineAt::Qmp(socket) = &spec.at {
+    if let VmLocator::Qmp(socket) = &spec.at {
         check_path("machine.qmp", socket)?;
     }
     check_count("machine.mounts", spec.mounts.len(), MOUNTS_MAX)?;
@@ -178,7 +178,7 @@ impl State {
     pub fn may_forget_marks(&self, machine: MachineId, item: ItemId) -> bool {
         match self.items.get(&item) {
             Some(row) => {
-                let is_here = |row: &Machine| row.spec.at == MachineAt::Libvirt(machine);
+                let is_here = |row: &Machine| row.spec.at == VmLocator::Libvirt(machine);
                 !row.protected || !self.machines.get(&item).is_some_and(is_here)
             }
             None => self.declined.get(&machine).is_some_and(|row| row.item == item),
@@ -275,7 +275,7 @@ impl State {
     /// Excludes a VM from automatic protection.
     pub(super) fn decline(&mut self, machine: MachineId, item: ItemId, vault: VaultId) {
         let at = self.clock.now;
-        self.declined.insert(machine, Declined { at, item, vault });
+        self.declined.insert(machine, ExcludedVm { at, item, vault });
         // Bound the table by evicting the oldest row, whose VM is probably long gone.
         if self.declined.len() as u64 > ITEMS_MAX {
             let oldest = self.declined.iter().map(|(uuid, row)| (row.at, *uuid)).min();

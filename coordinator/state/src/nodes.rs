@@ -2,7 +2,7 @@
 
 use tresor_vocabulary::ids::{MemberId, WorkerId};
 
-use super::command::{MemberSpec, WorkerFacts, WorkerSpec};
+use super::command::{MemberSpec, WorkerCapabilities, WorkerSpec};
 use super::entry::Time;
 use super::limits::LimitSubject;
 use super::reply::{Refusal, Reply};
@@ -14,7 +14,7 @@ use super::{NODES_MAX, State};
 const NODES: &str = "nodes, removed ones included";
 const STORES_MAX: usize = 64;
 
-fn check_facts(facts: &WorkerFacts) -> Result<(), Refusal> {
+fn check_facts(facts: &WorkerCapabilities) -> Result<(), Refusal> {
     check_line("host", &facts.host)?;
     check_line("version", &facts.version)?;
     check_labels("labels", &facts.labels)?;
@@ -106,7 +106,7 @@ impl State {
             name: spec.name.clone(),
             joined: self.clock.now,
             life: None,
-            facts: WorkerFacts::default(),
+            facts: WorkerCapabilities::default(),
             drained: false,
             removed: false,
             kept_life: None,
@@ -131,7 +131,7 @@ impl State {
         index: u64,
         id: WorkerId,
         life: [u8; 16],
-        facts: &WorkerFacts,
+        facts: &WorkerCapabilities,
         kept_life: Option<[u8; 16]>,
     ) -> Result<Reply, Refusal> {
         check_facts(facts)?;

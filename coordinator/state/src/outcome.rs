@@ -9,11 +9,11 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId};
 
-use super::backlog::{Copied, Placed};
+use super::backlog::{CopyProgress, ObjectPlacement};
 use super::entry::Time;
-use super::groups::MachinesDone;
+use super::groups::GroupBackupResult;
 use super::stores::StoreSpec;
-use super::sweeps::{Adoption, Swept};
+use super::sweeps::{Adoption, SweepPartResult};
 
 /// The report of a successful attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -44,24 +44,27 @@ pub enum Outcome {
     /// The vault was created, or claimed for this cluster.
     Claimed(VaultClaim),
     /// What a verify found, and where.
-    Examined(Examination),
+    Examined(VerifyOutcome),
     /// The vault is claimed for this cluster, and its newest catalogue records damage.
     TakenOver { claim: VaultClaim, damage: Damage },
     /// Points of items that are VMs.
-    Machines(MachinesDone),
+    Machines(GroupBackupResult),
     /// A part of a garbage collection run is done.
-    Swept(Swept),
+    Swept(SweepPartResult),
     /// The vault is claimed for this cluster, and its newest catalogue names a pack list.
     Adopted(Adoption),
     /// Wraps the outcome of a job that uploaded packs to a vault with several stores.
-    Placed { outcome: Box<Outcome>, placed: Placed },
+    Placed {
+        outcome: Box<Outcome>,
+        placed: ObjectPlacement,
+    },
     /// Wraps the outcome of a claim, if the vault's newest catalogue names other stores.
     Inherited {
         outcome: Box<Outcome>,
         stores: Vec<StoreSpec>,
     },
     /// A copy job is done.
-    Copied { counts: Counts, copied: Copied },
+    Copied { counts: Counts, copied: CopyProgress },
 }
 
 impl Outcome {
@@ -77,7 +80,7 @@ impl Outcome {
     }
 
     /// Splits into the inner outcome, the placement of its packs, and the vault's other stores.
-    pub(super) fn parts(&self) -> (&Self, Option<&Placed>, &[StoreSpec]) {
+    pub(super) fn parts(&self) -> (&Self, Option<&ObjectPlacement>, &[StoreSpec]) {
         match self {
             Self::Placed { outcome, placed } => (outcome, Some(placed), &[]),
             Self::Inherited { outcome, stores } => (outcome, None, stores),
@@ -103,7 +106,7 @@ impl Outcome {
 
 /// What a verify found.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Examination {
+pub struct VerifyOutcome {
     pub counts: Counts,
     /// The corrupt points.
     pub harmed: Vec<PointId>,

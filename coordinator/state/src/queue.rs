@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
 
 use super::State;
-use super::command::{MachineAt, Reach, Urgency};
+use super::command::{StoreRequirement, Urgency, VmLocator};
 use super::entry::Time;
 use super::indexes::Change::{self, Comes, Goes};
 use super::indexes::{count, put_under};
@@ -16,7 +16,7 @@ use super::table::Table;
 
 /// Where a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum JobLocation {
     Anywhere,
     /// By a worker of this name, or on a host of this name.
     Host(String),
@@ -28,7 +28,7 @@ pub enum Place {
 
 /// A job's other placement constraints. A worker that may run one job of a place and kind may run all of them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Kind {
+pub struct JobClass {
     /// Most urgent first.
     pub urgency: Reverse<Urgency>,
     pub vault: VaultId,
@@ -41,7 +41,7 @@ pub struct Kind {
     /// Whether the job is detached, and so needs no permit (`Work::is_apart`).
     pub is_apart: bool,
     /// ◆ A store that no worker can reach blocks only its own jobs.
-    pub reach: Reach,
+    pub reach: StoreRequirement,
 }
 
 /// Jobs of one kind, ordered by earliest start time.
@@ -49,22 +49,22 @@ type Line = BTreeSet<(Time, JobId)>;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Queue {
-    waiting: BTreeMap<Place, BTreeMap<Kind, Line>>,
+    waiting: BTreeMap<JobLocation, BTreeMap<JobClass, Line>>,
     running_in: BTreeMap<VaultId, u64>,
     running_under: BTreeMap<Option<PolicyId>, u64>,
 }
 
 /// The tables that determine a job's placement.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Needs<'s> {
+pub(super) struct PlacementTables<'s> {
     pub(super) items: &'s Table<ItemId, Item>,
     pub(super) machines: &'s Table<ItemId, Machine>,
 }
 
-/// Builds [`Needs`] by field, so that the state's other fields can still be borrowed.
+/// Builds [`PlacementTables`] by field, so that the state's other fields can still be borrowed.
 macro_rules! needs {
     ($state:expr) => {
-        $crate::queue::Needs {
+        $crate::queue::PlacementTables {
             items: &$state.items,
             machines: &$state.machines,
         }
@@ -72,8 +72,8 @@ macro_rules! needs {
 }
 pub(super) use needs;
 
-fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
-    let mut kind = Kind {
+fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobClass) {
+    let mut kind = JobClass {
         urgency: Reverse(job.spec.urgency()),
         vault: job.spec.vault,
         policy: None,
@@ -89,23 +89,23 @@ fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
                 kind.policy = spec.policy;
                 kind.labels.clone_from(&spec.worker_labels);
                 match machine.map(|machine| &machine.spec.at) {
-                    Some(MachineAt::Libvirt(uuid)) => Place::Machine(*uuid),
-                    _ if spec.host.is_empty() => Place::Anywhere,
-                    _ => Place::Host(spec.host.clone()),
+                    Some(VmLocator::Libvirt(uuid)) => JobLocation::Machine(*uuid),
+                    _ if spec.host.is_empty() => JobLocation::Anywhere,
+                    _ => JobLocation::Host(spec.host.clone()),
                 }
             }
-            None => Place::Anywhere,
+            None => JobLocation::Anywhere,
         },
         // Match only the worker's name: restored files belong on the one host that was named.
-        (None, Some(host)) => Place::Worker(host.to_owned()),
-        (None, None) => Place::Anywhere,
+        (None, Some(host)) => JobLocation::Worker(host.to_owned()),
+        (None, None) => JobLocation::Anywhere,
     };
     (place, kind)
 }
 
 impl Queue {
     /// `needs` must be the same as when the job was indexed.
-    pub(super) fn note(&mut self, change: Change, id: JobId, job: &Job, needs: Needs<'_>) {
+    pub(super) fn note(&mut self, change: Change, id: JobId, job: &Job, needs: PlacementTables<'_>) {
         match job.state {
             JobState::Queued { not_before } => {
                 let (place, kind) = place_and_kind(job, needs);
@@ -128,16 +128,19 @@ impl Queue {
 impl State {
     /// VMs that have a queued job.
     pub fn awaited_machines(&self) -> impl Iterator<Item = MachineId> + '_ {
-        let from = Place::Machine(MachineId([0; 16]));
+        let from = JobLocation::Machine(MachineId([0; 16]));
         let places = self.views.queue.waiting.range(from..);
         places.filter_map(|(place, _)| match place {
-            Place::Machine(machine) => Some(*machine),
+            JobLocation::Machine(machine) => Some(*machine),
             _ => None,
         })
     }
 
     /// The queued jobs for a place, by kind with the most urgent first, and within a kind by earliest start time.
-    pub fn waiting_at(&self, place: &Place) -> impl Iterator<Item = (&Kind, impl Iterator<Item = (Time, JobId)>)> {
+    pub fn waiting_at(
+        &self,
+        place: &JobLocation,
+    ) -> impl Iterator<Item = (&JobClass, impl Iterator<Item = (Time, JobId)>)> {
         let kinds = self.views.queue.waiting.get(place);
         kinds
             .into_iter()

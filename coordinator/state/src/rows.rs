@@ -5,7 +5,9 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 
-use super::command::{Failure, ItemSpec, JobSpec, PolicySpec, StoreTask, VaultClaim, VaultSpec, Work, WorkerFacts};
+use super::command::{
+    Failure, ItemSpec, JobSpec, PolicySpec, StoreTask, VaultClaim, VaultSpec, Work, WorkerCapabilities,
+};
 use super::entry::{Actor, IdempotencyKey, Time};
 use super::reply::Reply;
 use super::subject::Subject;
@@ -26,7 +28,7 @@ pub struct Cluster {
 
 /// The clock and counters, which change with nearly every entry.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Marks {
+pub struct LogCounters {
     pub applied: u64,
     /// The cluster's clock.
     pub now: Time,
@@ -51,7 +53,7 @@ pub struct Marks {
     pub removals: u64,
 }
 
-impl Marks {
+impl LogCounters {
     /// Whether the clock awaits a user's confirmation. A recovered cluster expires nothing either, but trusts its clock.
     pub fn clock_is_doubted(&self) -> bool {
         self.expiry_stopped.is_some_and(|step| step != super::FOUNDED_AGAIN)
@@ -105,8 +107,8 @@ pub struct Vault {
     pub catalogue: Option<(Time, SessionId)>,
     /// The log index of the newest change that belongs in a catalogue, such as points being added, removed, soft-deleted, held or renamed.
     pub changed: u64,
-    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::Examined) has the authoritative results.
-    pub verified: Option<Verified>,
+    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::VerifyHistory) has the authoritative results.
+    pub verified: Option<VerifySummary>,
     /// The total bytes that finished jobs uploaded.
     pub bytes_stored: u64,
     pub added: Time,
@@ -114,7 +116,7 @@ pub struct Vault {
 
 /// A verify of a whole vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct VerifySummary {
     pub at: Time,
     pub job: JobId,
     pub findings: u64,
@@ -143,7 +145,7 @@ pub struct Policy {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FailedAt {
+pub struct JobFailure {
     pub time: Time,
     pub failure: Failure,
     pub job: JobId,
@@ -166,7 +168,7 @@ pub struct Item {
     pub last_success: Option<Time>,
     /// Jobs that failed in a row.
     pub failures: u32,
-    pub last_failure: Option<FailedAt>,
+    pub last_failure: Option<JobFailure>,
 }
 
 impl Item {
@@ -294,7 +296,7 @@ pub struct Worker {
     pub joined: Time,
     /// The incarnation that registered last, if any.
     pub life: Option<[u8; 16]>,
-    pub facts: WorkerFacts,
+    pub facts: WorkerCapabilities,
     /// Gets no new leases.
     pub drained: bool,
     /// Removed permanently: its certificate is refused.
@@ -323,7 +325,7 @@ pub struct Slot {
     pub life: [u8; 16],
     /// The log index that granted it.
     pub owner_epoch: u64,
-    /// Always 0, as [`Marks::sweep_epoch`].
+    /// Always 0, as [`LogCounters::sweep_epoch`].
     pub floor_epoch: u64,
     /// The first grant since which this worker has had the slot without a break. Its database was complete after every restart.
     pub since: u64,
@@ -357,7 +359,7 @@ pub struct Token {
 
 /// An entry of the audit trail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Audited {
+pub struct AuditRecord {
     pub time: Time,
     pub actor: Actor,
     pub action: String,
@@ -370,7 +372,7 @@ pub struct Audited {
 
 /// The cached reply to a request that may be retried.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct CachedReply {
     pub key: IdempotencyKey,
     /// Its kind: [`Command::kind`](super::command::Command::kind).
     pub kind: u8,

@@ -1,4 +1,4 @@
-//! Console sign-ins (`Visit`).
+//! Console sign-ins (`BrowserSignIn`).
 //!
 //! Each sign-in has its own secret and the rights of its API token, so the browser never stores that token. A sign-in ends on sign-out,
 //! on expiry, or with its token. Its row stays for a week, so that a page that keeps polling is not mistaken for a brute-force attack.
@@ -22,7 +22,7 @@ const OF_ONE_MAX: usize = 200;
 const KNOWN: i64 = 7 * 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VisitSpec {
+pub struct SignInSpec {
     /// A random id.
     pub visit: TokenId,
     /// The API token that the user presented.
@@ -36,7 +36,7 @@ pub struct VisitSpec {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Visit {
+pub struct BrowserSignIn {
     /// The API token that the user presented.
     pub of: TokenId,
     /// The hash of the sign-in's own secret.
@@ -47,7 +47,7 @@ pub struct Visit {
     pub from: String,
 }
 
-impl Visit {
+impl BrowserSignIn {
     /// Whether the sign-in has expired or was signed out.
     pub fn is_over(&self, now: Time) -> bool {
         self.expires <= now
@@ -55,7 +55,7 @@ impl Visit {
 }
 
 impl State {
-    pub(super) fn start_visit(&mut self, actor: &Actor, spec: &VisitSpec) -> Result<Reply, Refusal> {
+    pub(super) fn start_visit(&mut self, actor: &Actor, spec: &SignInSpec) -> Result<Reply, Refusal> {
         let now = self.clock.now;
         let token = self.tokens.known("token", &spec.of)?;
         let is_api = matches!(token.used_for, TokenUse::Api { .. });
@@ -80,7 +80,7 @@ impl State {
         if let Some((_, oldest)) = of_one.iter().min().filter(|_| of_one.len() >= OF_ONE_MAX) {
             self.end_visit(*oldest);
         }
-        let visit = Visit {
+        let visit = BrowserSignIn {
             of: spec.of,
             hash: spec.hash,
             since: now,

@@ -8,11 +8,11 @@ use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
-use super::backlog::{Owed, lacks};
+use super::backlog::{BacklogRow, lacks};
 use super::command::{Failure, Work};
 use super::reply::{Refusal, Reply};
-use super::rows::FailedAt;
-use super::stores::{FIRST_STORE, Failing, Standing, Store, StoreChange, StoreSpec, StoreTask, Stores};
+use super::rows::JobFailure;
+use super::stores::{FIRST_STORE, ReplicaState, ReplicationFailure, Store, StoreChange, StoreSpec, StoreTask, Stores};
 use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_line, check_long_line, shortened};
 use crate::work::StoreJob;
 
@@ -85,7 +85,7 @@ impl State {
                 follows: false,
                 replaces: None,
             };
-            let mut first = Store::new(&spec, Standing::Counts { since: 0 }, index, now);
+            let mut first = Store::new(&spec, ReplicaState::Counts { since: 0 }, index, now);
             first.heard = Some(now);
             first.swept = self.swept_list(id);
             Stores {
@@ -116,7 +116,7 @@ impl State {
                 only.looks = self.looks(id);
             }
         }
-        let doubt = Standing::Doubted {
+        let doubt = ReplicaState::Doubted {
             at: index,
             since: now,
             why: why.to_owned(),
@@ -158,7 +158,7 @@ impl State {
         let (row, store) = self.store(id, number)?;
         let now = self.clock.now;
         let is_only_one = store.counts() && row.others(number).next().is_none();
-        let (is_drained, is_away) = (store.standing == Standing::Drained, store.away.is_some());
+        let (is_drained, is_away) = (store.standing == ReplicaState::Drained, store.away.is_some());
         if !store.stays() && change != StoreChange::Kept {
             return Err(being_deleted(store));
         }
@@ -173,7 +173,7 @@ impl State {
             StoreChange::Drained(drained) if drained == is_drained => return Ok(Reply::Done),
             StoreChange::Drained(true) if is_only_one => return Err(no_other()),
             StoreChange::Drained(true) => {
-                self.change_store(id, number, |store| store.standing = Standing::Drained);
+                self.change_store(id, number, |store| store.standing = ReplicaState::Drained);
                 self.stop_turning(id, number);
             }
             StoreChange::Drained(false) => self.doubt(id, number, "it took nothing for a while"),
@@ -312,7 +312,7 @@ impl State {
         let owed = owed.flat_map(|(index, row)| row.points.iter().map(move |point| (*point, Some((index, row)))));
         let settled = self.left_out_in(id).map(|(point, _)| point);
         let settled = settled.filter(move |point| !self.views.owed_of.contains_key(point));
-        let is_short = move |(point, owed): &(PointId, Option<(u64, &Owed)>)| {
+        let is_short = move |(point, owed): &(PointId, Option<(u64, &BacklogRow)>)| {
             let has = |other: &&(u16, &Store)| {
                 let has_taken = owed.is_none_or(|owed| !lacks(**other, owed));
                 has_taken && !self.is_left_out(id, other.0, *point)
@@ -377,7 +377,7 @@ impl State {
         }
         let has_moves = self.has_alone(id, number);
         self.change_store(id, number, |store| {
-            (store.standing, store.failing) = (Standing::Going, None);
+            (store.standing, store.failing) = (ReplicaState::Going, None);
         });
         self.stop_turning(id, number);
         // ◆ Do this while the log still has the backlog. Otherwise the next main store could delete by a pack list whose moved data it lacks.
@@ -468,7 +468,7 @@ impl State {
         let (at, since) = (self.clock.applied, self.clock.now);
         let why = shortened(why, DOUBT_MAX);
         self.change_store(id, number, |store| {
-            store.standing = Standing::Doubted { at, since, why };
+            store.standing = ReplicaState::Doubted { at, since, why };
             (store.done, store.level, store.passed, store.swept) = (at, at, 0, 0);
             store.last = None;
         });
@@ -485,7 +485,7 @@ impl State {
         let others = row.taking().filter(|(number, _)| *number != row.main);
         let others: Vec<(u16, String)> = others
             .map(|(number, store)| match &store.standing {
-                Standing::Doubted { why, .. } => (number, why.clone()),
+                ReplicaState::Doubted { why, .. } => (number, why.clone()),
                 _ => (number, why.to_owned()),
             })
             .collect();
@@ -511,7 +511,7 @@ impl State {
         if failure.kind == failure::Kind::Lost {
             return;
         }
-        let newest = FailedAt {
+        let newest = JobFailure {
             time: now,
             failure: failure.clone(),
             job,
@@ -520,7 +520,7 @@ impl State {
             // After the store's removal, a failed copy job says nothing about the deletion that runs there now.
             if store.stays() == (task == StoreTask::Copy) {
                 let since = store.failing.as_ref().map_or(now, |failing| failing.since);
-                store.failing = Some(Failing { since, newest });
+                store.failing = Some(ReplicationFailure { since, newest });
             }
         });
     }

@@ -15,7 +15,7 @@ use super::command::{JobSpec, Work};
 use super::entry::Actor;
 use super::reply::{Refusal, Reply};
 use super::rows::VaultState;
-use super::stores::{Standing, Store, StoreSpec, Stores};
+use super::stores::{ReplicaState, Store, StoreSpec, Stores};
 use crate::work::VerifyJob;
 
 /// The reason for a resync when the log's records of a store are unreliable.
@@ -91,7 +91,9 @@ impl State {
             return;
         }
         let index = self.clock.applied;
-        self.change_store(id, number, |store| store.standing = Standing::Counts { since: index });
+        self.change_store(id, number, |store| {
+            store.standing = ReplicaState::Counts { since: index }
+        });
         self.set_main(id, number);
         self.lose_list(id);
         let work = Work::Verify(VerifyJob {
@@ -155,7 +157,7 @@ impl State {
                 (store.away, store.failing) = (None, None);
             }
             if let Some(store) = row.stores.get_mut(&row.main) {
-                store.standing = Standing::Counts { since: index };
+                store.standing = ReplicaState::Counts { since: index };
                 (store.done, store.level, store.passed, store.swept) = (index, index, 0, 0);
                 store.last = None;
             }
@@ -176,7 +178,7 @@ impl State {
         // Delete nothing until an operator has checked. The lost cluster may have refilled such a store since.
         self.stores.change_all(|row| {
             let going = row.stores.values_mut().filter(|store| !store.stays());
-            going.for_each(|store| store.standing = Standing::Drained);
+            going.for_each(|store| store.standing = ReplicaState::Drained);
         });
         let ids: Vec<VaultId> = self.stores.iter().map(|(id, _)| *id).collect();
         for id in ids {

@@ -18,8 +18,8 @@ use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
 
 use super::entry::Time;
-use super::rows::FailedAt;
-use super::verify_results::Look;
+use super::rows::JobFailure;
+use super::verify_results::VerifyRecord;
 
 /// The first log version with replication.
 pub const STORES_FORM: u16 = 7;
@@ -83,7 +83,7 @@ pub struct PackName {
 
 /// How far the log trusts a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum ReplicaState {
     /// Trusted: the store has matched the log's records continuously since the entry `since`.
     Counts { since: u64 },
     /// The store needs a resync.
@@ -102,10 +102,10 @@ pub enum Standing {
 
 /// A series of failed copy jobs to a store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Failing {
+pub struct ReplicationFailure {
     /// The first failure since a copy job last reported progress.
     pub since: Time,
-    pub newest: FailedAt,
+    pub newest: JobFailure,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ pub struct Store {
     pub region: String,
     /// Asynchronous: copy jobs write to the store, and backups do not.
     pub follows: bool,
-    pub standing: Standing,
+    pub standing: ReplicaState,
     /// Since when the store has been unreachable.
     pub away: Option<Time>,
     /// The backlog is replicated up to this entry.
@@ -135,7 +135,7 @@ pub struct Store {
     /// When a restore test from this store alone last ran.
     pub tested: Option<Time>,
     /// Set while copy jobs fail without reporting progress.
-    pub failing: Option<Failing>,
+    pub failing: Option<ReplicationFailure>,
     /// When a verify job on the store last failed.
     pub unread: Option<Time>,
     /// Interval between full reads, milliseconds. 0: only on request.
@@ -143,13 +143,13 @@ pub struct Store {
     /// The store that this one replaces once it has caught up.
     pub replaces: Option<u16>,
     /// Verifies of the whole store, the newest last.
-    pub looks: Vec<Look>,
+    pub looks: Vec<VerifyRecord>,
     /// Known damage, which a copy job repairs.
     pub damage: Damage,
 }
 
 impl Store {
-    pub(super) fn new(spec: &StoreSpec, standing: Standing, index: u64, now: Time) -> Self {
+    pub(super) fn new(spec: &StoreSpec, standing: ReplicaState, index: u64, now: Time) -> Self {
         Self {
             url: spec.url.clone(),
             region: spec.region.clone(),
@@ -175,16 +175,16 @@ impl Store {
 
     /// Whether the log trusts its records of the store.
     pub fn counts(&self) -> bool {
-        matches!(self.standing, Standing::Counts { .. })
+        matches!(self.standing, ReplicaState::Counts { .. })
     }
 
     /// A number that changes whenever `standing` changes or another resync is requested.
     pub fn stands_since(&self) -> u64 {
         match self.standing {
-            Standing::Counts { since } => since,
-            Standing::Doubted { at, .. } => at,
-            Standing::Drained => u64::MAX,
-            Standing::Going => u64::MAX - 1,
+            ReplicaState::Counts { since } => since,
+            ReplicaState::Doubted { at, .. } => at,
+            ReplicaState::Drained => u64::MAX,
+            ReplicaState::Going => u64::MAX - 1,
         }
     }
 
@@ -195,12 +195,15 @@ impl Store {
 
     /// Whether the store may have lost data. False for a new store.
     pub fn is_in_doubt(&self) -> bool {
-        matches!(&self.standing, Standing::Doubted { why, .. } if !why.is_empty())
+        matches!(&self.standing, ReplicaState::Doubted { why, .. } if !why.is_empty())
     }
 
     /// Whether the store is meant to receive every point eventually.
     pub fn takes(&self) -> bool {
-        matches!(self.standing, Standing::Counts { .. } | Standing::Doubted { .. })
+        matches!(
+            self.standing,
+            ReplicaState::Counts { .. } | ReplicaState::Doubted { .. }
+        )
     }
 
     /// When the store was last read in full.
@@ -211,7 +214,7 @@ impl Store {
 
     /// Whether the store is not being emptied.
     pub fn stays(&self) -> bool {
-        self.standing != Standing::Going
+        self.standing != ReplicaState::Going
     }
 }
 
@@ -280,7 +283,7 @@ impl Stores {
     pub(super) fn turn_back(&mut self, to: Time) {
         for store in self.stores.values_mut() {
             let doubted = match &mut store.standing {
-                Standing::Doubted { since, .. } => Some(since),
+                ReplicaState::Doubted { since, .. } => Some(since),
                 _ => None,
             };
             let failing = store.failing.iter_mut();

@@ -1,4 +1,4 @@
-//! The log's records of garbage collection runs (`Cycle`). `cycles` changes them. `storage/src/sweep` describes pack lists and step results.
+//! The log's records of garbage collection runs (`SweepRun`). `sweep_runs` changes them. `storage/src/sweep` describes pack lists and step results.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
@@ -8,7 +8,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::VaultClaim;
 use super::entry::{Actor, Time};
-use super::rows::FailedAt;
+use super::rows::JobFailure;
 
 /// The first log version with garbage collection.
 pub const SWEEP_FORM: u16 = 6;
@@ -111,7 +111,7 @@ pub struct ListName {
 
 /// Packs that were condemned together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Struck {
+pub struct CondemnedBatch {
     /// The entry at which the condemnation took effect. 0: this list condemns them, and is not in effect yet.
     pub at: u64,
     pub packs: u64,
@@ -121,13 +121,13 @@ pub struct Struck {
 
 /// The totals of a pack list.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct ListSaid {
+pub struct PackListSummary {
     /// Bytes of all packs but the gone ones.
     pub stored: u64,
     /// Live bytes among `stored`.
     pub needed: u64,
     /// Condemned packs, the oldest batch first.
-    pub struck: Vec<Struck>,
+    pub struck: Vec<CondemnedBatch>,
     /// Bytes of packs to delete.
     pub gone: u64,
     /// Bytes that were copied out of the packs to delete.
@@ -139,7 +139,7 @@ pub struct ListSaid {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Freed {
+pub struct FreedTotals {
     pub packs: u64,
     /// The stored size of the deleted packs.
     pub bytes: u64,
@@ -151,12 +151,12 @@ pub struct Freed {
 
 /// The result of one part of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Swept {
+pub struct SweepPartResult {
     pub counts: Counts,
     /// Set by [`SweepPart::Alone`] and [`SweepPart::List`].
-    pub list: Option<ListSaid>,
+    pub list: Option<PackListSummary>,
     /// Set by [`SweepPart::Delete`].
-    pub freed: Option<Freed>,
+    pub freed: Option<FreedTotals>,
 }
 
 /// The takeover of a vault that has a pack list.
@@ -180,7 +180,7 @@ pub struct ListRow {
     /// The time of that entry.
     pub at: Time,
     /// The list's totals. They are unknown for an adopted list.
-    pub said: ListSaid,
+    pub said: PackListSummary,
 }
 
 /// Marks that a later run may reuse.
@@ -194,7 +194,7 @@ pub struct KeptMarks {
 
 /// A garbage collection run in progress.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Cycle {
+pub struct SweepRun {
     /// The entry that began the run, which is also the run's number.
     pub begin: u64,
     pub begun: Time,
@@ -213,10 +213,10 @@ pub struct Cycle {
     pub is_void: bool,
     /// A point was added since the run began, so no later run may reuse its marks.
     pub is_behind: bool,
-    pub failed: Option<FailedAt>,
+    pub failed: Option<JobFailure>,
 }
 
-impl Cycle {
+impl SweepRun {
     /// The first part that is due, even while garbage collection is paused.
     pub fn first_due(&self) -> Option<SweepPart> {
         self.due().first().copied()
@@ -257,7 +257,7 @@ impl Cycle {
     /// The marks that later runs may reuse.
     ///
     /// ◆ Marks miss any point that was added since the run began. After a move, they refer to packs that will be deleted.
-    pub(super) fn kept_marks(&self, said: &ListSaid) -> Option<KeptMarks> {
+    pub(super) fn kept_marks(&self, said: &PackListSummary) -> Option<KeptMarks> {
         let is_still = said.moved == 0 || !holds(Rule::Still);
         if self.is_behind || !said.has_marks || !is_still {
             return None;
@@ -272,7 +272,7 @@ impl Cycle {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CycleEnd {
+pub struct SweepRunEnd {
     pub at: Time,
     /// The run's number.
     pub begin: u64,
@@ -285,7 +285,7 @@ pub struct CycleEnd {
 pub struct Sweep {
     /// The pack list in effect.
     pub list: Option<ListRow>,
-    pub cycle: Option<Cycle>,
+    pub cycle: Option<SweepRun>,
     /// The entry and time of each condemnation that still has packs, the oldest first.
     pub strikes: Vec<(u64, Time)>,
     /// Marks that the next run may reuse.
@@ -302,11 +302,11 @@ pub struct Sweep {
     /// The numbers and start times of earlier runs, the oldest first. They give the age of packs whose jobs the log has dropped.
     pub begun: Vec<(u64, Time)>,
     /// How the newest run ended.
-    pub ended: Option<CycleEnd>,
+    pub ended: Option<SweepRunEnd>,
     /// Consecutive failed runs.
     pub failures: u32,
     /// The time and result of the newest dry run.
-    pub tried: Option<(Time, ListSaid)>,
+    pub tried: Option<(Time, PackListSummary)>,
     /// The total over all runs.
     pub bytes_freed: u64,
     /// When the newest run ended, not counting dry runs.
@@ -320,7 +320,7 @@ impl Sweep {
     pub fn due(&self) -> Vec<SweepPart> {
         let cycle = self.cycle.as_ref();
         let cycle = cycle.filter(|cycle| !self.is_paused || cycle.spec.kind == SweepKind::Dry);
-        cycle.map(Cycle::due).unwrap_or_default()
+        cycle.map(SweepRun::due).unwrap_or_default()
     }
 
     /// The entry of the newest condemnation that took effect by `time`; 0: none.
@@ -403,7 +403,7 @@ impl Sweep {
             self.failures = if has_failed { self.failures + 1 } else { 0 };
             self.ran = Some(at);
         }
-        self.ended = Some(CycleEnd {
+        self.ended = Some(SweepRunEnd {
             at,
             begin: cycle.begin,
             why: why.to_owned(),
@@ -413,7 +413,7 @@ impl Sweep {
 
 /// A request to purge removed points soon. The row stays while the store has their data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Forgotten {
+pub struct PurgeRequest {
     pub vault: VaultId,
     pub points: Vec<PointId>,
     /// Describes the points for the audit trail.

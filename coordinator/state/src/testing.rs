@@ -10,8 +10,8 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, PolicyId, 
 
 use crate::State;
 use crate::command::{
-    Command, CommittedPoint, Completion, DiskSpec, Examination, Failure, Founding, ItemSpec, JobSpec, MemberSpec,
-    Outcome, VaultClaim, VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
+    BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, Failure, ItemSpec, JobSpec, MemberSpec, Outcome,
+    VaultClaim, VaultOrigin, VaultSpec, VerifyOutcome, Work, WorkerCapabilities, WorkerSpec,
 };
 use crate::entry::{Actor, Entry, IdempotencyKey, Time};
 use crate::reply::Reply;
@@ -31,7 +31,7 @@ pub fn at(text: &str) -> Time {
 
 /// What makes the cluster `test` of the coordinator `c1`, number 1.
 pub fn founding() -> Command {
-    Command::Found(Founding {
+    Command::Found(BootstrapSpec {
         cluster: [7; 16],
         name: String::from("test"),
         ca_certificate: b"certificate".to_vec(),
@@ -73,7 +73,7 @@ pub fn item_id(name: &str, vault: VaultId) -> ItemId {
 
 /// The end of a verify or check that found so many things wrong, which harm these points.
 pub fn examined(findings: u64, harmed: &[PointId]) -> Outcome {
-    Outcome::Examined(Examination {
+    Outcome::Examined(VerifyOutcome {
         counts: Counts::default(),
         harmed: harmed.to_vec(),
         findings,
@@ -113,11 +113,11 @@ pub trait Acts {
             token: None,
         };
         let worker = WorkerId(self.makes(Command::AddWorker(spec)));
-        let facts = WorkerFacts {
+        let facts = WorkerCapabilities {
             host: name.to_owned(),
             version: String::from("0.1.0"),
             permits: 2,
-            ..WorkerFacts::default()
+            ..WorkerCapabilities::default()
         };
         self.does(Command::Register {
             worker,
@@ -269,12 +269,12 @@ pub fn serves(acts: &mut impl Acts, name: &str) -> WorkerId {
 
 /// Begins a life of such a worker.
 pub fn registers(acts: &mut impl Acts, worker: WorkerId, name: &str, life: [u8; 16], kept_life: Option<[u8; 16]>) {
-    let facts = WorkerFacts {
+    let facts = WorkerCapabilities {
         host: name.to_owned(),
         version: String::from("0.1.0"),
         permits: 2,
         serves: format!("{name}:7430"),
-        ..WorkerFacts::default()
+        ..WorkerCapabilities::default()
     };
     acts.does(Command::Register {
         worker,

@@ -12,29 +12,29 @@ use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::level::Level;
 
 use super::State;
-use super::command::{Examination, Work};
+use super::command::{VerifyOutcome, Work};
 use super::entry::Time;
-use super::rows::Verified;
+use super::rows::VerifySummary;
 use super::stores::{Store, StoreTask, Stores};
 use crate::work::VerifyJob;
 
 /// The result of one verify of a whole vault or store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct VerifyRecord {
     pub level: Level,
-    pub verified: Verified,
+    pub verified: VerifySummary,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Examined {
+pub struct VerifyHistory {
     /// Verifies of the whole vault, the newest last. One that a later verify covers is dropped, so each level appears at most once.
-    pub looks: Vec<Look>,
+    pub looks: Vec<VerifyRecord>,
     /// Damage that no later verify has found repaired.
     pub damage: Damage,
 }
 
 /// The final report of a verify.
-pub(super) struct Said<'a> {
+pub(super) struct VerifyFindings<'a> {
     pub(super) harmed: &'a [PointId],
     /// Whether `harmed` is complete.
     pub(super) is_all: bool,
@@ -45,7 +45,7 @@ pub(super) struct Said<'a> {
 
 impl State {
     /// Verifies of the whole vault, the newest last, without those that a later one covers.
-    pub fn looks(&self, id: VaultId) -> Vec<Look> {
+    pub fn looks(&self, id: VaultId) -> Vec<VerifyRecord> {
         match self.examined.get(&id) {
             Some(row) if !row.looks.is_empty() => row.looks.clone(),
             _ => self.look_before(id).into_iter().collect(),
@@ -53,8 +53,8 @@ impl State {
     }
 
     /// The newest verify of the whole vault, or of one store, whose errors no later verify has cleared.
-    pub fn found_wrong(&self, id: VaultId) -> Option<Verified> {
-        let looks: Vec<Look> = match self.stores.get(&id).filter(|row| !row.is_alone()) {
+    pub fn found_wrong(&self, id: VaultId) -> Option<VerifySummary> {
+        let looks: Vec<VerifyRecord> = match self.stores.get(&id).filter(|row| !row.is_alone()) {
             Some(row) => {
                 let staying = row.stores.values().filter(|store| store.stays());
                 // While only one store is trusted, its verifies are recorded as the vault's.
@@ -85,7 +85,7 @@ impl State {
 
     /// When the whole vault was last verified, at any level. With several stores, the oldest of their times.
     pub fn verified_at(&self, id: VaultId) -> Option<Time> {
-        let newest = |looks: &[Look]| looks.last().map(|look| look.verified.at);
+        let newest = |looks: &[VerifyRecord]| looks.last().map(|look| look.verified.at);
         match self.stores.get(&id).filter(|row| !row.is_alone()) {
             Some(row) => row.taking().map(|(_, store)| newest(&store.looks)).min()?,
             None => newest(&self.looks(id)),
@@ -97,13 +97,13 @@ impl State {
     }
 
     /// The newest verify, from entries of log version 1. It has its job's level, or the most thorough level if the job was dropped.
-    fn look_before(&self, id: VaultId) -> Option<Look> {
+    fn look_before(&self, id: VaultId) -> Option<VerifyRecord> {
         let verified = self.vaults.get(&id)?.verified?;
         let level = match self.jobs.get(&verified.job).map(|job| &job.spec.work) {
             Some(Work::Verify(VerifyJob { level, .. })) => Level::of(level),
             _ => None,
         };
-        Some(Look {
+        Some(VerifyRecord {
             level: level.unwrap_or(Level::All),
             verified,
         })
@@ -115,7 +115,7 @@ impl State {
         index: u64,
         (id, session): (JobId, SessionId),
         (vault, point, level): (VaultId, Option<PointId>, Level),
-        said: &Said<'_>,
+        said: &VerifyFindings<'_>,
     ) {
         // ◆ Only a verify at the level `All` can clear damage, and only if no damage was reported since it began.
         let found_since = self.vaults.get(&vault).is_none_or(|row| row.findings > session.0);
@@ -139,7 +139,7 @@ impl State {
         if point.is_some() {
             return;
         }
-        let verified = Verified {
+        let verified = VerifySummary {
             at: self.clock.now,
             job: id,
             findings,
@@ -148,7 +148,7 @@ impl State {
         if said.damage.is_some() || self.examined.contains(&vault) {
             let mut looks = self.looks(vault);
             looks.retain(|look| !level.covers(look.level));
-            looks.push(Look { level, verified });
+            looks.push(VerifyRecord { level, verified });
             self.change_examined(vault, |row| row.looks = looks);
         }
         if let Some(row) = self.vaults.get_mut(&vault) {
@@ -164,7 +164,7 @@ impl State {
         index: u64,
         (id, session): (JobId, SessionId),
         (vault, number, task): (VaultId, u16, StoreTask),
-        found: &Examination,
+        found: &VerifyOutcome,
     ) {
         let level = match task {
             StoreTask::Verify(level) => Some(level),
@@ -174,7 +174,7 @@ impl State {
         let findings = found.findings;
         let has_others = |row: &Stores| row.others(number).next().is_some();
         if !self.stores.get(&vault).is_some_and(has_others) {
-            let said = Said {
+            let said = VerifyFindings {
                 harmed: &found.harmed,
                 is_all: found.is_all,
                 findings,
@@ -201,12 +201,12 @@ impl State {
                 store.damage = found.damage.clone();
             }
             store.looks.retain(|before| !level.covers(before.level));
-            let verified = Verified {
+            let verified = VerifySummary {
                 at: now,
                 job: id,
                 findings,
             };
-            store.looks.push(Look { level, verified });
+            store.looks.push(VerifyRecord { level, verified });
         });
         if findings > 0 {
             // Another store is trusted, so this is never refused.
@@ -216,7 +216,7 @@ impl State {
     }
 
     /// Makes the last remaining store's verify results those of the vault.
-    pub(super) fn take_last_store(&mut self, id: VaultId, looks: Vec<Look>, damage: &Damage) {
+    pub(super) fn take_last_store(&mut self, id: VaultId, looks: Vec<VerifyRecord>, damage: &Damage) {
         let newest = looks.last().map(|look| look.verified);
         self.vaults.change(&id, |vault| vault.verified = newest);
         self.change_examined(id, |row| row.looks = looks);
@@ -266,7 +266,7 @@ impl State {
         }
     }
 
-    fn change_examined(&mut self, vault: VaultId, change: impl FnOnce(&mut Examined)) {
+    fn change_examined(&mut self, vault: VaultId, change: impl FnOnce(&mut VerifyHistory)) {
         let mut row = self.examined.get(&vault).cloned().unwrap_or_default();
         change(&mut row);
         self.examined.insert(vault, row);
@@ -277,8 +277,9 @@ impl State {
             if !self.vaults.contains(id) {
                 return Err(format!("vault {id} was verified, and is gone"));
             }
-            let covered =
-                |(at, look): (usize, &Look)| row.looks[at + 1..].iter().any(|later| later.level.covers(look.level));
+            let covered = |(at, look): (usize, &VerifyRecord)| {
+                row.looks[at + 1..].iter().any(|later| later.level.covers(look.level))
+            };
             if row.looks.iter().enumerate().any(covered) {
                 return Err(format!("of vault {id} more is remembered than counts: {:?}", row.looks));
             }

@@ -24,7 +24,7 @@ use crate::state::entry::Time;
 use crate::state::error::LoadError;
 use crate::state::rows::Point;
 use crate::state::table::RowChange;
-use crate::state::{RowOf, State};
+use crate::state::{RowSelector, State};
 
 /// The current format version.
 const FORM: u8 = 1;
@@ -84,7 +84,7 @@ pub struct Catalogue {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decoded {
+pub struct DecodedCatalogue {
     pub header: Header,
     pub rows: Vec<StoredRow>,
 }
@@ -226,11 +226,11 @@ impl Encoder {
         self.hidden.sort_unstable_by_key(|point| point.point);
         // The rows still contain what is left out here.
         self.held.truncate(HELD_MAX);
-        self.write(state, RowOf::Marks);
-        self.write(state, RowOf::Vault(self.vault));
-        self.write(state, RowOf::Examined(self.vault));
-        self.write(state, RowOf::Sweep(self.vault));
-        self.write(state, RowOf::Stores(self.vault));
+        self.write(state, RowSelector::Marks);
+        self.write(state, RowSelector::Vault(self.vault));
+        self.write(state, RowSelector::Examined(self.vault));
+        self.write(state, RowSelector::Sweep(self.vault));
+        self.write(state, RowSelector::Stores(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
         }
@@ -251,7 +251,7 @@ impl Encoder {
             if policy.is_some_and(|policy| !self.write_policy(state, policy)) {
                 return;
             }
-            if !self.write(state, RowOf::Item(item)) || !self.write(state, RowOf::Machine(item)) {
+            if !self.write(state, RowSelector::Item(item)) || !self.write(state, RowSelector::Machine(item)) {
                 return;
             }
         }
@@ -284,7 +284,7 @@ impl Encoder {
                 return;
             }
             last = Some(*id);
-            if row.vault == self.vault && !self.write(state, RowOf::GivenUp(*id)) {
+            if row.vault == self.vault && !self.write(state, RowSelector::GivenUp(*id)) {
                 return;
             }
         }
@@ -310,15 +310,15 @@ impl Encoder {
     /// Writes a policy once.
     fn write_policy(&mut self, state: &State, policy: PolicyId) -> bool {
         !self.policies.insert(policy)
-            || self.write(state, RowOf::Policy(policy)) && self.write(state, RowOf::Together(policy))
+            || self.write(state, RowSelector::Policy(policy)) && self.write(state, RowSelector::Together(policy))
     }
 
     fn write_point(&mut self, state: &State, point: PointId) -> bool {
-        self.write(state, RowOf::Point(point)) && self.write(state, RowOf::Note(point))
+        self.write(state, RowSelector::Point(point)) && self.write(state, RowSelector::Note(point))
     }
 
     /// Writes a row, and returns false if it does not fit, which ends the encoding. A row that was deleted meanwhile counts as written.
-    fn write(&mut self, state: &State, row: RowOf) -> bool {
+    fn write(&mut self, state: &State, row: RowSelector) -> bool {
         state.stored(row).is_none_or(|row| self.write_row(row))
     }
 
@@ -368,7 +368,7 @@ fn is_special(point: &Point) -> bool {
 }
 
 /// Reads the rows that an [`Encoder`] wrote.
-pub fn decode(bytes: &[u8]) -> Result<Decoded, CatalogueError> {
+pub fn decode(bytes: &[u8]) -> Result<DecodedCatalogue, CatalogueError> {
     let damaged = CatalogueError::Damaged;
     if bytes.len() > CATALOGUE_BYTES_MAX {
         return Err(damaged("it is longer than any"));
@@ -389,10 +389,10 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, CatalogueError> {
         rows.push(row);
         rest = left;
     }
-    Ok(Decoded { header, rows })
+    Ok(DecodedCatalogue { header, rows })
 }
 
-impl Decoded {
+impl DecodedCatalogue {
     /// Loads the rows into a state that has only this vault.
     pub fn state(self) -> Result<State, LoadError> {
         State::load(self.rows)

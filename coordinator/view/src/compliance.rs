@@ -12,7 +12,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, PolicyId};
 
 use super::policy::span_in_words;
 use crate::lead::plans::Plans;
-use crate::schedule::{Compiled, Decision, Standing};
+use crate::schedule::{CalendarInstant, CompiledCalendar, Decision};
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::{Item, Policy};
@@ -67,7 +67,7 @@ impl ItemState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ItemStanding {
+pub struct ItemCompliance {
     pub state: ItemState,
     /// The newest visible point.
     pub newest: Option<(PointId, Time)>,
@@ -80,7 +80,7 @@ pub struct ItemStanding {
     pub failing: bool,
 }
 
-impl ItemStanding {
+impl ItemCompliance {
     /// Whether `state` applies, even if another state takes precedence.
     pub fn is(&self, state: ItemState) -> bool {
         let protected = self.state != ItemState::Unprotected;
@@ -109,13 +109,13 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
 
 /// Evaluates items at one instant. Computes each policy's calendar position once for all its items.
 #[derive(Debug)]
-pub struct Board<'p> {
+pub struct ComplianceEvaluator<'p> {
     plans: &'p Plans,
-    standings: BTreeMap<PolicyId, Standing<'p>>,
+    standings: BTreeMap<PolicyId, CalendarInstant<'p>>,
     now: Time,
 }
 
-impl<'p> Board<'p> {
+impl<'p> ComplianceEvaluator<'p> {
     pub fn new(state: &State, plans: &'p Plans, now: Time) -> Self {
         let ids = state.policies().iter().map(|(id, _)| *id);
         Self {
@@ -127,10 +127,10 @@ impl<'p> Board<'p> {
         }
     }
 
-    pub fn item(&self, state: &State, id: ItemId, item: &Item) -> ItemStanding {
+    pub fn item(&self, state: &State, id: ItemId, item: &Item) -> ItemCompliance {
         let newest = state.newest_point(id);
         let newest = newest.and_then(|point| Some((point, state.points().get(&point)?.time)));
-        let mut standing = ItemStanding {
+        let mut standing = ItemCompliance {
             state: ItemState::Unprotected,
             newest,
             next_due: None,
@@ -221,12 +221,12 @@ fn counted_from(item: &Item, policy: &Policy) -> Time {
     item.last_success.map_or(since, |last| last.max(since))
 }
 
-fn calendar(plans: &Plans, policy: PolicyId) -> Option<&Compiled> {
+fn calendar(plans: &Plans, policy: PolicyId) -> Option<&CompiledCalendar> {
     plans.get(policy)?.ok()?.calendar.as_ref()
 }
 
 /// The latest start of the first backup after `base`, for any jitter.
-fn first_due(calendar: &Compiled, policy: &Policy, base: Time) -> Option<Time> {
+fn first_due(calendar: &CompiledCalendar, policy: &Policy, base: Time) -> Option<Time> {
     let occurrence = calendar.next_after(base.timestamp())?;
     let latest = occurrence
         .checked_add(SignedDuration::from_millis(policy.spec.jitter))
@@ -263,7 +263,7 @@ mod tests {
         let mut plans = Plans::default();
         plans.refresh(&story.state);
         // So late that the quick answer is never enough.
-        let board = Board::new(&story.state, &plans, at("2028-01-01T00:00:00Z"));
+        let board = ComplianceEvaluator::new(&story.state, &plans, at("2028-01-01T00:00:00Z"));
         board.late_at(&story.state, story.state.items().get(&item).unwrap())
     }
 
@@ -314,7 +314,7 @@ mod tests {
         let stands = |story: &Story, id: ItemId| {
             let mut plans = Plans::default();
             plans.refresh(&story.state);
-            let board = Board::new(&story.state, &plans, story.now);
+            let board = ComplianceEvaluator::new(&story.state, &plans, story.now);
             board.item(&story.state, id, story.state.items().get(&id).unwrap())
         };
         let standing = stands(&story, scheduled);

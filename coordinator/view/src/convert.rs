@@ -6,7 +6,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 
-use super::compliance::{Board, ItemStanding};
+use super::compliance::{ComplianceEvaluator, ItemCompliance};
 use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
@@ -14,10 +14,10 @@ use super::{machine, resolve, stores, sweep};
 use crate::lead::placement;
 use crate::lead::presence::{JobProgress, Presence};
 use crate::state::channels::{Channel, Target};
-use crate::state::command::{DiskSpec, ItemSpec, Together, Work};
+use crate::state::command::{DiskSpec, GroupQuiesce, ItemSpec, Work};
 use crate::state::entry::Actor;
 use crate::state::rows::{
-    Attempt, Audited, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
+    Attempt, AuditRecord, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
 };
 use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::state::{State, UNDO_MS};
@@ -118,21 +118,21 @@ pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
 }
 
 /// Describes a policy's consistency group in plain words.
-fn together_words(together: Together) -> &'static str {
+fn together_words(together: GroupQuiesce) -> &'static str {
     match together {
-        Together::Freeze => "Its VMs are backed up as they were at one moment, with frozen file systems.",
-        Together::Suspend => "Its VMs are backed up as they were at one moment, and are paused for it.",
+        GroupQuiesce::Freeze => "Its VMs are backed up as they were at one moment, with frozen file systems.",
+        GroupQuiesce::Suspend => "Its VMs are backed up as they were at one moment, and are paused for it.",
     }
 }
 
-pub fn item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::Item {
+pub fn item(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item) -> v1::Item {
     let standing = board.item(state, id, item);
     let points = state.points_of(id).count() as u64;
     item_standing(state, id, item, &standing, points)
 }
 
 /// An item that was just dropped, because it is unprotected and has no points.
-pub fn gone_item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::Item {
+pub fn gone_item(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item) -> v1::Item {
     let item = Item {
         protected: false,
         ..item.clone()
@@ -141,7 +141,7 @@ pub fn gone_item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v
     item_standing(state, id, &item, &standing, 0)
 }
 
-fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemStanding, points: u64) -> v1::Item {
+fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemCompliance, points: u64) -> v1::Item {
     let machine = state.machines().get(&id);
     v1::Item {
         id: id.to_string(),
@@ -415,7 +415,7 @@ impl SlotCounts {
 /// Protected items, grouped by host and then by their other requirements on a worker. It is built once for all workers, and each looks up
 /// its own host and "any host". A VM counts for the worker that sees it.
 #[derive(Debug)]
-pub struct Reach<'s> {
+pub struct ItemsByHost<'s> {
     state: &'s State,
     of: BTreeMap<&'s str, BTreeMap<Needs<'s>, Alike<'s>>>,
     machines: BTreeMap<WorkerId, u64>,
@@ -426,7 +426,7 @@ type Needs<'s> = (VaultId, &'s BTreeMap<String, String>);
 /// A sample item, and the number of items with the same requirements.
 type Alike<'s> = (&'s ItemSpec, u64);
 
-impl<'s> Reach<'s> {
+impl<'s> ItemsByHost<'s> {
     pub fn new(state: &'s State, presence: &Presence) -> Self {
         let mut of: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         let mut machines: BTreeMap<WorkerId, u64> = BTreeMap::new();
@@ -551,7 +551,7 @@ pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: Stri
 }
 
 /// An audit entry. The actor appears as in the hash chain, followed by its display name.
-pub fn audited(state: &State, seq: u64, entry: &Audited) -> v1::AuditEntry {
+pub fn audited(state: &State, seq: u64, entry: &AuditRecord) -> v1::AuditEntry {
     let name = match &entry.actor {
         Actor::Token(id) => state.tokens().get(id).map(|token| token.name.as_str()),
         Actor::Worker(id) => state.workers().get(id).map(|worker| worker.name.as_str()),

@@ -10,7 +10,7 @@ use tresor_vocabulary::ids::JobId;
 
 use super::error::RequestError;
 use super::fields::one_of;
-use super::status::Seen;
+use super::status::ClusterView;
 use super::{convert, resolve};
 
 pub(crate) use item::explain_item;
@@ -26,7 +26,7 @@ pub struct Explanation {
     pub because: Vec<String>,
 }
 
-pub fn explain(seen: Seen<'_>, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, RequestError> {
+pub fn explain(seen: ClusterView<'_>, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, RequestError> {
     let (state, name) = (seen.state, &request.name);
     let kind = one_of("kind", &request.kind, &KINDS)?;
     let (explained, item) = match kind.as_str() {

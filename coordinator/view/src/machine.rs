@@ -6,11 +6,11 @@ use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 use super::error::{RequestError, shown};
 use super::fields::{path, span, span_text};
 use super::{convert, resolve};
-use crate::lead::inventory::Seen;
+use crate::lead::inventory::ReportedVm;
 use crate::lead::presence::Presence;
-use crate::lead::rules::{Standing, matching};
+use crate::lead::rules::{ProtectionStatus, matching};
 use crate::state::State;
-use crate::state::command::{Hold, Hook, MachineAt, MachineSpec, MachineTarget, RuleSpec};
+use crate::state::command::{Hook, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
 use crate::state::machines::READ_ALL_EVERY;
 use crate::state::rules::Rule;
 
@@ -28,8 +28,8 @@ pub(crate) fn group_text(moment: u64) -> String {
 pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
     let hook = spec.hook.as_ref();
     let (uuid, qmp) = match &spec.at {
-        MachineAt::Libvirt(machine) => (machine.to_string(), String::new()),
-        MachineAt::Qmp(socket) => (String::new(), socket.clone()),
+        VmLocator::Libvirt(machine) => (machine.to_string(), String::new()),
+        VmLocator::Qmp(socket) => (String::new(), socket.clone()),
     };
     v1::MachineSpec {
         uuid,
@@ -48,9 +48,9 @@ pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
 /// Parses a VM's backup settings. The state checks lengths and numbers.
 pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineSpec, RequestError> {
     let hold = match message.freeze.as_str() {
-        "" => Hold::Freeze,
+        "" => QuiesceMode::Freeze,
         word => {
-            let known = Hold::ALL.into_iter().find(|hold| hold.word() == word);
+            let known = QuiesceMode::ALL.into_iter().find(|hold| hold.word() == word);
             known.ok_or_else(|| RequestError::invalid("spec.machine.freeze", "must be agent, suspend or none"))?
         }
     };
@@ -72,14 +72,14 @@ pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Re
     })
 }
 
-fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineAt, RequestError> {
+fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<VmLocator, RequestError> {
     if !message.qmp.is_empty() {
-        return path("spec.machine.qmp", &message.qmp).map(MachineAt::Qmp);
+        return path("spec.machine.qmp", &message.qmp).map(VmLocator::Qmp);
     }
     if !message.uuid.is_empty() {
         let machine = message.uuid.parse::<MachineId>();
         let machine = machine.map_err(|error| RequestError::invalid("spec.machine.uuid", error.to_string()))?;
-        return Ok(MachineAt::Libvirt(machine));
+        return Ok(VmLocator::Libvirt(machine));
     }
     if message.name.is_empty() {
         return Err(RequestError::invalid("spec.machine", "must name a VM"));
@@ -92,7 +92,7 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
     let named: Vec<_> = named.map(|(machine, worker, _)| (machine, worker)).collect();
     match named.as_slice() {
         [] => Err(RequestError::missing("machine", &message.name)),
-        [(machine, _)] => Ok(MachineAt::Libvirt(*machine)),
+        [(machine, _)] => Ok(VmLocator::Libvirt(*machine)),
         several => {
             let found = several.iter().map(|(machine, worker)| {
                 let worker = convert::worker_name(state, *worker);
@@ -153,11 +153,11 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
     let rules = state.rules_in_order();
     let seen = presence.machines().all().map(|(machine, at, seen)| {
         let worker = state.workers().get(&at);
-        let standing = worker.map(|worker| Standing::of(state, machine, seen, worker));
+        let standing = worker.map(|worker| ProtectionStatus::of(state, machine, seen, worker));
         let (word, item) = match standing {
-            Some(Standing::Protected(item)) => ("protected", Some(item)),
-            Some(Standing::Unprotected) => ("unprotected", None),
-            Some(Standing::New) | None => ("new", None),
+            Some(ProtectionStatus::Protected(item)) => ("protected", Some(item)),
+            Some(ProtectionStatus::Unprotected) => ("unprotected", None),
+            Some(ProtectionStatus::New) | None => ("new", None),
         };
         let rule = worker
             .filter(|_| word == "new")
@@ -190,7 +190,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
 fn message(
     state: &State,
     machine: MachineId,
-    seen: Option<&Seen>,
+    seen: Option<&ReportedVm>,
     standing: &str,
     item: Option<ItemId>,
 ) -> v1::Machine {

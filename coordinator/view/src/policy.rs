@@ -10,11 +10,11 @@ use super::compliance::LATE_GRACE_MS;
 use super::error::RequestError;
 use super::fields::{span, span_text, zone};
 use crate::lead::plans::{Plan, PlanError, calendar};
-use crate::schedule::preview::{Holds, holds, next_runs};
+use crate::schedule::preview::{PointCountEstimate, holds, next_runs};
 use crate::schedule::words::span_words;
 use crate::schedule::{PointView, Retention, Schedule, Verdict, Windows, WindowsError, plan};
 use crate::state::State;
-use crate::state::command::{PolicySpec, Together};
+use crate::state::command::{GroupQuiesce, PolicySpec};
 use crate::state::entry::Time;
 
 /// The built-in policy's name. A request needs only this name to get its settings.
@@ -84,12 +84,12 @@ pub fn read(message: Option<&v1::PolicySpec>, home: &str) -> Result<PolicySpec, 
 }
 
 /// Parses whether a policy's VMs form a consistency group, and how they are quiesced. The outer `None` means "not specified".
-pub fn together(message: Option<&v1::PolicySpec>) -> Result<Option<Option<Together>>, RequestError> {
+pub fn together(message: Option<&v1::PolicySpec>) -> Result<Option<Option<GroupQuiesce>>, RequestError> {
     match message.map_or("", |message| message.together.as_str()) {
         "" => Ok(None),
         "none" => Ok(Some(None)),
         word => {
-            let known = Together::ALL.into_iter().find(|together| together.word() == word);
+            let known = GroupQuiesce::ALL.into_iter().find(|together| together.word() == word);
             let rule = || RequestError::invalid("spec.together", "must be freeze, suspend or none");
             known.map(|together| Some(Some(together))).ok_or_else(rule)
         }
@@ -257,7 +257,7 @@ pub fn preview(
         _ => None,
     };
     let mut words = words(spec);
-    if let Some(Holds {
+    if let Some(PointCountEstimate {
         points_max,
         is_simulated: true,
     }) = held

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId};
 
-use super::compliance::{Board, ItemStanding};
+use super::compliance::{ComplianceEvaluator, ItemCompliance};
 use super::convert;
 use super::error::shown;
 use crate::lead::plans::Plans;
@@ -22,7 +22,7 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::Item;
 
-pub use census::{Census, Order, Search, Wanted, has_labels, has_word};
+pub use census::{Census, ItemStateFilter, Order, Search, has_labels, has_word};
 
 /// Limit of items, jobs or workers in each list, so that a report stays below two megabytes. The counts include all.
 pub(crate) const NAMED_MAX: usize = 1000;
@@ -30,7 +30,7 @@ pub(crate) const NAMED_MAX: usize = 1000;
 pub const CLOCK_MS: i64 = 60 * 1000;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'s> {
+pub struct ClusterView<'s> {
     pub state: &'s State,
     pub plans: &'s Plans,
     pub presence: &'s Presence,
@@ -73,7 +73,7 @@ impl Notes {
 
 impl Census {
     /// Builds the report. A brief one lists no items, jobs, workers, coordinators or vaults.
-    pub fn report(&self, seen: Seen<'_>, is_brief: bool) -> v1::StatusReport {
+    pub fn report(&self, seen: ClusterView<'_>, is_brief: bool) -> v1::StatusReport {
         let state = seen.state;
         let report = v1::StatusReport {
             time: seen.now.to_string(),
@@ -107,9 +107,12 @@ impl Census {
     }
 }
 
-fn workers(seen: Seen<'_>) -> Vec<v1::Worker> {
-    let Seen { state, presence, .. } = seen;
-    let (slots, reach) = (convert::SlotCounts::new(state), convert::Reach::new(state, presence));
+fn workers(seen: ClusterView<'_>) -> Vec<v1::Worker> {
+    let ClusterView { state, presence, .. } = seen;
+    let (slots, reach) = (
+        convert::SlotCounts::new(state),
+        convert::ItemsByHost::new(state, presence),
+    );
     let workers = state.workers_by_name().take(NAMED_MAX);
     let workers = workers.filter_map(|(_, id)| {
         let row = state.workers().get(&id)?;
@@ -121,7 +124,7 @@ fn workers(seen: Seen<'_>) -> Vec<v1::Worker> {
     workers.collect()
 }
 
-fn vaults(seen: Seen<'_>) -> Vec<v1::Vault> {
+fn vaults(seen: ClusterView<'_>) -> Vec<v1::Vault> {
     let vaults = seen.state.vaults_by_name().take(NAMED_MAX);
     let vaults = vaults.filter_map(|(_, id)| {
         let row = seen.state.vaults().get(&id)?;
@@ -130,7 +133,7 @@ fn vaults(seen: Seen<'_>) -> Vec<v1::Vault> {
     vaults.collect()
 }
 
-fn running(seen: Seen<'_>) -> Vec<v1::Job> {
+fn running(seen: ClusterView<'_>) -> Vec<v1::Job> {
     let jobs = seen.state.leases().take(NAMED_MAX);
     let mut jobs: Vec<JobId> = jobs.collect();
     jobs.sort_unstable();
@@ -146,10 +149,10 @@ impl Items {
     /// `hosts` are the hosts that have a worker.
     fn note(
         &mut self,
-        seen: Seen<'_>,
-        (board, hosts): (&Board<'_>, &BTreeSet<&str>),
+        seen: ClusterView<'_>,
+        (board, hosts): (&ComplianceEvaluator<'_>, &BTreeSet<&str>),
         (id, item): (ItemId, &Item),
-        standing: &ItemStanding,
+        standing: &ItemCompliance,
     ) {
         let state = seen.state;
         self.all += 1;
@@ -182,7 +185,7 @@ impl Items {
     }
 }
 
-fn note(state: &State, id: ItemId, item: &Item, standing: &ItemStanding, why: String) -> v1::ItemNote {
+fn note(state: &State, id: ItemId, item: &Item, standing: &ItemCompliance, why: String) -> v1::ItemNote {
     v1::ItemNote {
         item: id.to_string(),
         name: item.spec.name.clone(),
@@ -203,7 +206,7 @@ pub(super) fn unscheduled_because(state: &State, item: &Item) -> String {
     }
 }
 
-pub(super) fn never_because(state: &State, id: ItemId, item: &Item, standing: &ItemStanding) -> String {
+pub(super) fn never_because(state: &State, id: ItemId, item: &Item, standing: &ItemCompliance) -> String {
     let open = state.open_backup(id);
     let running = open.and_then(|job| state.jobs().get(&job)?.running().map(|_| job));
     let next = match (running, open, standing.next_due) {
@@ -240,7 +243,7 @@ pub(super) fn failing_because(item: &Item) -> String {
 }
 
 #[cfg(any(test, feature = "testing"))]
-pub fn report(seen: Seen<'_>) -> v1::StatusReport {
+pub fn report(seen: ClusterView<'_>) -> v1::StatusReport {
     Census::of(seen, &jiff::tz::TimeZone::UTC, None).report(seen, false)
 }
 

@@ -11,16 +11,16 @@ use crate::state::State;
 use crate::state::command::{Fault, StoreTask};
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
-use crate::state::stores::{Standing, Store};
+use crate::state::stores::{ReplicaState, Store};
 
 pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
     let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
     match (store.map(|store| &store.standing), fault_of(state, vault, number)) {
-        (Some(Standing::Going), _) => "being deleted",
+        (Some(ReplicaState::Going), _) => "being deleted",
         (_, Some((Fault::TakenOver, ..))) => Fault::TakenOver.word(),
-        (Some(Standing::Drained), _) => "drained",
-        (Some(Standing::Doubted { why, .. }), _) if why.is_empty() => "copying",
-        (Some(Standing::Doubted { .. }), _) => "doubted",
+        (Some(ReplicaState::Drained), _) => "drained",
+        (Some(ReplicaState::Doubted { why, .. }), _) if why.is_empty() => "copying",
+        (Some(ReplicaState::Doubted { .. }), _) => "doubted",
         (_, Some((fault, ..))) => fault.word(),
         (_, None) => "whole",
     }
@@ -88,8 +88,8 @@ pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> 
     let store = state.stores().get(&vault)?.stores.get(&number)?;
     let (behind, left_out) = (state.behind(vault, number), state.left_out_of(vault, number));
     let why = match &store.standing {
-        Standing::Doubted { why, .. } => shown(why),
-        Standing::Counts { .. } if left_out > 0 => {
+        ReplicaState::Doubted { why, .. } => shown(why),
+        ReplicaState::Counts { .. } if left_out > 0 => {
             format!("damaged points that nobody could copy there: {left_out}")
         }
         _ => String::new(),

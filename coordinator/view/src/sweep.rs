@@ -7,7 +7,7 @@ use super::convert;
 use super::fields::{span_text, time_text};
 use crate::lead::sweeps::TIME_TO_STOP;
 use crate::state::State;
-use crate::state::command::{ListSaid, Struck, SweepPart};
+use crate::state::command::{CondemnedBatch, PackListSummary, SweepPart};
 use crate::state::entry::Time;
 use crate::state::sweeps::Sweep;
 
@@ -19,7 +19,7 @@ pub fn message(state: &State, id: VaultId) -> Option<v1::Sweep> {
     let row = state.sweeps().get(&id)?;
     let cycle = row.cycle.as_ref();
     let list = row.list.as_ref();
-    let nothing = ListSaid::default();
+    let nothing = PackListSummary::default();
     let said = list.map_or(&nothing, |list| &list.said);
     let ended = row.ended.as_ref();
     let oldest = state.writing_in(id).next().filter(|_| !said.struck.is_empty());
@@ -71,13 +71,18 @@ fn step(row: &Sweep) -> &'static str {
 }
 
 /// The space that deleting `bytes` of condemned packs frees. All of them together free at most the dead bytes, because live data is moved.
-fn net(bytes: u64, said: &ListSaid) -> u64 {
+fn net(bytes: u64, said: &PackListSummary) -> u64 {
     let all: u128 = said.struck.iter().map(|struck| u128::from(struck.bytes)).sum();
     let gain = all.min(said.stored.saturating_sub(said.needed).into());
     u64::try_from(u128::from(bytes) * gain / all.max(1)).unwrap_or(bytes)
 }
 
-fn wait(row: &Sweep, oldest: Option<(SessionId, JobId)>, struck: &Struck, said: &ListSaid) -> v1::SweepWait {
+fn wait(
+    row: &Sweep,
+    oldest: Option<(SessionId, JobId)>,
+    struck: &CondemnedBatch,
+    said: &PackListSummary,
+) -> v1::SweepWait {
     // This job's session began before the condemnation, so it may still refer to these packs.
     let holder = oldest.filter(|(session, _)| *session < SessionId(struck.at));
     let strike = row.strikes.iter().find(|(entry, _)| *entry == struck.at);
@@ -89,7 +94,7 @@ fn wait(row: &Sweep, oldest: Option<(SessionId, JobId)>, struck: &Struck, said: 
     }
 }
 
-fn tried(at: Time, said: &ListSaid) -> v1::SweepTried {
+fn tried(at: Time, said: &PackListSummary) -> v1::SweepTried {
     v1::SweepTried {
         at: at.to_string(),
         stored: said.stored,

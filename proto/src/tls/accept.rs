@@ -26,7 +26,7 @@ use super::certificate::PeerCertificate;
 use super::connection::{Connection, PeerInfo};
 use super::refusal::{Refusal, refusal};
 use super::shared::SharedIdentity;
-use super::verify::{ClientVerifier, Ended, Revocations, VerifyError};
+use super::verify::{ClientVerifier, ExpiredCertPolicy, Revocations, VerifyError};
 use super::{ALPN, VERSIONS, provider};
 
 /// The handshake timeout. A handshake needs two round trips and a millisecond of CPU, so this allows for links that lose every other packet.
@@ -80,16 +80,20 @@ pub struct Acceptor {
 impl Acceptor {
     /// Creates an acceptor that checks `revocations` in every handshake.
     pub fn new(identity: &SharedIdentity, revocations: Arc<dyn Revocations>) -> Result<Self, VerifyError> {
-        Self::with(identity, revocations, Ended::Refused)
+        Self::with(identity, revocations, ExpiredCertPolicy::Refused)
     }
 
     /// As [`Self::new`], for a server that renews certificates. A worker with an expired certificate gets a connection, because it cannot prove
     /// its key in another way. Before each call, the server asks [`PeerInfo::check`], which refuses such a worker, except for its renewal.
     pub fn for_renewals(identity: &SharedIdentity, revocations: Arc<dyn Revocations>) -> Result<Self, VerifyError> {
-        Self::with(identity, revocations, Ended::WorkersLetIn)
+        Self::with(identity, revocations, ExpiredCertPolicy::WorkersLetIn)
     }
 
-    fn with(identity: &SharedIdentity, revocations: Arc<dyn Revocations>, ended: Ended) -> Result<Self, VerifyError> {
+    fn with(
+        identity: &SharedIdentity,
+        revocations: Arc<dyn Revocations>,
+        ended: ExpiredCertPolicy,
+    ) -> Result<Self, VerifyError> {
         let mut config = config(identity, revocations, ended)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         Ok(Self {
@@ -141,7 +145,7 @@ impl Acceptor {
 pub(super) fn config(
     identity: &SharedIdentity,
     revocations: Arc<dyn Revocations>,
-    ended: Ended,
+    ended: ExpiredCertPolicy,
 ) -> Result<ServerConfig, VerifyError> {
     let current = identity.current();
     let verifier = ClientVerifier::new(current.ca(), current.name().cluster, revocations, ended)?;

@@ -56,14 +56,14 @@ pub(crate) fn run(step: &Step<'_>, folder: &Path) -> Result<(), (PathBuf, io::Er
     }
 }
 
-pub(crate) struct Found {
+pub(crate) struct IdentityFile {
     /// The contents, or `None` if they are not UTF-8 or too long.
     pub(crate) text: Option<Zeroizing<String>>,
     pub(crate) mode: u32,
 }
 
 /// Reads a small file completely. Returns `None` if it does not exist.
-pub(crate) fn read(path: &Path) -> io::Result<Option<Found>> {
+pub(crate) fn read(path: &Path) -> io::Result<Option<IdentityFile>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -72,7 +72,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<Found>> {
     let mode = file.metadata()?.permissions().mode() & 0o777;
     let bytes = durable::read(&file, FILE_BYTES_MAX)?;
     let text = bytes.as_ref().and_then(|bytes| std::str::from_utf8(bytes).ok());
-    Ok(Some(Found {
+    Ok(Some(IdentityFile {
         text: text.map(|text| Zeroizing::new(text.to_owned())),
         mode,
     }))

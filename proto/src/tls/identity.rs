@@ -135,7 +135,7 @@ impl Identity {
 
     /// Loads the identity from a directory, and finishes an interrupted replacement. `None` means that the node has not joined.
     pub fn load(folder: &Path) -> Result<Option<Self>, IdentityError> {
-        let in_place = Set::read(folder, &[|name: &str| folder.join(name)])?;
+        let in_place = IdentityFiles::read(folder, &[|name: &str| folder.join(name)])?;
         // The `.new` files matter only if the current identity is not usable.
         let trouble = match in_place.identity() {
             Ok(Some(identity)) => return Ok(Some(identity)),
@@ -151,7 +151,7 @@ impl Identity {
         let newest: [&dyn Fn(&str) -> PathBuf; 2] = [&|name: &str| files::beside(folder, name), &|name: &str| {
             folder.join(name)
         }];
-        match Set::read(folder, &newest).and_then(|set| set.identity()) {
+        match IdentityFiles::read(folder, &newest).and_then(|set| set.identity()) {
             Ok(Some(identity)) => {
                 let renames = pending.into_iter().map(|name| Step::Rename { name });
                 for step in renames.chain([Step::Sync]) {
@@ -231,12 +231,12 @@ impl fmt::Debug for Identity {
 }
 
 /// Three files as they were found, which may or may not make an identity.
-struct Set {
+struct IdentityFiles {
     folder: PathBuf,
-    files: [Option<files::Found>; 3],
+    files: [Option<files::IdentityFile>; 3],
 }
 
-impl Set {
+impl IdentityFiles {
     const NAMES: [&str; 3] = [CERTIFICATE, KEY, CA];
 
     /// Reads each file from the first candidate path that exists.
@@ -281,7 +281,7 @@ impl Set {
             path: path(name),
             why: why.to_string(),
         };
-        let text = |name, found: &files::Found| match &found.text {
+        let text = |name, found: &files::IdentityFile| match &found.text {
             Some(text) => Ok(text.clone()),
             None => Err(damaged(name, &"it is no text, or too long")),
         };
@@ -400,7 +400,7 @@ mod tests {
             Identity::load(dir.path()).unwrap_err()
         };
         let ends = |path: &Path, name| path.file_name().unwrap() == name;
-        for name in Set::NAMES {
+        for name in IdentityFiles::NAMES {
             assert!(matches!(
                 load(&|dir| std::fs::remove_file(dir.join(name)).unwrap()),
                 IdentityError::Incomplete { path } if ends(&path, name)

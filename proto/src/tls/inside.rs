@@ -1,5 +1,5 @@
 //! In-process connections. A standalone node's worker and the command that runs the node use the ordinary services,
-//! but without a certificate. Only the code that created the coordinator can give them a [`Doorway`].
+//! but without a certificate. Only the code that created the coordinator can give them a [`InProcessConnector`].
 
 use std::io;
 use std::pin::Pin;
@@ -20,29 +20,29 @@ const WAITING_MAX: usize = 8;
 
 /// The stream of in-process connections. It never ends.
 #[derive(Debug)]
-pub struct InsideIncoming {
+pub struct InProcessIncoming {
     accepted: mpsc::Receiver<Connection>,
-    /// Keeps the stream open after the last `Doorway` is dropped, because the server stops when its stream ends.
+    /// Keeps the stream open after the last `InProcessConnector` is dropped, because the server stops when its stream ends.
     _open: mpsc::Sender<Connection>,
 }
 
-/// Makes connections for an [`InsideIncoming`].
+/// Makes connections for an [`InProcessIncoming`].
 #[derive(Debug, Clone)]
-pub struct Doorway {
+pub struct InProcessConnector {
     connections: mpsc::Sender<Connection>,
 }
 
 /// Creates an in-process connector and its listener.
-pub fn doorway() -> (Doorway, InsideIncoming) {
+pub fn doorway() -> (InProcessConnector, InProcessIncoming) {
     let (connections, accepted) = mpsc::channel(WAITING_MAX);
-    let incoming = InsideIncoming {
+    let incoming = InProcessIncoming {
         accepted,
         _open: connections.clone(),
     };
-    (Doorway { connections }, incoming)
+    (InProcessConnector { connections }, incoming)
 }
 
-impl Doorway {
+impl InProcessConnector {
     /// A channel whose requests all come from the worker with this id.
     pub fn worker(&self, worker: u64) -> Channel {
         self.channel(PeerInfo::Inside { worker })
@@ -68,7 +68,7 @@ impl Doorway {
     }
 }
 
-impl Stream for InsideIncoming {
+impl Stream for InProcessIncoming {
     type Item = io::Result<Connection>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Connection>>> {

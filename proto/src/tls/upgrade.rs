@@ -9,7 +9,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::accept::config;
 use super::shared::SharedIdentity;
-use super::verify::{Ended, Revocations, VerifyError};
+use super::verify::{ExpiredCertPolicy, Revocations, VerifyError};
 
 /// Accepts TLS upgrades with this node's identity.
 #[derive(Clone)]
@@ -18,7 +18,7 @@ pub struct Upgrade(TlsAcceptor);
 impl Upgrade {
     /// Builds the acceptor. Every handshake checks `revocations`.
     pub fn new(identity: &SharedIdentity, revocations: Arc<dyn Revocations>) -> Result<Self, VerifyError> {
-        let config = config(identity, revocations, Ended::Refused)?;
+        let config = config(identity, revocations, ExpiredCertPolicy::Refused)?;
         Ok(Self(TlsAcceptor::from(Arc::new(config))))
     }
 

@@ -230,7 +230,7 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// How a server treats client certificates outside their validity period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum ExpiredCertPolicy {
     Refused,
     /// Accepts expired worker certificates, for renewal. The handshake still proves that the client has the worker's private key now.
     /// In TLS 1.3 the client signs this handshake's transcript, so a replay fails, and no session is resumed.
@@ -243,7 +243,7 @@ pub(crate) struct ClientVerifier {
     chain: Arc<dyn ClientCertVerifier>,
     cluster: [u8; 16],
     revocations: Arc<dyn Revocations>,
-    ended: Ended,
+    ended: ExpiredCertPolicy,
 }
 
 impl ClientVerifier {
@@ -251,7 +251,7 @@ impl ClientVerifier {
         ca: &CaCertificate,
         cluster: [u8; 16],
         revocations: Arc<dyn Revocations>,
-        ended: Ended,
+        ended: ExpiredCertPolicy,
     ) -> Result<Self, VerifyError> {
         let mut roots = RootCertStore::empty();
         roots.add(ca.der().clone()).map_err(VerifyError::Chain)?;
@@ -270,7 +270,7 @@ impl ClientVerifier {
     /// Checks the chain at `now`. A tolerated expired worker certificate is checked at its `not_before`, so all other checks still apply.
     fn check_chain(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<ClientCertVerified, rustls::Error> {
         let refused = match self.chain.verify_client_cert(leaf, &[], now) {
-            Err(error) if self.ended == Ended::WorkersLetIn && is_of_another_time(&error) => error,
+            Err(error) if self.ended == ExpiredCertPolicy::WorkersLetIn && is_of_another_time(&error) => error,
             checked => return checked,
         };
         match PeerCertificate::from_der(leaf) {

@@ -15,7 +15,7 @@ use futures::stream::BoxStream;
 
 use super::memory::join;
 use super::random::Random;
-use super::{Backend, BackendError, Listed};
+use super::{Backend, BackendError, ListedObject};
 
 /// The fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,7 +50,7 @@ pub enum Fault {
 
 /// The calls that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum On {
+pub enum CallKind {
     /// All calls.
     Any,
     /// `create` and `overwrite`.
@@ -66,7 +66,7 @@ pub enum On {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum When {
+enum FaultTrigger {
     Always,
     Call(u64),
     Chance(f64),
@@ -76,18 +76,18 @@ enum When {
 #[derive(Debug, Clone)]
 pub struct Rule {
     fault: Fault,
-    when: When,
-    on: On,
+    when: FaultTrigger,
+    on: CallKind,
     below: String,
     seen: u64,
 }
 
 impl Rule {
-    fn new(fault: Fault, when: When) -> Self {
+    fn new(fault: Fault, when: FaultTrigger) -> Self {
         Self {
             fault,
             when,
-            on: On::Any,
+            on: CallKind::Any,
             below: String::new(),
             seen: 0,
         }
@@ -95,21 +95,21 @@ impl Rule {
 
     /// Fires at every call.
     pub fn always(fault: Fault) -> Self {
-        Self::new(fault, When::Always)
+        Self::new(fault, FaultTrigger::Always)
     }
 
     /// Fires at the k-th matching call, counted from 0.
     pub fn call(k: u64, fault: Fault) -> Self {
-        Self::new(fault, When::Call(k))
+        Self::new(fault, FaultTrigger::Call(k))
     }
 
     /// Fires with a probability, using the store's seed.
     pub fn chance(probability: f64, fault: Fault) -> Self {
-        Self::new(fault, When::Chance(probability))
+        Self::new(fault, FaultTrigger::Chance(probability))
     }
 
     /// Restricts the rule to one kind of call.
-    pub fn on(mut self, on: On) -> Self {
+    pub fn on(mut self, on: CallKind) -> Self {
         self.on = on;
         self
     }
@@ -120,15 +120,15 @@ impl Rule {
         self
     }
 
-    fn strikes(&mut self, on: On, name: &str, random: &mut Random) -> bool {
-        if (self.on != On::Any && self.on != on) || !name.starts_with(&self.below) {
+    fn strikes(&mut self, on: CallKind, name: &str, random: &mut Random) -> bool {
+        if (self.on != CallKind::Any && self.on != on) || !name.starts_with(&self.below) {
             return false;
         }
         self.seen += 1;
         match self.when {
-            When::Always => true,
-            When::Call(k) => self.seen == k + 1,
-            When::Chance(probability) => random.chance(probability),
+            FaultTrigger::Always => true,
+            FaultTrigger::Call(k) => self.seen == k + 1,
+            FaultTrigger::Chance(probability) => random.chance(probability),
         }
     }
 }
@@ -199,7 +199,7 @@ impl<B: Backend> Faulty<B> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn decide(&self, on: On, operation: &'static str, name: &str) -> Result<Option<Fault>, BackendError> {
+    fn decide(&self, on: CallKind, operation: &'static str, name: &str) -> Result<Option<Fault>, BackendError> {
         let mut state = self.lock();
         let State { rules, random, trace } = &mut *state;
         trace.push(format!("{operation} {name}"));
@@ -285,7 +285,7 @@ fn crashed(operation: &'static str, name: &str) -> BackendError {
 #[async_trait]
 impl<B: Backend> Backend for Faulty<B> {
     async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        let fault = self.decide(On::Put, "put", name)?;
+        let fault = self.decide(CallKind::Put, "put", name)?;
         self.before(fault, "put", name).await?;
         let result = match fault {
             Some(Fault::Short | Fault::Flipped) => self.inner.create(name, &[self.lie(fault, join(buffers))]).await,
@@ -295,7 +295,7 @@ impl<B: Backend> Backend for Faulty<B> {
     }
 
     async fn overwrite(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        let fault = self.decide(On::Put, "overwrite", name)?;
+        let fault = self.decide(CallKind::Put, "overwrite", name)?;
         self.before(fault, "overwrite", name).await?;
         let object = match fault {
             Some(Fault::Short | Fault::Flipped) => self.lie(fault, join(buffers)),
@@ -306,14 +306,14 @@ impl<B: Backend> Backend for Faulty<B> {
     }
 
     async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
-        let fault = self.decide(On::Read, "read", name)?;
+        let fault = self.decide(CallKind::Read, "read", name)?;
         self.before(fault, "read", name).await?;
         let result = self.inner.read(name, max).await.map(|bytes| self.lie(fault, bytes));
         self.after(fault, "read", name, result)
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
-        let fault = self.decide(On::Read, "read", name)?;
+        let fault = self.decide(CallKind::Read, "read", name)?;
         self.before(fault, "read", name).await?;
         let result = self
             .inner
@@ -324,7 +324,7 @@ impl<B: Backend> Backend for Faulty<B> {
     }
 
     async fn length(&self, name: &str) -> Result<u64, BackendError> {
-        let fault = self.decide(On::Length, "measure", name)?;
+        let fault = self.decide(CallKind::Length, "measure", name)?;
         self.before(fault, "measure", name).await?;
         let result = self.inner.length(name).await.map(|length| match fault {
             Some(Fault::Short) => length.saturating_sub(1),
@@ -333,10 +333,10 @@ impl<B: Backend> Backend for Faulty<B> {
         self.after(fault, "measure", name, result)
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let prefix = prefix.to_owned();
         futures::stream::once(async move {
-            let decided = match self.decide(On::List, "list", &prefix) {
+            let decided = match self.decide(CallKind::List, "list", &prefix) {
                 Ok(fault) => self.before(fault, "list", &prefix).await.map(|()| fault),
                 Err(error) => Err(error),
             };
@@ -360,7 +360,7 @@ impl<B: Backend> Backend for Faulty<B> {
     }
 
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
-        let fault = self.decide(On::Delete, "delete", name)?;
+        let fault = self.decide(CallKind::Delete, "delete", name)?;
         self.before(fault, "delete", name).await?;
         let result = self.inner.delete(name).await;
         self.after(fault, "delete", name, result)
@@ -383,7 +383,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_fault_strikes_at_its_call_and_nowhere_else() {
-        let faulty = store(Rule::call(1, Fault::Denied).on(On::Read).below("a/"));
+        let faulty = store(Rule::call(1, Fault::Denied).on(CallKind::Read).below("a/"));
         faulty.length("a/1").await.unwrap();
         faulty.read("b/1", 100).await.unwrap();
         faulty.read("a/1", 100).await.unwrap();
@@ -424,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_crash_nothing_works_until_healed() {
-        let faulty = store(Rule::call(0, Fault::CrashAfter).on(On::Put));
+        let faulty = store(Rule::call(0, Fault::CrashAfter).on(CallKind::Put));
         faulty.length("a/1").await.unwrap();
         faulty.create("c", &[]).await.unwrap_err();
         assert!(faulty.is_crashed());

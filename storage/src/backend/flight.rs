@@ -14,9 +14,9 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::{Backend, BackendError, Listed, delete_each};
+use super::{Backend, BackendError, ListedObject, delete_each};
 use crate::bounds;
-use crate::throttle::{Pace, Progress};
+use crate::throttle::{Progress, ThrottleChain};
 
 /// Concurrency limits and the timeout of one store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,13 +64,13 @@ const LISTED_PER_REQUEST: usize = 1000;
 
 /// The available permits.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct FlightPermits {
     requests: Semaphore,
     reads: Semaphore,
     puts: Semaphore,
 }
 
-impl Flight {
+impl FlightPermits {
     pub(super) fn new(bounds: FlightBounds) -> Self {
         Self {
             requests: Semaphore::new(bounds.requests.max(1)),
@@ -84,30 +84,35 @@ impl Flight {
 pub struct Bounded<B> {
     inner: B,
     bounds: FlightBounds,
-    shared: Arc<Flight>,
+    shared: Arc<FlightPermits>,
     /// Separate permits for a job with its own limits. Such a job may be slow, and must not hold permits that other jobs wait for.
-    own: Flight,
-    pace: Pace,
+    own: FlightPermits,
+    pace: ThrottleChain,
 }
 
 impl<B: Backend> Bounded<B> {
     /// Wraps a store with private permits, which other wrappers of that store do not share.
     pub fn new(inner: B, bounds: FlightBounds) -> Self {
-        Self::sharing(inner, bounds, Arc::new(Flight::new(bounds)), Pace::default())
+        Self::sharing(
+            inner,
+            bounds,
+            Arc::new(FlightPermits::new(bounds)),
+            ThrottleChain::default(),
+        )
     }
 
     /// Wraps a store with shared permits, for a job with these throttles.
-    pub(super) fn sharing(inner: B, bounds: FlightBounds, shared: Arc<Flight>, pace: Pace) -> Self {
+    pub(super) fn sharing(inner: B, bounds: FlightBounds, shared: Arc<FlightPermits>, pace: ThrottleChain) -> Self {
         Self {
             inner,
             bounds,
             shared,
-            own: Flight::new(bounds),
+            own: FlightPermits::new(bounds),
             pace,
         }
     }
 
-    fn flight(&self) -> &Flight {
+    fn flight(&self) -> &FlightPermits {
         match self.pace.is_own() {
             true => &self.own,
             false => &self.shared,
@@ -206,7 +211,7 @@ impl<B: Backend> Backend for Bounded<B> {
     }
 
     /// Holds a permit only while it polls the store. Otherwise a caller that reads the listed objects could deadlock.
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let prefix = prefix.to_owned();
         let listed = self.inner.list(&prefix);
         futures::stream::unfold(Some((listed, prefix, 0)), move |state| async move {
@@ -296,7 +301,7 @@ mod tests {
             self.watch(0).await;
             self.memory.length(name).await
         }
-        fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+        fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
             self.memory.list(prefix)
         }
         async fn delete(&self, name: &str) -> Result<(), BackendError> {
@@ -400,7 +405,7 @@ mod tests {
     impl Slow {
         async fn transfer(&self) {
             // Real time: none. Only tests with paused time use this store.
-            let pace = Pace::default().of_request();
+            let pace = ThrottleChain::default().of_request();
             for _ in 0..self.slices_max {
                 tokio::time::sleep(self.pause).await;
                 pace.moved();
@@ -427,7 +432,7 @@ mod tests {
         async fn length(&self, name: &str) -> Result<u64, BackendError> {
             self.memory.length(name).await
         }
-        fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+        fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
             self.memory.list(prefix)
         }
         async fn delete(&self, name: &str) -> Result<(), BackendError> {
@@ -494,14 +499,14 @@ mod tests {
             ..Rates::NONE
         };
         let (memory, bounds) = (Memory::new(), FlightBounds::default());
-        let flight = Arc::new(Flight::new(bounds));
-        let of_job = |pace: Pace| {
+        let flight = Arc::new(FlightPermits::new(bounds));
+        let of_job = |pace: ThrottleChain| {
             let paced = Paced::new(memory.clone(), pace.clone());
             Bounded::sharing(paced, bounds, Arc::clone(&flight), pace)
         };
-        let slow = of_job(Pace::new(Arc::new(Throttle::new(rates)), []));
+        let slow = of_job(ThrottleChain::new(Arc::new(Throttle::new(rates)), []));
         let buffer = [Bytes::from(vec![0; 10_000_000])];
-        let (other, began) = (of_job(Pace::default()), Instant::now());
+        let (other, began) = (of_job(ThrottleChain::default()), Instant::now());
         let puts: Vec<String> = (0..20).map(|i| format!("slow/{i}")).collect();
         let mut slow_puts = std::pin::pin!(join_all(puts.iter().map(|name| slow.create(name, &buffer))));
         tokio::select! {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
+use super::{Backend, BackendError, ListedObject, check_name, check_prefix, range_length};
 
 /// An in-memory store. Clones share their objects.
 #[derive(Debug, Clone, Default)]
@@ -110,7 +110,7 @@ impl Backend for Memory {
         Ok(self.get("read", name)?.len() as u64)
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         if let Err(error) = check_prefix(prefix) {
             return futures::stream::iter([Err(error)]).boxed();
         }
@@ -119,7 +119,7 @@ impl Backend for Memory {
             .range(prefix.to_owned()..)
             .take_while(|(name, _)| name.starts_with(prefix))
             .map(|(name, object)| {
-                Ok(Listed {
+                Ok(ListedObject {
                     name: name.clone(),
                     length: object.len() as u64,
                 })

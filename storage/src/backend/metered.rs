@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use tracing::{Instrument as _, Span};
 use tresor_vocabulary::counts::Requests;
 
-use super::{Backend, BackendError, Listed, delete_each};
+use super::{Backend, BackendError, ListedObject, delete_each};
 
 /// Live request counters of a store. [`Counters::snapshot`] reads them.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub struct Counters(Mutex<Counts>);
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) traffic: Traffic,
-    times: Times,
+    times: RequestTimes,
     pub(super) lifecycle: Lifecycle,
 }
 
@@ -43,7 +43,7 @@ const DELETES: Kind = |counts| (&mut counts.traffic.deletes, &mut counts.times.d
 
 /// Durations of finished requests, and the number still running. Listings are not timed, because their consumer sets the pace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct RequestTimes {
     /// Requests in flight now.
     pub in_flight: u64,
     /// Total microseconds of puts.
@@ -138,7 +138,7 @@ impl Counters {
     }
 
     /// How long requests took.
-    pub fn times(&self) -> Times {
+    pub fn times(&self) -> RequestTimes {
         self.now().times
     }
 
@@ -281,7 +281,7 @@ impl<B: Backend> Backend for Metered<B> {
         self.count(span, HEADS, self.inner.length(name)).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let mut begun = false;
         let listed = self.inner.list(prefix);
         // Count the listing at its first poll, because it sends no request before.
@@ -381,7 +381,7 @@ mod tests {
         assert_eq!((traffic.heads, traffic.abandoned), (1, 1));
         assert_eq!(
             counters.times(),
-            Times::default(),
+            RequestTimes::default(),
             "what was given up took no time that means something"
         );
     }

@@ -1,21 +1,20 @@
 //! Object stores, as the rest of the crate uses them.
 //!
 //! An object is created once, atomically, and never renamed. Only damaged objects are overwritten.
-//! Read [`Backend`], then `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `answer` and `tls` are
+//! Read [`Backend`], then `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `response_class` and `tls` are
 //! parts of `object`. The wrappers are `metered`, `flight` and `retry`, and `copies` combines several stores. `relay` reads a store through
 //! other processes. Each store applies the limits of jobs ([`crate::throttle`]) in its own way: `file`, `transport`, `paced`.
-//! The feature `testing` adds `faulty`, `forgetful`, `far` and `conformance`.
+//! The feature `testing` adds `faulty`, `volatile_store`, `high_latency` and `conformance`.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 #[cfg(any(test, feature = "testing"))]
-pub mod far;
-#[cfg(any(test, feature = "testing"))]
 pub mod faulty;
 #[cfg(any(test, feature = "testing"))]
-pub mod forgetful;
+pub mod high_latency;
+#[cfg(any(test, feature = "testing"))]
+pub mod volatile_store;
 
-mod answer;
 mod copies;
 mod file;
 mod flight;
@@ -31,6 +30,7 @@ mod reason;
 mod relay;
 mod remote;
 mod renewal;
+mod response_class;
 mod retry;
 mod tls;
 mod transport;
@@ -44,23 +44,23 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tresor_vocabulary::failure::Kind;
 
-pub use copies::{Copies, Harm, KnownPacks, Member, PackRun, PartPut, Placed};
+pub use copies::{AttemptPlacement, Copies, KnownPacks, Member, PackDamage, PackRun, WriterOutput};
 pub use file::FileBackend;
 pub use flight::{Bounded, FlightBounds};
 pub use memory::Memory;
-pub use metered::{Counters, Lifecycle, Metered, Times, Traffic};
+pub use metered::{Counters, Lifecycle, Metered, RequestTimes, Traffic};
 pub use object::ObjectBackend;
 pub use open::{OpenStore, Secret, StoreConfig, open};
 pub use paced::Paced;
-pub use probe::{Abilities, probe};
-pub use reason::Reason;
-pub use relay::{Pieces, Relay, Wanted};
+pub use probe::{StoreCapabilities, probe};
+pub use reason::RefusalCause;
+pub use relay::{Relay, RelayRead, RelayedBody};
 pub use renewal::Renewal;
 pub use retry::{RetryPolicy, Retrying, plan_retry};
 
 /// One object of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedObject {
     /// The object's name, relative to the vault's root.
     pub name: String,
     /// The object's length in bytes.
@@ -166,7 +166,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Lists the objects below `prefix` (which ends with `/`), recursively, in no order. An empty or missing directory lists nothing.
     /// Foreign names that no other method would accept, such as `.DS_Store`, are left out.
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>>;
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>>;
 
     /// Deletes an object. Succeeds if the object does not exist.
     async fn delete(&self, name: &str) -> Result<(), BackendError>;
@@ -216,7 +216,7 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
         (**self).length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         (**self).list(prefix)
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Where possible, the store checks uploads for corruption in transit. S3 requests are signed with the SHA-256 of their body, which every S3
 //! store verifies. Amazon also gets this hash as a checksum, and so do stores with unsigned requests. Other S3 stores get `Content-MD5` if
-//! they demand it (`answer`). For Azure and Google, object_store sends no checksum, so only TLS and the read-back of trailers protect uploads.
+//! they demand it (`response_class`). For Azure and Google, object_store sends no checksum, so only TLS and the read-back of trailers protect uploads.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ use object_store::{
     GetOptions, GetRange, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
 
-use super::answer::refine;
 use super::metered::Counters;
 use super::renewal::Client;
-use super::retry::{Patience, Tries};
+use super::response_class::refine;
+use super::retry::{Retrier, RetryState};
 use super::transport::PacedBody;
-use super::{Backend, BackendError, Listed, StoreConfig, check_name, check_prefix, delete_each, is_name, range_length};
-use crate::throttle::{Direction, Pace};
+use super::{
+    Backend, BackendError, ListedObject, StoreConfig, check_name, check_prefix, delete_each, is_name, range_length,
+};
+use crate::throttle::{Direction, ThrottleChain};
 
 /// A store under a prefix of a bucket.
 #[derive(Clone)]
@@ -35,8 +37,8 @@ pub struct ObjectBackend {
     prefix: String,
     mode: PutMode,
     /// Retries failed pages of listings.
-    patience: Arc<Patience>,
-    pace: Pace,
+    patience: Arc<Retrier>,
+    pace: ThrottleChain,
 }
 
 impl ObjectBackend {
@@ -50,12 +52,12 @@ impl ObjectBackend {
                 true => PutMode::Overwrite,
                 false => PutMode::Create,
             },
-            patience: Arc::new(Patience::new(config.retry, Some(counters))),
-            pace: Pace::default(),
+            patience: Arc::new(Retrier::new(config.retry, Some(counters))),
+            pace: ThrottleChain::default(),
         }
     }
 
-    pub(super) fn paced(&self, pace: Pace) -> Self {
+    pub(super) fn paced(&self, pace: ThrottleChain) -> Self {
         Self { pace, ..self.clone() }
     }
 
@@ -69,10 +71,10 @@ impl ObjectBackend {
     }
 
     /// Strips our prefix from a listed object. Returns `None` for foreign keys, such as a directory marker that a web console made.
-    fn listed(&self, prefix: &str, meta: &ObjectMeta) -> Option<Listed> {
+    fn listed(&self, prefix: &str, meta: &ObjectMeta) -> Option<ListedObject> {
         let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
         let is_below = name.len() > prefix.len() && name.starts_with(prefix);
-        (is_below && is_name(name)).then(|| Listed {
+        (is_below && is_name(name)).then(|| ListedObject {
             name: name.to_owned(),
             length: meta.size,
         })
@@ -118,7 +120,13 @@ impl ObjectBackend {
 
 /// Reads a response body of exactly `length` bytes. Any other length counts as a broken connection.
 /// Each received chunk waits for the job's limits before the next read, so backpressure throttles the store.
-async fn collect(pace: &Pace, name: &str, end: u64, length: usize, result: GetResult) -> Result<Bytes, BackendError> {
+async fn collect(
+    pace: &ThrottleChain,
+    name: &str,
+    end: u64,
+    length: usize,
+    result: GetResult,
+) -> Result<Bytes, BackendError> {
     let pace = pace.of_request();
     let broken = |why: String| BackendError::unavailable("read", name, why);
     let mut stream = result.into_stream();
@@ -214,7 +222,7 @@ impl Backend for ObjectBackend {
 
     /// Pages are sorted by name, so after a failed page the listing resumes after the last name.
     /// If names are not sorted (no known store does that), this returns the error.
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         if let Err(error) = check_prefix(prefix) {
             return futures::stream::iter([Err(error)]).boxed();
         }
@@ -303,5 +311,5 @@ struct Listing<'a> {
     last: Option<Path>,
     is_sorted: bool,
     /// Retry state of the page that failed last.
-    tries: Option<Tries<'a>>,
+    tries: Option<RetryState<'a>>,
 }

@@ -16,13 +16,13 @@ use std::time::Duration;
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::flight::{Bounded, Flight, FlightBounds};
+use super::flight::{Bounded, FlightBounds, FlightPermits};
 use super::metered::{Counters, Metered};
 use super::relay::{Relay, Relayed};
 use super::renewal::{Client, Renewal};
 use super::retry::{RetryPolicy, Retrying};
 use super::{Backend, BackendError, FileBackend, Memory, ObjectBackend, Paced, remote};
-use crate::throttle::Pace;
+use crate::throttle::ThrottleChain;
 
 /// A credential that `Debug` does not print.
 #[derive(Clone, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub struct OpenStore {
 }
 
 /// Makes the store with its wrappers for a job.
-type Stack = Arc<dyn Fn(Pace) -> Arc<dyn Backend> + Send + Sync>;
+type Stack = Arc<dyn Fn(ThrottleChain) -> Arc<dyn Backend> + Send + Sync>;
 
 impl OpenStore {
     /// Opens a read-only store through a relay.
@@ -108,7 +108,7 @@ impl OpenStore {
             &counters,
         );
         Self {
-            backend: stack(Pace::default()),
+            backend: stack(ThrottleChain::default()),
             counters,
             url: url.to_owned(),
             stack,
@@ -126,7 +126,7 @@ impl OpenStore {
 
     /// Returns a view of the store whose transfers obey one job's throttles.
     #[must_use]
-    pub fn throttled(&self, pace: Pace) -> Self {
+    pub fn throttled(&self, pace: ThrottleChain) -> Self {
         Self {
             backend: (self.stack)(pace),
             ..self.clone()
@@ -164,19 +164,19 @@ const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 /// [`BackendError::Configuration`] if the URL or the configuration is wrong, [`BackendError::NoFolder`] if a directory is
 /// missing, [`BackendError::Denied`] if it may not be opened, and [`BackendError::Unavailable`] if it does not answer.
 pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> {
-    let place = Place::parse(url)?;
+    let place = StoreLocation::parse(url)?;
     let normal = place.to_string();
     let wrong = |why: String| BackendError::Configuration(normal.clone(), why);
     let counters = Arc::new(Counters::default());
     let mut bounds = config.bounds;
     if let Some(timeout) = config.request_timeout {
         bounds.deadline = timeout;
-    } else if matches!(place, Place::File(_)) {
+    } else if matches!(place, StoreLocation::File(_)) {
         bounds.deadline = bounds.deadline.max(FILE_TIMEOUT);
     }
     let mut folder = None;
     let stack: Stack = match place {
-        Place::File(path) => {
+        StoreLocation::File(path) => {
             let backend = FileBackend::open(&path, config.create_root).map_err(|error| match error.kind() {
                 std::io::ErrorKind::NotFound => BackendError::NoFolder(normal.clone()),
                 std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => {
@@ -188,11 +188,11 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
             folder = Some(backend.clone());
             stack(move |pace| backend.paced(pace), config, bounds, &counters)
         }
-        Place::Memory(name) => {
+        StoreLocation::Memory(name) => {
             let memory = Memory::named(&name);
             stack(move |pace| Paced::new(memory.clone(), pace), config, bounds, &counters)
         }
-        Place::Bucket { scheme, bucket, prefix } => {
+        StoreLocation::Bucket { scheme, bucket, prefix } => {
             if let Some(endpoint) = &config.endpoint {
                 remote::check_endpoint(endpoint, config.allow_http).map_err(wrong)?;
             }
@@ -208,7 +208,7 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
         }
     };
     Ok(OpenStore {
-        backend: stack(Pace::default()),
+        backend: stack(ThrottleChain::default()),
         counters,
         url: normal,
         stack,
@@ -217,12 +217,12 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
 }
 
 fn stack<B: Backend>(
-    paced: impl Fn(Pace) -> B + Send + Sync + 'static,
+    paced: impl Fn(ThrottleChain) -> B + Send + Sync + 'static,
     config: &StoreConfig,
     bounds: FlightBounds,
     counters: &Arc<Counters>,
 ) -> Stack {
-    let (counters, retry, flight) = (Arc::clone(counters), config.retry, Arc::new(Flight::new(bounds)));
+    let (counters, retry, flight) = (Arc::clone(counters), config.retry, Arc::new(FlightPermits::new(bounds)));
     Arc::new(move |pace| {
         let metered = Metered::new(paced(pace.clone()), Arc::clone(&counters));
         let limited = Bounded::sharing(metered, bounds, Arc::clone(&flight), pace);
@@ -232,7 +232,7 @@ fn stack<B: Backend>(
 
 /// A parsed store URL.
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum StoreLocation {
     File(PathBuf),
     Memory(String),
     Bucket {
@@ -242,7 +242,7 @@ enum Place {
     },
 }
 
-impl Place {
+impl StoreLocation {
     fn parse(text: &str) -> Result<Self, BackendError> {
         // Never echo a text that may contain a password.
         let wrong = |shown: &str, why: &str| BackendError::Configuration(shown.into(), why.into());
@@ -312,7 +312,7 @@ fn prefix(path: &str) -> Result<String, &'static str> {
     Ok(format!("{path}/"))
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for StoreLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whole: String = match self {
             // Escape it again, so that parsing gives the same text.
@@ -352,21 +352,21 @@ mod tests {
             ("gs://bucket", "gs://bucket"),
             ("memory://name", "memory://name"),
         ] {
-            let place = Place::parse(text).unwrap();
+            let place = StoreLocation::parse(text).unwrap();
             assert_eq!(place.to_string(), normal);
-            assert_eq!(Place::parse(normal).unwrap(), place);
+            assert_eq!(StoreLocation::parse(normal).unwrap(), place);
         }
         assert_eq!(
-            Place::parse("s3://b/a/c").unwrap(),
-            Place::Bucket {
+            StoreLocation::parse("s3://b/a/c").unwrap(),
+            StoreLocation::Bucket {
                 scheme: "s3".into(),
                 bucket: "b".into(),
                 prefix: "a/c/".into()
             }
         );
         assert_eq!(
-            Place::parse("file:///srv/my%20vault").unwrap(),
-            Place::File("/srv/my vault".into())
+            StoreLocation::parse("file:///srv/my%20vault").unwrap(),
+            StoreLocation::File("/srv/my vault".into())
         );
     }
 
@@ -393,7 +393,7 @@ mod tests {
             "s3://hunter2@b/a",
             "s3://b:hunter2/a",
         ] {
-            let error = Place::parse(bad).unwrap_err();
+            let error = StoreLocation::parse(bad).unwrap_err();
             assert!(matches!(error, BackendError::Configuration(..)), "{bad}");
             assert!(!error.to_string().contains("hunter2"), "{error}");
         }

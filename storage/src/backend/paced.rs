@@ -6,18 +6,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-use super::{Backend, BackendError, Listed};
-use crate::throttle::{Direction, Pace};
+use super::{Backend, BackendError, ListedObject};
+use crate::throttle::{Direction, ThrottleChain};
 
 /// Applies a job's bandwidth limits to the wrapped store, one whole object at a time.
 pub struct Paced<B> {
     inner: B,
-    pace: Pace,
+    pace: ThrottleChain,
 }
 
 impl<B: Backend> Paced<B> {
     /// Wraps a store with the throttles of a job.
-    pub fn new(inner: B, pace: Pace) -> Self {
+    pub fn new(inner: B, pace: ThrottleChain) -> Self {
         Self { inner, pace }
     }
 
@@ -55,7 +55,7 @@ impl<B: Backend> Backend for Paced<B> {
         self.inner.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         self.inner.list(prefix)
     }
 

@@ -5,11 +5,11 @@ use futures::TryStreamExt;
 use futures::future::{join, join3};
 use tresor_vocabulary::ids::{hex, random_bytes};
 
-use super::{Backend, BackendError, Listed, delete_if_allowed};
+use super::{Backend, BackendError, ListedObject, delete_if_allowed};
 
 /// The capabilities that the probe observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Abilities {
+pub struct StoreCapabilities {
     /// The store refuses to create over an existing object and keeps its bytes. Without this, only unique names protect objects.
     pub create_only: bool,
     /// The store lists an object right after storing it. Without this, a vault is not safe here.
@@ -26,7 +26,7 @@ const FOLDER: &str = "probe/";
 /// Probes the store with two small objects of random names, and removes them. Independent requests run concurrently, to hide latency.
 ///
 /// Wrong behaviour shows in the result. A failed request is an error: no permission to put or read, no bucket, no space, no connection.
-pub async fn probe(backend: &dyn Backend) -> Result<Abilities, BackendError> {
+pub async fn probe(backend: &dyn Backend) -> Result<StoreCapabilities, BackendError> {
     let folder = format!("{FOLDER}{}/", hex(&random_bytes::<16>()));
     let (kept, deleted) = (format!("{folder}object"), format!("{folder}deleted"));
     let (keeps, deletes) = join(keeps(backend, &folder, &kept), deletes(backend, &deleted)).await;
@@ -36,11 +36,11 @@ pub async fn probe(backend: &dyn Backend) -> Result<Abilities, BackendError> {
     }
     let abilities = keeps?;
     let deletes = deletes?;
-    Ok(Abilities { deletes, ..abilities })
+    Ok(StoreCapabilities { deletes, ..abilities })
 }
 
 /// Probes create-only puts, listing after a write, and ranged reads.
-async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<Abilities, BackendError> {
+async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<StoreCapabilities, BackendError> {
     let first = Bytes::from_static(b"the first object of this name");
     let second = Bytes::from_static(b"another one, of other length, that must not replace it");
 
@@ -55,7 +55,7 @@ async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<Abilit
     };
     // If the store overwrites, the concurrent requests may have seen either object.
     let either = [&first, &second];
-    let is_it = |item: &Listed| item.name == name && either.iter().any(|bytes| bytes.len() as u64 == item.length);
+    let is_it = |item: &ListedObject| item.name == name && either.iter().any(|bytes| bytes.len() as u64 == item.length);
     let lists_fresh = listed?.iter().any(is_it);
     let ranged_reads = match part {
         Ok(part) => either.iter().any(|bytes| bytes.get(4..9) == Some(&part[..])),
@@ -64,7 +64,7 @@ async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<Abilit
     };
     let stored = backend.read(name, first.len().max(second.len())).await?;
     delete_if_allowed(backend, name).await?;
-    Ok(Abilities {
+    Ok(StoreCapabilities {
         create_only: refused && stored == first,
         lists_fresh,
         ranged_reads,
@@ -97,8 +97,8 @@ mod tests {
 
     use super::*;
     use crate::backend::Memory;
-    use crate::backend::far::Far;
-    use crate::backend::faulty::{Fault, Faulty, On, Rule};
+    use crate::backend::faulty::{CallKind, Fault, Faulty, Rule};
+    use crate::backend::high_latency::HighLatency;
 
     /// Answers 200 to a create-only put and overwrites; lists nothing; ignores ranges; deletes nothing.
     #[derive(Default)]
@@ -119,7 +119,7 @@ mod tests {
         async fn length(&self, name: &str) -> Result<u64, BackendError> {
             self.0.length(name).await
         }
-        fn list(&self, _: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+        fn list(&self, _: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
             futures::stream::empty().boxed()
         }
         async fn delete(&self, _: &str) -> Result<(), BackendError> {
@@ -133,7 +133,7 @@ mod tests {
         let abilities = probe(&memory).await.unwrap();
         assert_eq!(
             abilities,
-            Abilities {
+            StoreCapabilities {
                 create_only: true,
                 lists_fresh: true,
                 ranged_reads: true,
@@ -145,7 +145,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_store_that_is_far_away_is_asked_several_things_at_once() {
-        let far = Far::new(Memory::new());
+        let far = HighLatency::new(Memory::new());
         probe(&far).await.unwrap();
         assert_eq!(far.turns(), 4);
     }
@@ -155,7 +155,7 @@ mod tests {
         let abilities = probe(&Careless::default()).await.unwrap();
         assert_eq!(
             abilities,
-            Abilities {
+            StoreCapabilities {
                 create_only: false,
                 lists_fresh: false,
                 ranged_reads: false,
@@ -166,7 +166,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_that_does_not_list_what_it_just_stored_is_found() {
-        let store = Faulty::new(Memory::new(), 1).rule(Rule::always(Fault::Short).on(On::List));
+        let store = Faulty::new(Memory::new(), 1).rule(Rule::always(Fault::Short).on(CallKind::List));
         assert!(!probe(&store).await.unwrap().lists_fresh);
     }
 
@@ -174,17 +174,17 @@ mod tests {
     async fn a_store_that_refuses_to_delete_is_one_that_cannot() {
         // Google denies it, Azure refuses it.
         for fault in [Fault::Denied, Fault::Refused] {
-            let store = Faulty::new(Memory::new(), 1).rule(Rule::always(fault).on(On::Delete));
+            let store = Faulty::new(Memory::new(), 1).rule(Rule::always(fault).on(CallKind::Delete));
             let abilities = probe(&store).await.unwrap();
             assert!(!abilities.deletes && abilities.create_only, "{abilities:?}");
         }
-        let silent = Faulty::new(Memory::new(), 1).rule(Rule::always(Fault::Unavailable).on(On::Delete));
+        let silent = Faulty::new(Memory::new(), 1).rule(Rule::always(Fault::Unavailable).on(CallKind::Delete));
         assert!(matches!(probe(&silent).await, Err(BackendError::Unavailable(..))));
     }
 
     #[tokio::test]
     async fn a_denied_probe_is_an_error_and_leaves_nothing() {
-        for on in [On::Put, On::Read, On::Length, On::List] {
+        for on in [CallKind::Put, CallKind::Read, CallKind::Length, CallKind::List] {
             let store = Faulty::new(Memory::new(), 1).rule(Rule::always(Fault::Denied).on(on));
             assert!(matches!(probe(&store).await, Err(BackendError::Denied(..))), "{on:?}");
             assert!(store.inner().objects().is_empty(), "{on:?}");

@@ -4,11 +4,11 @@ use rustix::io::Errno;
 use tresor_vocabulary::causes::sources;
 
 use super::BackendError;
-use super::answer::Answer;
+use super::response_class::ErrorResponse;
 
 /// The cause of a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Reason {
+pub enum RefusalCause {
     /// A quota or a spending cap is reached.
     #[error("its quota is used up")]
     Quota,
@@ -32,7 +32,7 @@ pub enum Reason {
     NoLinks,
 }
 
-impl Reason {
+impl RefusalCause {
     /// Reads the cause from an error response of S3, Azure Blob or Google Cloud Storage.
     pub(super) fn of_response(status: u16, code: &str, message: &str) -> Option<Self> {
         let message = message.to_ascii_lowercase();
@@ -68,19 +68,19 @@ impl Reason {
 
 impl BackendError {
     /// The cause, if more is known than the kind.
-    pub fn reason(&self) -> Option<Reason> {
+    pub fn reason(&self) -> Option<RefusalCause> {
         sources(self).find_map(|source| {
             if let Some(error) = source.downcast_ref::<std::io::Error>() {
-                return (Errno::from_io_error(error) == Some(Errno::ROFS)).then_some(Reason::ReadOnly);
+                return (Errno::from_io_error(error) == Some(Errno::ROFS)).then_some(RefusalCause::ReadOnly);
             }
-            let answer = source.downcast_ref::<Answer>();
+            let answer = source.downcast_ref::<ErrorResponse>();
             answer.map_or_else(|| source.downcast_ref().copied(), |answer| answer.reason)
         })
     }
 
     /// Whether the object exists, but nobody can read it before it is restored from an archive class.
     pub fn is_archived(&self) -> bool {
-        self.reason() == Some(Reason::Archived)
+        self.reason() == Some(RefusalCause::Archived)
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_read_only_mount_is_no_matter_of_credentials() {
         let denied = |errno| BackendError::Denied("put", "a".into(), std::io::Error::from(errno).into());
-        assert_eq!(denied(Errno::ROFS).reason(), Some(Reason::ReadOnly));
+        assert_eq!(denied(Errno::ROFS).reason(), Some(RefusalCause::ReadOnly));
         assert_eq!(denied(Errno::ACCESS).reason(), None);
     }
 }

@@ -9,12 +9,12 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 
-use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
-use crate::throttle::{Direction, Pace};
+use super::{Backend, BackendError, ListedObject, check_name, check_prefix, range_length};
+use crate::throttle::{Direction, ThrottleChain};
 
 /// The part of an object to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RelayRead {
     /// The whole object, if it has at most this many bytes.
     Whole(usize),
     /// Exactly this range.
@@ -22,7 +22,7 @@ pub enum Wanted {
 }
 
 /// A streamed object or range.
-pub struct Pieces {
+pub struct RelayedBody {
     /// Total length in bytes.
     pub length: u64,
     /// The bytes, in order.
@@ -33,31 +33,31 @@ pub struct Pieces {
 #[async_trait]
 pub trait Relay: Send + Sync + 'static {
     /// Reads an object or a range. Fails with [`BackendError::TooLarge`] and [`BackendError::Range`] as `Backend`'s reads do.
-    async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError>;
+    async fn read(&self, name: &str, wanted: RelayRead) -> Result<RelayedBody, BackendError>;
 
     /// The object's length.
     async fn length(&self, name: &str) -> Result<u64, BackendError>;
 
     /// Lists the objects below a prefix.
-    fn list(&self, prefix: &str) -> BoxStream<'static, Result<Listed, BackendError>>;
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<ListedObject, BackendError>>;
 }
 
 /// A read-only store behind a relay.
 pub(super) struct Relayed<R> {
     relay: R,
-    pace: Pace,
+    pace: ThrottleChain,
 }
 
 impl<R: Relay> Relayed<R> {
-    pub(super) fn new(relay: R, pace: Pace) -> Self {
+    pub(super) fn new(relay: R, pace: ThrottleChain) -> Self {
         Self { relay, pace }
     }
 
-    async fn gather(&self, name: &str, wanted: Wanted, max: usize) -> Result<Bytes, BackendError> {
+    async fn gather(&self, name: &str, wanted: RelayRead, max: usize) -> Result<Bytes, BackendError> {
         check_name("read", name)?;
         let pace = self.pace.of_request();
         let broken = |why: String| BackendError::unavailable("read", name, why);
-        let Pieces { length, mut pieces } = self.relay.read(name, wanted).await?;
+        let RelayedBody { length, mut pieces } = self.relay.read(name, wanted).await?;
         BackendError::check_length(name, length, max)?;
         let mut all = BytesMut::with_capacity(length as usize);
         while let Some(piece) = pieces.try_next().await? {
@@ -82,12 +82,12 @@ impl<R: Relay> Backend for Relayed<R> {
     }
 
     async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
-        self.gather(name, Wanted::Whole(max), max).await
+        self.gather(name, RelayRead::Whole(max), max).await
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
         let length = range_length(name, &range)?;
-        let bytes = self.gather(name, Wanted::Range(range), length).await?;
+        let bytes = self.gather(name, RelayRead::Range(range), length).await?;
         match bytes.len() == length {
             true => Ok(bytes),
             false => Err(BackendError::unavailable(
@@ -103,7 +103,7 @@ impl<R: Relay> Backend for Relayed<R> {
         self.relay.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         match check_prefix(prefix) {
             Ok(()) => self.relay.list(prefix),
             Err(error) => futures::stream::iter([Err(error)]).boxed(),
@@ -134,16 +134,16 @@ mod tests {
 
     #[async_trait]
     impl Relay for Slices {
-        async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError> {
+        async fn read(&self, name: &str, wanted: RelayRead) -> Result<RelayedBody, BackendError> {
             let bytes = match wanted {
-                Wanted::Whole(max) => self.memory.read(name, max).await?,
-                Wanted::Range(range) => self.memory.read_range(name, range).await?,
+                RelayRead::Whole(max) => self.memory.read(name, max).await?,
+                RelayRead::Range(range) => self.memory.read_range(name, range).await?,
             };
             let mut pieces: Vec<_> = bytes.chunks(3).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
             if self.loses {
                 pieces.pop();
             }
-            Ok(Pieces {
+            Ok(RelayedBody {
                 length: bytes.len() as u64,
                 pieces: futures::stream::iter(pieces).boxed(),
             })
@@ -153,7 +153,7 @@ mod tests {
             self.memory.length(name).await
         }
 
-        fn list(&self, prefix: &str) -> BoxStream<'static, Result<Listed, BackendError>> {
+        fn list(&self, prefix: &str) -> BoxStream<'static, Result<ListedObject, BackendError>> {
             let (memory, prefix) = (self.memory.clone(), prefix.to_owned());
             let names = async move { memory.list(&prefix).collect::<Vec<_>>().await };
             futures::stream::once(names).flat_map(futures::stream::iter).boxed()
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(store.read("packs/b", 1 << 22).await.unwrap(), large);
         assert_eq!(store.read_range("packs/a", 2..7).await.unwrap(), &b"23456"[..]);
         assert_eq!(store.length("packs/a").await.unwrap(), 10);
-        let names: Vec<Listed> = store.list("packs/").try_collect().await.unwrap();
+        let names: Vec<ListedObject> = store.list("packs/").try_collect().await.unwrap();
         assert_eq!(names.len(), 2);
 
         let error = |answer: Result<Bytes, BackendError>| answer.unwrap_err();

@@ -10,9 +10,9 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, HeaderValue, ObjectStore, RetryConfig};
 use url::{Host, Url};
 
-use super::answer::Listener;
-use super::renewal::Stores;
-use super::tls::Trust;
+use super::renewal::StoreClients;
+use super::response_class::ClassifyingConnector;
+use super::tls::ExtraRoots;
 use super::{Counters, StoreConfig};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ fn no_retries() -> RetryConfig {
 }
 
 /// Builds the connection options from the environment (`AWS_PROXY_URL`, …), then from the configuration.
-fn client(config: &StoreConfig, trust: &Trust, environment: &str) -> Result<ClientOptions, String> {
+fn client(config: &StoreConfig, trust: &ExtraRoots, environment: &str) -> Result<ClientOptions, String> {
     let mut options = ClientOptions::new();
     for (key, value) in std::env::vars_os() {
         let (Some(key), Some(value)) = (key.to_str(), value.to_str()) else {
@@ -137,8 +137,8 @@ const S3_BATCH: usize = 1000;
 /// Maximum objects per batch delete in Azure.
 const AZURE_BATCH: usize = 256;
 
-pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
-    let trust = Trust::read(config.ca_certificates.as_deref())?;
+pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
+    let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_retry(no_retries())
@@ -156,7 +156,7 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
             .with_endpoint(&endpoint)
             .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
-    builder = builder.with_http_connector(Listener::new(bucket, host, trust, counters));
+    builder = builder.with_http_connector(ClassifyingConnector::new(bucket, host, trust, counters));
     if let Some(region) = &config.region {
         builder = builder.with_region(region);
     }
@@ -181,19 +181,19 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
     }
     let store = builder.clone().build().map_err(|error| error.to_string())?;
     let batches = builder.with_disable_bulk_delete(false).build();
-    Ok(Stores {
+    Ok(StoreClients {
         store: Arc::new(store),
         batches: Some((Arc::new(batches.map_err(|error| error.to_string())?), S3_BATCH)),
     })
 }
 
-pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
-    let trust = Trust::read(config.ca_certificates.as_deref())?;
+pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
+    let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let mut builder = MicrosoftAzureBuilder::from_env()
         .with_container_name(container)
         .with_retry(no_retries())
         .with_client_options(client(config, &trust, "AZURE_")?)
-        .with_http_connector(Listener::new(container, None, trust, counters));
+        .with_http_connector(ClassifyingConnector::new(container, None, trust, counters));
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
@@ -207,19 +207,19 @@ pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counte
         builder = builder.with_skip_signature(true);
     }
     let store: Arc<dyn ObjectStore> = Arc::new(builder.build().map_err(|error| error.to_string())?);
-    Ok(Stores {
+    Ok(StoreClients {
         store: Arc::clone(&store),
         batches: Some((store, AZURE_BATCH)),
     })
 }
 
-pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
-    let trust = Trust::read(config.ca_certificates.as_deref())?;
+pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
+    let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
         .with_retry(no_retries())
         .with_client_options(client(config, &trust, "GOOGLE_")?)
-        .with_http_connector(Listener::new(bucket, None, trust, counters));
+        .with_http_connector(ClassifyingConnector::new(bucket, None, trust, counters));
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_base_url(endpoint);
     }
@@ -229,7 +229,7 @@ pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters
     if config.skip_signature {
         builder = builder.with_skip_signature(true);
     }
-    Ok(Stores {
+    Ok(StoreClients {
         store: Arc::new(builder.build().map_err(|error| error.to_string())?),
         batches: None,
     })

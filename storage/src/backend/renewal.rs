@@ -23,12 +23,12 @@ type Read = dyn Fn() -> Result<StoreConfig, String> + Send + Sync;
 #[derive(Clone)]
 pub struct Renewal {
     files: Arc<[PathBuf]>,
-    seen: Seen,
+    seen: FileStamps,
     read: Arc<Read>,
 }
 
 /// Device, inode, length and mtime of each file, for detecting changes. A missing file has `None`.
-type Seen = Vec<Option<(u64, u64, u64, i64, i64)>>;
+type FileStamps = Vec<Option<(u64, u64, u64, i64, i64)>>;
 
 impl Renewal {
     /// Call this before the configuration is first read, so that a change in between is detected.
@@ -45,7 +45,7 @@ impl Renewal {
     }
 }
 
-fn look(files: &[PathBuf]) -> Seen {
+fn look(files: &[PathBuf]) -> FileStamps {
     let state = |file: &PathBuf| {
         let found = std::fs::metadata(file).ok()?;
         Some((found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
@@ -71,24 +71,24 @@ impl Eq for Renewal {}
 
 /// The object_store clients of one store.
 #[derive(Clone)]
-pub(super) struct Stores {
+pub(super) struct StoreClients {
     pub(super) store: Arc<dyn ObjectStore>,
     /// The client for batch deletes and its batch size, if the store has them.
     pub(super) batches: Option<(Arc<dyn ObjectStore>, usize)>,
 }
 
-type Make = Box<dyn Fn(&StoreConfig) -> Result<Stores, String> + Send + Sync>;
+type Make = Box<dyn Fn(&StoreConfig) -> Result<StoreClients, String> + Send + Sync>;
 
 /// A store's client, rebuilt when its credentials change.
 pub(super) struct Client {
     make: Make,
     renewal: Option<Renewal>,
-    made: Mutex<Made>,
+    made: Mutex<CurrentClients>,
 }
 
-struct Made {
-    stores: Stores,
-    seen: Seen,
+struct CurrentClients {
+    stores: StoreClients,
+    seen: FileStamps,
     /// When a change of the files was last detected.
     renewed: Option<Instant>,
 }
@@ -96,10 +96,10 @@ struct Made {
 impl Client {
     pub(super) fn new(
         config: &StoreConfig,
-        make: impl Fn(&StoreConfig) -> Result<Stores, String> + Send + Sync + 'static,
+        make: impl Fn(&StoreConfig) -> Result<StoreClients, String> + Send + Sync + 'static,
     ) -> Result<Self, String> {
         let renewal = config.renewal.clone().filter(|renewal| !renewal.files.is_empty());
-        let made = Made {
+        let made = CurrentClients {
             stores: make(config)?,
             seen: renewal.as_ref().map(|renewal| renewal.seen.clone()).unwrap_or_default(),
             renewed: None,
@@ -115,7 +115,7 @@ impl Client {
         self.stores().store
     }
 
-    pub(super) fn stores(&self) -> Stores {
+    pub(super) fn stores(&self) -> StoreClients {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(renewal) = &self.renewal {
             // Stat the files before reading them. The next request then notices a change that happens meanwhile.

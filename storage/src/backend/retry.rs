@@ -14,11 +14,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::pauses::Pauses;
+use tresor_vocabulary::pauses::BackoffBounds;
 
 use super::metered::Counters;
 use super::random::Random;
-use super::{Backend, BackendError, Listed, delete_each};
+use super::{Backend, BackendError, ListedObject, delete_each};
 use crate::bounds;
 use crate::throttle::Progress;
 use crate::vault::names;
@@ -31,7 +31,7 @@ pub struct RetryPolicy {
     /// Maximum time without progress, over all tries. The last try starts when it is reached.
     pub time_max: Duration,
     /// How long to wait between tries.
-    pub pauses: Pauses,
+    pub pauses: BackoffBounds,
 }
 
 impl Default for RetryPolicy {
@@ -40,7 +40,7 @@ impl Default for RetryPolicy {
         Self {
             attempts_max: 21,
             time_max: Duration::from_secs(240),
-            pauses: Pauses {
+            pauses: BackoffBounds {
                 first: Duration::from_millis(200),
                 longest: Duration::from_secs(30),
             },
@@ -53,7 +53,7 @@ impl RetryPolicy {
     pub const NEVER: Self = Self {
         attempts_max: 1,
         time_max: Duration::ZERO,
-        pauses: Pauses {
+        pauses: BackoffBounds {
             first: Duration::ZERO,
             longest: Duration::ZERO,
         },
@@ -75,14 +75,14 @@ const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// The retry policy of one store, with its counters and the time of its last warning.
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct Retrier {
     policy: RetryPolicy,
     random: Mutex<Random>,
     counters: Option<Arc<Counters>>,
     told: Mutex<Option<Instant>>,
 }
 
-impl Patience {
+impl Retrier {
     pub(super) fn new(policy: RetryPolicy, counters: Option<Arc<Counters>>) -> Self {
         Self::drawing(Random::new(), policy, counters)
     }
@@ -96,8 +96,8 @@ impl Patience {
         }
     }
 
-    pub(super) fn tries(&self) -> Tries<'_> {
-        Tries {
+    pub(super) fn tries(&self) -> RetryState<'_> {
+        RetryState {
             of: self,
             progress: Progress::begin(),
             attempt: 1,
@@ -123,13 +123,13 @@ impl Patience {
     }
 }
 
-pub(super) struct Tries<'a> {
-    of: &'a Patience,
+pub(super) struct RetryState<'a> {
+    of: &'a Retrier,
     progress: Arc<Progress>,
     attempt: u32,
 }
 
-impl Tries<'_> {
+impl RetryState<'_> {
     fn is_first(&self) -> bool {
         self.attempt == 1
     }
@@ -162,7 +162,7 @@ impl Tries<'_> {
 /// Retries transient failures of the wrapped store.
 pub struct Retrying<B> {
     inner: B,
-    patience: Patience,
+    patience: Retrier,
 }
 
 impl<B: Backend> Retrying<B> {
@@ -170,7 +170,7 @@ impl<B: Backend> Retrying<B> {
     pub fn new(inner: B, policy: RetryPolicy) -> Self {
         Self {
             inner,
-            patience: Patience::new(policy, None),
+            patience: Retrier::new(policy, None),
         }
     }
 
@@ -178,7 +178,7 @@ impl<B: Backend> Retrying<B> {
     pub fn seeded(inner: B, policy: RetryPolicy, seed: u64) -> Self {
         Self {
             inner,
-            patience: Patience::drawing(Random::seeded(seed), policy, None),
+            patience: Retrier::drawing(Random::seeded(seed), policy, None),
         }
     }
 
@@ -298,11 +298,11 @@ impl<B: Backend> Backend for Retrying<B> {
 
     /// Retries only until the first name is returned. A listing has no order, so a restart could not skip the names that the caller has seen.
     /// Stores with sorted listings resume by themselves after a failed page ([`super::ObjectBackend`]).
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let prefix = prefix.to_owned();
         enum State<'a> {
             Begin(String),
-            Given(BoxStream<'a, Result<Listed, BackendError>>),
+            Given(BoxStream<'a, Result<ListedObject, BackendError>>),
         }
         futures::stream::unfold(State::Begin(prefix), move |state| async move {
             let prefix = match state {
@@ -352,9 +352,9 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     use super::*;
-    use crate::backend::faulty::{Fault, Faulty, On, Rule};
+    use crate::backend::faulty::{CallKind, Fault, Faulty, Rule};
     use crate::backend::{Bounded, FlightBounds, Memory, Metered};
-    use crate::throttle::Pace;
+    use crate::throttle::ThrottleChain;
     use proptest::prelude::*;
 
     fn bytes(text: &'static str) -> Bytes {
@@ -470,7 +470,7 @@ mod tests {
         #[async_trait]
         impl Backend for Slow {
             async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-                let pace = Pace::default().of_request();
+                let pace = ThrottleChain::default().of_request();
                 for _ in 0..60 {
                     tokio::time::sleep(Duration::from_secs(10)).await;
                     pace.moved();
@@ -489,7 +489,7 @@ mod tests {
             async fn length(&self, name: &str) -> Result<u64, BackendError> {
                 self.0.length(name).await
             }
-            fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+            fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
                 self.0.list(prefix)
             }
             async fn delete(&self, name: &str) -> Result<(), BackendError> {
@@ -572,7 +572,8 @@ mod tests {
         assert!(listed.iter().all(Result::is_ok));
         assert_eq!(counters.snapshot().lists, 2);
 
-        let (store, counters) = retrying(Faulty::new(memory, 1).rule(Rule::call(0, Fault::LostAnswer).on(On::List)));
+        let (store, counters) =
+            retrying(Faulty::new(memory, 1).rule(Rule::call(0, Fault::LostAnswer).on(CallKind::List)));
         let listed: Vec<_> = store.list("a/").collect().await;
         assert_eq!(listed.iter().filter(|item| item.is_ok()).count(), 2);
         assert!(listed.last().unwrap().is_err(), "a listing cut short must say so");

@@ -21,9 +21,9 @@ use crate::text;
 
 /// Certificates that are trusted besides the system's.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Trust(Vec<CertificateDer<'static>>);
+pub(super) struct ExtraRoots(Vec<CertificateDer<'static>>);
 
-impl Trust {
+impl ExtraRoots {
     /// Parses PEM in any text encoding, or one DER certificate, which is how Windows exports them.
     pub(super) fn read(bytes: Option<&[u8]>) -> Result<Self, String> {
         let Some(bytes) = bytes else { return Ok(Self::default()) };
@@ -253,9 +253,9 @@ mod tests {
             .flat_map(u16::to_le_bytes)
             .collect();
         for bytes in [&der[..], pem.as_bytes(), &utf16] {
-            let trust = Trust::read(Some(bytes)).unwrap_or_default();
+            let trust = ExtraRoots::read(Some(bytes)).unwrap_or_default();
             assert_eq!(trust.certificates().len(), 1, "{bytes:?}");
         }
-        assert!(Trust::read(Some(b"-----BEGIN CERTIFICATE-----\nxx\n")).is_err());
+        assert!(ExtraRoots::read(Some(b"-----BEGIN CERTIFICATE-----\nxx\n")).is_err());
     }
 }

@@ -20,18 +20,18 @@ use object_store::{ClientConfigKey as Key, ClientOptions, PutPayload};
 use reqwest::tls::Certificate;
 use tresor_vocabulary::causes::sources;
 
-use super::tls::Trust;
-use crate::throttle::Pace;
+use super::tls::ExtraRoots;
+use crate::throttle::ThrottleChain;
 
 /// A request body and its throttles.
 #[derive(Debug, Clone)]
 pub(super) struct PacedBody {
     buffers: PutPayload,
-    pace: Pace,
+    pace: ThrottleChain,
 }
 
 impl PacedBody {
-    pub(super) fn new(buffers: PutPayload, pace: &Pace) -> Self {
+    pub(super) fn new(buffers: PutPayload, pace: &ThrottleChain) -> Self {
         Self {
             buffers,
             pace: pace.of_request(),
@@ -62,7 +62,7 @@ pub(super) struct Transport(reqwest::Client);
 
 impl Transport {
     /// Builds the client with the same proxies, certificates and options as object_store's own.
-    pub(super) fn new(options: &ClientOptions, trust: &Trust) -> object_store::Result<Self> {
+    pub(super) fn new(options: &ClientOptions, trust: &ExtraRoots) -> object_store::Result<Self> {
         Self::build(options, trust).map_err(|source| object_store::Error::Generic {
             store: "HTTP client",
             source,
@@ -74,7 +74,7 @@ impl Transport {
         HttpClient::new(self.0.clone())
     }
 
-    fn build(options: &ClientOptions, trust: &Trust) -> Result<Self, Box<dyn Error + Send + Sync>> {
+    fn build(options: &ClientOptions, trust: &ExtraRoots) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let value = |key: Key| options.get_config_value(&key);
         let is = |key: Key| value(key).as_deref() == Some("true");
         let mut builder = reqwest::ClientBuilder::new()

@@ -19,7 +19,7 @@ const READ_AHEAD: u32 = 8;
 
 /// What [`Recut`] wants next.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum RecutStep {
     /// The bytes of these grains of the segment; give them to [`Recut::supply`].
     Read(Range<u32>),
     /// Nothing: the tiles are complete.
@@ -86,12 +86,12 @@ impl<'a> Recut<'a> {
     }
 
     /// Says what is needed next.
-    pub fn step(&mut self) -> Need {
+    pub fn step(&mut self) -> RecutStep {
         let total = *self.starts.last().expect("there is a first start");
         if self.run.is_none() {
             let Some(next) = self.changed.iter().find(|r| r.end > self.done).cloned() else {
                 self.keep_until(total);
-                return Need::Done;
+                return RecutStep::Done;
             };
             let start = self.cut_before(next.start).max(self.done);
             self.keep_until(start);
@@ -103,7 +103,7 @@ impl<'a> Recut<'a> {
         let run = self.run.as_ref().expect("a run was just begun");
         let have = self.done + run.data.len() as u32 / GRAIN;
         let want = (run.changed_end.max(have) + READ_AHEAD).min(total);
-        Need::Read(have..want)
+        RecutStep::Read(have..want)
     }
 
     /// Takes the bytes last requested, in whole grains. A disk's last grain is padded with zeros.
@@ -213,7 +213,7 @@ mod tests {
         let parent = whole(cutter, old);
         let mut recut = Recut::new(cutter, &parent, changed);
         let mut read = 0;
-        while let Need::Read(range) = recut.step() {
+        while let RecutStep::Read(range) = recut.step() {
             assert!(!range.is_empty(), "asks for nothing");
             read += range.len() as u32;
             recut.supply(&segment(&new[range.start as usize..range.end as usize]));

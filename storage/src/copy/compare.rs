@@ -6,14 +6,14 @@ use futures::TryStreamExt as _;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use crate::backend::Backend;
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::PackId;
 use crate::index::rebuild::PackList;
 use crate::vault::names;
 
 /// Objects that one store lacks and the other has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lacks {
+pub struct MissingObjects {
     /// Packs with their lengths. A pack whose length differs between the stores counts as missing in both.
     pub packs: PackList,
     /// Index segments.
@@ -26,18 +26,18 @@ pub struct Lacks {
 
 /// The differences between two stores.
 #[derive(Debug, Clone, Default)]
-pub struct Compared {
+pub struct StoreDiff {
     /// Objects that the first store lacks.
-    pub one_lacks: Lacks,
+    pub one_lacks: MissingObjects,
     /// Objects that the second store lacks.
-    pub other_lacks: Lacks,
+    pub other_lacks: MissingObjects,
     /// All packs of the second store.
     pub other_packs: PackList,
 }
 
 /// Objects of a store.
 #[derive(Default)]
-struct Has {
+struct StoreInventory {
     packs: PackList,
     segments: BTreeSet<PackId>,
     points: BTreeSet<(ItemId, PointId)>,
@@ -47,16 +47,16 @@ struct Has {
 /// Lists both stores, and returns the objects that each one lacks.
 ///
 /// ◆ A listing may omit names, so this alone does not prove a store complete. A verify must check its names against index segments and the log.
-pub async fn compare(one: &dyn Backend, other: &dyn Backend) -> Result<Compared> {
-    let (one, other) = futures::future::try_join(Has::list(one), Has::list(other)).await?;
-    Ok(Compared {
+pub async fn compare(one: &dyn Backend, other: &dyn Backend) -> Result<StoreDiff> {
+    let (one, other) = futures::future::try_join(StoreInventory::list(one), StoreInventory::list(other)).await?;
+    Ok(StoreDiff {
         one_lacks: one.lacks(&other),
         other_lacks: other.lacks(&one),
         other_packs: other.packs,
     })
 }
 
-impl Has {
+impl StoreInventory {
     async fn list(store: &dyn Backend) -> Result<Self> {
         let mut has = Self::default();
         let mut packs = Vec::new();
@@ -88,9 +88,9 @@ impl Has {
         Ok(has)
     }
 
-    fn lacks(&self, other: &Self) -> Lacks {
+    fn lacks(&self, other: &Self) -> MissingObjects {
         let packs = other.packs.iter();
-        Lacks {
+        MissingObjects {
             packs: packs
                 .filter(|(pack, length)| self.packs.length(*pack) != Some(*length))
                 .collect(),

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Copy, Place, Sources, find_place, mend_object};
+use super::{CopyOutcome, LocationOverlap, Sources, find_place, mend_object};
 use crate::backend::{Backend, BackendError};
 use crate::bounds::HEADER_MAX;
-use crate::error::{Doing, Error, Result};
-use crate::keys::{ObjectHash, Opened};
+use crate::error::{Error, ErrorContext, Result};
+use crate::keys::{ObjectHash, OpenedKeys};
 use crate::vault::claim::{Claim, check_below, check_standing, list_claims, put_claim, put_fence};
 use crate::vault::create::{exists, fit};
 use crate::vault::header::header_hash;
@@ -15,11 +15,11 @@ use crate::vault::{VaultError, names};
 
 /// The vault that a new store joins.
 #[derive(Clone, Copy)]
-pub struct Joining<'a> {
+pub struct JoinContext<'a> {
     /// Our claim, as it is in the other stores.
     pub claim: &'a Claim,
     /// The vault's keys.
-    pub keys: &'a Opened,
+    pub keys: &'a OpenedKeys,
     /// The other stores of the vault, the main one among them.
     pub others: &'a [Arc<dyn Backend>],
     /// The new store's URL, for messages.
@@ -31,8 +31,8 @@ pub struct Joining<'a> {
 /// # Errors
 /// [`VaultError::VaultExists`] if another vault is there, and [`VaultError::TakenOver`] if a claim outranks ours there.
 /// [`VaultError::UnfitStore`] if the location cannot hold a vault, or is one of the other stores.
-pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
-    let Joining {
+pub async fn join(new: &dyn Backend, joining: &JoinContext<'_>) -> Result<()> {
+    let JoinContext {
         claim,
         keys,
         others,
@@ -78,23 +78,23 @@ pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
 /// Copies a mandatory object. Fails if no source has it intact.
 async fn bring(new: &dyn Backend, from: &Sources<'_>, name: &str, hash: ObjectHash) -> Result<()> {
     match from.object(new, name, Some(hash)).await? {
-        Copy::Put(_) | Copy::There => Ok(()),
-        Copy::Missing | Copy::Damaged => Err(VaultError::NotThere("whole", name.to_owned()).into()),
+        CopyOutcome::Put(_) | CopyOutcome::There => Ok(()),
+        CopyOutcome::Missing | CopyOutcome::Damaged => Err(VaultError::NotThere("whole", name.to_owned()).into()),
     }
 }
 
 /// ◆ Refuses a location that is already another store of the vault ([`find_place`]).
 /// An unreachable store is skipped, because each copy job checks again.
-async fn refuse_same_place(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
+async fn refuse_same_place(new: &dyn Backend, joining: &JoinContext<'_>) -> Result<()> {
     let place = find_place(new, joining.others).await;
     match place.doing(|| format!("try the store {}", joining.url))? {
-        Place::Shared(_) => Err(VaultError::same_place(joining.url).into()),
-        Place::Own | Place::Unclear(_) => Ok(()),
+        LocationOverlap::Shared(_) => Err(VaultError::same_place(joining.url).into()),
+        LocationOverlap::Own | LocationOverlap::Unclear(_) => Ok(()),
     }
 }
 
 /// Copies the current key revision, and all revisions that it does not supersede.
-async fn bring_keys(new: &dyn Backend, from: &Sources<'_>, keys: &Opened) -> Result<()> {
+async fn bring_keys(new: &dyn Backend, from: &Sources<'_>, keys: &OpenedKeys) -> Result<()> {
     let current = keys.revision.object_name();
     bring(new, from, &current, keys.hash).await?;
     for store in from.stores {

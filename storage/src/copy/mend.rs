@@ -8,10 +8,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Copy, Found, Sources, Wanted};
+use super::{CopyOutcome, ObjectToCopy, SourceLookup, Sources};
 use crate::backend::{Backend, BackendError};
 use crate::bounds::PACK_MAX;
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::PackId;
 use crate::pack::{PackShape, TRAILER};
 use crate::seal::{FrameHeader, FrameKind, OBJECT_HEADER};
@@ -21,19 +21,24 @@ use crate::vault::names;
 /// Overwrites a damaged pack with an intact one. If no store has one, the pack is assembled from the intact frames of all copies.
 ///
 /// ◆ The caller must ensure that no pack list calls the pack gone.
-pub async fn mend(from: &Sources<'_>, to: &dyn Backend, pack: PackId) -> Result<Copy> {
+pub async fn mend(from: &Sources<'_>, to: &dyn Backend, pack: PackId) -> Result<CopyOutcome> {
     let wanted = from.wanted(names::pack(pack), None);
     from.mend(to, &wanted).await
 }
 
 /// Overwrites an object other than a pack with a source's copy, unless both are equal. `hash` is its BLAKE3, if known.
-pub async fn mend_object(from: &Sources<'_>, to: &dyn Backend, name: &str, hash: Option<[u8; 32]>) -> Result<Copy> {
+pub async fn mend_object(
+    from: &Sources<'_>,
+    to: &dyn Backend,
+    name: &str,
+    hash: Option<[u8; 32]>,
+) -> Result<CopyOutcome> {
     let wanted = from.wanted(name.to_owned(), hash);
     from.mend(to, &wanted).await
 }
 
 impl Sources<'_> {
-    pub(super) async fn mend(&self, to: &dyn Backend, wanted: &Wanted) -> Result<Copy> {
+    pub(super) async fn mend(&self, to: &dyn Backend, wanted: &ObjectToCopy) -> Result<CopyOutcome> {
         let there = match to.read(&wanted.name, wanted.length_max()).await {
             Ok(bytes) => Some(bytes),
             Err(BackendError::NotFound(..)) => None,
@@ -44,23 +49,25 @@ impl Sources<'_> {
         if let (Some(_), Some(bytes)) = (wanted.pack(), &there)
             && wanted.check(bytes).await.is_ok()
         {
-            return Ok(Copy::There);
+            return Ok(CopyOutcome::There);
         }
         let whole = match (self.find(wanted).await?, wanted.pack()) {
-            (Found::Whole(bytes), _) => Some(bytes),
-            (Found::Missing, _) if there.is_none() => return Ok(Copy::Missing),
-            (Found::Damaged(mut copies), Some(pack)) => {
+            (SourceLookup::Whole(bytes), _) => Some(bytes),
+            (SourceLookup::Missing, _) if there.is_none() => return Ok(CopyOutcome::Missing),
+            (SourceLookup::Damaged(mut copies), Some(pack)) => {
                 copies.extend(there.clone());
                 let vault = wanted.vault;
                 // This hashes the pack, possibly several times.
                 let joined = tokio::task::spawn_blocking(move || join_frames(vault, pack, &copies));
                 finished(joined.await).flatten()
             }
-            (Found::Damaged(_) | Found::Missing, _) => None,
+            (SourceLookup::Damaged(_) | SourceLookup::Missing, _) => None,
         };
-        let Some(whole) = whole else { return Ok(Copy::Damaged) };
+        let Some(whole) = whole else {
+            return Ok(CopyOutcome::Damaged);
+        };
         if there.as_ref() == Some(&whole) {
-            return Ok(Copy::There);
+            return Ok(CopyOutcome::There);
         }
         let put = to.overwrite(&wanted.name, std::slice::from_ref(&whole)).await;
         put.doing(|| format!("repair {}", wanted.name))?;

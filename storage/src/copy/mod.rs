@@ -1,15 +1,15 @@
-//! Replicates a vault's objects to another store, and repairs damaged ones there. Only [`Needed`] needs a key.
+//! Replicates a vault's objects to another store, and repairs damaged ones there. Only [`NeededPacks`] needs a key.
 //!
 //! ◆ Only bytes that pass all checks are copied. Otherwise a damaged pack would count as intact there, and the last good copy could be lost.
 //!
-//! `join` initializes a new store, and `place` detects whether it is an alias of another one. `compare` finds what a store lacks.
+//! `join` initializes a new store, and `same_location` detects whether it is an alias of another one. `compare` finds what a store lacks.
 //! `mend` repairs damaged objects. `seed` copies a whole vault.
 
 mod compare;
 mod join;
 mod mend;
 mod needed;
-mod place;
+mod same_location;
 mod seed;
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::backend::{Backend, BackendError};
 use crate::bounds::PACK_MAX;
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::PackId;
 use crate::manifest;
 use crate::pack::{PackShape, TRAILER, Trailer};
@@ -30,12 +30,12 @@ use crate::tasks::finished;
 use crate::vault::names;
 use crate::verify::small;
 
-pub use compare::{Compared, Lacks, compare};
-pub use join::{Joining, join};
+pub use compare::{MissingObjects, StoreDiff, compare};
+pub use join::{JoinContext, join};
 pub use mend::{mend, mend_object};
-pub use needed::Needed;
-pub use place::{Place, find_place, find_place_of_full};
-pub use seed::{Seeded, seed};
+pub use needed::NeededPacks;
+pub use same_location::{LocationOverlap, find_place, find_place_of_full};
+pub use seed::{SeedReport, seed};
 
 /// The stores from which a vault's objects are copied.
 #[derive(Clone, Copy)]
@@ -48,7 +48,7 @@ pub struct Sources<'a> {
 
 /// The outcome of copying one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Copy {
+pub enum CopyOutcome {
     /// The object was written, with this many bytes.
     Put(u64),
     /// The destination already had the object.
@@ -61,7 +61,7 @@ pub enum Copy {
 
 /// An object that is to be copied.
 #[derive(Debug, Clone)]
-struct Wanted {
+struct ObjectToCopy {
     vault: VaultId,
     name: String,
     /// The expected BLAKE3 hash, if known. Manifests, the header and the keys have one.
@@ -69,7 +69,7 @@ struct Wanted {
 }
 
 /// The result of looking for an object in the sources.
-enum Found {
+enum SourceLookup {
     Whole(Bytes),
     /// The damaged copies, as far as they could be read.
     Damaged(Vec<Bytes>),
@@ -77,7 +77,7 @@ enum Found {
 }
 
 /// The state of an object in the destination store.
-enum There {
+enum DestinationState {
     Whole,
     Damaged,
     Nothing,
@@ -86,32 +86,32 @@ enum There {
 impl Sources<'_> {
     /// Copies a pack to a store that lacks it, or repairs a truncated copy there.
     /// Also fails if no source has an intact copy and one source is unreachable.
-    pub async fn pack(&self, to: &dyn Backend, pack: PackId) -> Result<Copy> {
+    pub async fn pack(&self, to: &dyn Backend, pack: PackId) -> Result<CopyOutcome> {
         let wanted = self.wanted(names::pack(pack), None);
         self.bring(to, &wanted).await
     }
 
     /// Like [`Self::pack`], for any other object that is missing or damaged. `hash` is its BLAKE3, if known.
-    pub async fn object(&self, to: &dyn Backend, name: &str, hash: Option<[u8; 32]>) -> Result<Copy> {
+    pub async fn object(&self, to: &dyn Backend, name: &str, hash: Option<[u8; 32]>) -> Result<CopyOutcome> {
         let wanted = self.wanted(name.to_owned(), hash);
         self.bring(to, &wanted).await
     }
 
-    fn wanted(&self, name: String, hash: Option<[u8; 32]>) -> Wanted {
+    fn wanted(&self, name: String, hash: Option<[u8; 32]>) -> ObjectToCopy {
         let vault = self.vault;
-        Wanted { vault, name, hash }
+        ObjectToCopy { vault, name, hash }
     }
 
-    async fn bring(&self, to: &dyn Backend, wanted: &Wanted) -> Result<Copy> {
+    async fn bring(&self, to: &dyn Backend, wanted: &ObjectToCopy) -> Result<CopyOutcome> {
         match wanted.there(to).await? {
-            There::Whole => return Ok(Copy::There),
-            There::Damaged => return self.mend(to, wanted).await,
-            There::Nothing => {}
+            DestinationState::Whole => return Ok(CopyOutcome::There),
+            DestinationState::Damaged => return self.mend(to, wanted).await,
+            DestinationState::Nothing => {}
         }
         let bytes = match self.find(wanted).await? {
-            Found::Whole(bytes) => bytes,
-            Found::Damaged(_) => return Ok(Copy::Damaged),
-            Found::Missing => return Ok(Copy::Missing),
+            SourceLookup::Whole(bytes) => bytes,
+            SourceLookup::Damaged(_) => return Ok(CopyOutcome::Damaged),
+            SourceLookup::Missing => return Ok(CopyOutcome::Missing),
         };
         match to.create(&wanted.name, std::slice::from_ref(&bytes)).await {
             Ok(()) => {}
@@ -125,9 +125,9 @@ impl Sources<'_> {
     /// Looks for an object that passes all checks.
     ///
     /// ◆ An object without an intact copy counts as lost, and points that need it are skipped. One bad read must not cause that, so read twice.
-    async fn find(&self, wanted: &Wanted) -> Result<Found> {
+    async fn find(&self, wanted: &ObjectToCopy) -> Result<SourceLookup> {
         let found = self.read(wanted).await?;
-        if !matches!(found, Found::Damaged(_)) {
+        if !matches!(found, SourceLookup::Damaged(_)) {
             return Ok(found);
         }
         // Free the damaged copies first, because they may be large.
@@ -135,12 +135,12 @@ impl Sources<'_> {
         self.read(wanted).await
     }
 
-    async fn read(&self, wanted: &Wanted) -> Result<Found> {
+    async fn read(&self, wanted: &ObjectToCopy) -> Result<SourceLookup> {
         let (mut silent, mut damaged) = (None, None::<Vec<Bytes>>);
         for store in self.stores {
             match store.read(&wanted.name, wanted.length_max()).await {
                 Ok(bytes) => match wanted.check(&bytes).await {
-                    Ok(()) => return Ok(Found::Whole(bytes)),
+                    Ok(()) => return Ok(SourceLookup::Whole(bytes)),
                     Err(error) if error.kind() == Kind::Unsupported => return Err(error).doing(|| wanted.doing()),
                     Err(error) => {
                         tracing::warn!(object = wanted.name, error = chain(&error), "not copying damaged data");
@@ -160,13 +160,13 @@ impl Sources<'_> {
                 let unseen = BackendError::Unseen(wanted.name.clone(), error.into());
                 Err(unseen).doing(|| wanted.doing())
             }
-            (None, Some(copies)) => Ok(Found::Damaged(copies)),
-            (None, None) => Ok(Found::Missing),
+            (None, Some(copies)) => Ok(SourceLookup::Damaged(copies)),
+            (None, None) => Ok(SourceLookup::Missing),
         }
     }
 }
 
-impl Wanted {
+impl ObjectToCopy {
     fn doing(&self) -> String {
         format!("copy {}", self.name)
     }
@@ -208,7 +208,7 @@ impl Wanted {
     }
 
     /// Checks whether a store has the object. For a pack, reads only the length and the trailer: puts are atomic, so this looks only for truncation.
-    async fn there(&self, store: &dyn Backend) -> Result<There> {
+    async fn there(&self, store: &dyn Backend) -> Result<DestinationState> {
         let look = async {
             if self.pack().is_none() {
                 let bytes = store.read(&self.name, self.length_max()).await?;
@@ -220,20 +220,20 @@ impl Wanted {
             Ok(())
         };
         match look.await {
-            Ok(()) => Ok(There::Whole),
-            Err(error) if error.is_missing() => Ok(There::Nothing),
-            Err(error) if error.is_lost() => Ok(There::Damaged),
+            Ok(()) => Ok(DestinationState::Whole),
+            Err(error) if error.is_missing() => Ok(DestinationState::Nothing),
+            Err(error) if error.is_lost() => Ok(DestinationState::Damaged),
             Err(error) => Err(error).doing(|| format!("look for {}", self.name)),
         }
     }
 
     /// Detects a store that lost or truncated an acknowledged object, before anything counts as complete there.
-    async fn read_back(&self, store: &dyn Backend, bytes: &Bytes) -> Result<Copy> {
+    async fn read_back(&self, store: &dyn Backend, bytes: &Bytes) -> Result<CopyOutcome> {
         let length = bytes.len() as u64;
         let end = length.saturating_sub(TRAILER as u64);
         let there = store.read_range(&self.name, end..length).await;
         match there.doing(|| format!("read back {}", self.name))? == bytes[end as usize..] {
-            true => Ok(Copy::Put(length)),
+            true => Ok(CopyOutcome::Put(length)),
             false => {
                 let why = FormatError::Checksum("object as the store gives it back");
                 Err(why).doing(|| self.doing())

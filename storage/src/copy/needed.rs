@@ -8,25 +8,25 @@ use crate::error::Result;
 use crate::ids::PackId;
 use crate::index::MemoryIndex;
 use crate::manifest::Manifest;
-use crate::sweep::{MarkOptions, Marker, MovedPlaces};
+use crate::sweep::{MarkOptions, Marker, RelocationResolver};
 use crate::vault::Vault;
 
 /// Memory for the marks of one point. Further marks spill to disk.
 const MEMORY: usize = 64 << 20;
 
 /// Yields the packs that points need, each only once. So an initial copy can transfer each VM's newest point first.
-pub struct Needed {
+pub struct NeededPacks {
     vault: Arc<Vault>,
-    moves: Arc<MovedPlaces>,
+    moves: Arc<RelocationResolver>,
     spill: PathBuf,
     told: BTreeSet<PackId>,
 }
 
-impl Needed {
+impl NeededPacks {
     /// Starts with no pack returned. Marks that do not fit into memory go to a file in `spill`.
     pub fn new(vault: Arc<Vault>, spill: &Path) -> Self {
         Self {
-            moves: Arc::new(MovedPlaces::new(Arc::clone(&vault), None)),
+            moves: Arc::new(RelocationResolver::new(Arc::clone(&vault), None)),
             vault,
             spill: spill.to_owned(),
             told: BTreeSet::new(),

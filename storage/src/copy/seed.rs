@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Copy, Sources};
+use super::{CopyOutcome, Sources};
 use crate::backend::{Backend, BackendError};
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::vault::create::{exists, open_header};
 use crate::vault::names;
 use crate::verify::{Phase, Progress};
@@ -35,7 +35,7 @@ const FOLDERS: [(&str, usize); 10] = [
 
 /// The result of seeding a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seeded {
+pub struct SeedReport {
     /// The vault that was copied.
     pub vault: VaultId,
     /// Objects written.
@@ -52,7 +52,7 @@ pub struct Seeded {
 
 /// Copies all objects of a vault. A repeated run copies only the missing ones.
 /// Fails with `NoVault` if `from` has no vault, and with `VaultExists` if `to` has another one.
-pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress) -> Result<Seeded> {
+pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress) -> Result<SeedReport> {
     let (header, _) = open_header(from.as_ref(), "the first store").await?;
     match open_header(to, "the other store").await {
         Ok((there, _)) if there == header => {}
@@ -64,7 +64,7 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
         vault: header.vault,
         stores: std::slice::from_ref(from),
     };
-    let mut seeded = Seeded {
+    let mut seeded = SeedReport {
         vault: header.vault,
         objects: 0,
         bytes: 0,
@@ -93,13 +93,13 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
             while let Some((name, length, copy)) = copies.try_next().await? {
                 progress.add_done(1, length);
                 match copy {
-                    Copy::Put(bytes) => {
+                    CopyOutcome::Put(bytes) => {
                         seeded.objects += 1;
                         seeded.bytes += bytes;
                     }
-                    Copy::There => seeded.there += 1,
-                    Copy::Missing => has_gone = true,
-                    Copy::Damaged => seeded.damaged.push(name.clone()),
+                    CopyOutcome::There => seeded.there += 1,
+                    CopyOutcome::Missing => has_gone = true,
+                    CopyOutcome::Damaged => seeded.damaged.push(name.clone()),
                 }
                 if progress.is_stopped() {
                     return Ok(seeded);
@@ -108,7 +108,7 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
         }
         if !has_gone {
             let header = sources.object(to, names::HEADER, None).await?;
-            seeded.is_complete = matches!(header, Copy::Put(_) | Copy::There);
+            seeded.is_complete = matches!(header, CopyOutcome::Put(_) | CopyOutcome::There);
             return Ok(seeded);
         }
     }

@@ -7,14 +7,14 @@ use tresor_vocabulary::ids::SessionId;
 
 use super::*;
 use crate::backend::Memory;
-use crate::backend::faulty::{Fault, Faulty, On, Rule as When};
+use crate::backend::faulty::{CallKind, Fault, Faulty, Rule as When};
 use crate::chunk::Profile;
 use crate::ids::{ClusterId, Location, PartId, Writer};
-use crate::keys::{Change, Key, Opened, Stamp, Unlock};
-use crate::sweep::stage::Stage;
+use crate::keys::{Change, Key, OpenedKeys, Stamp, Unlock};
+use crate::sweep::test_vault::TestVault;
 use crate::sweep::{Moved, put_moved};
 use crate::vault::claim::{Claim, ListedClaim, put_claim};
-use crate::vault::create::{Created, NewVault, Prepared};
+use crate::vault::create::{CreatedVault, NewVault, PreparedVault};
 use crate::vault::header::Redundancy;
 use crate::vault::revisions::{draft_change, open_keys, put_change, read_revisions};
 use crate::vault::{Vault, VaultError};
@@ -24,14 +24,14 @@ fn arc(store: &Memory) -> Arc<dyn Backend> {
     Arc::new(store.clone())
 }
 
-fn sources<'a>(stage: &Stage, stores: &'a [Arc<dyn Backend>]) -> Sources<'a> {
+fn sources<'a>(stage: &TestVault, stores: &'a [Arc<dyn Backend>]) -> Sources<'a> {
     let vault = stage.vault.id;
     Sources { vault, stores }
 }
 
 /// A vault with a point, and the first of its packs.
-async fn stage() -> (Stage, PackId) {
-    let stage = Stage::new();
+async fn stage() -> (TestVault, PackId) {
+    let stage = TestVault::new();
     stage.back_up(1, &[1, 2, 3], None).await;
     let pack = stage.store.objects().keys().find_map(|name| names::parse_pack(name));
     let pack = pack.unwrap();
@@ -60,19 +60,19 @@ async fn a_pack_is_copied_once_and_only_if_it_is_whole() {
             .pack(&to, pack)
             .await
             .unwrap(),
-        Copy::Missing
+        CopyOutcome::Missing
     );
     let damaged = sources(&stage, &[none.clone(), bad.clone()]).pack(&to, pack).await;
-    assert_eq!(damaged.unwrap(), Copy::Damaged);
+    assert_eq!(damaged.unwrap(), CopyOutcome::Damaged);
     let unseen = sources(&stage, &[bad.clone(), away.clone()]).pack(&to, pack).await;
     assert!(unseen.unwrap_err().is_unseen(), "the other one may have it whole");
     assert!(to.objects().is_empty());
 
     let all = [away, none, bad, good];
     let copied = sources(&stage, &all).pack(&to, pack).await.unwrap();
-    assert_eq!(copied, Copy::Put(whole.len() as u64));
+    assert_eq!(copied, CopyOutcome::Put(whole.len() as u64));
     assert_eq!(to.objects()[&name], whole);
-    assert_eq!(sources(&stage, &all).pack(&to, pack).await.unwrap(), Copy::There);
+    assert_eq!(sources(&stage, &all).pack(&to, pack).await.unwrap(), CopyOutcome::There);
     // Somebody cut it.
     to.replace(&name, whole.slice(..whole.len() - 1));
     assert_eq!(sources(&stage, &all).pack(&to, pack).await.unwrap(), copied);
@@ -83,11 +83,11 @@ async fn a_pack_is_copied_once_and_only_if_it_is_whole() {
 async fn one_bad_read_is_no_damage() {
     let (stage, pack) = stage().await;
     for (reads, is_whole) in [(1, true), (2, false)] {
-        let bad = (0..reads).map(|read| When::call(read, Fault::Flipped).on(On::Read));
+        let bad = (0..reads).map(|read| When::call(read, Fault::Flipped).on(CallKind::Read));
         let store = bad.fold(Faulty::new(stage.store.clone(), 1), Faulty::rule);
         let stores: [Arc<dyn Backend>; 1] = [Arc::new(store)];
         let copied = sources(&stage, &stores).pack(&Memory::new(), pack).await.unwrap();
-        assert_eq!(matches!(copied, Copy::Put(_)), is_whole, "{copied:?}");
+        assert_eq!(matches!(copied, CopyOutcome::Put(_)), is_whole, "{copied:?}");
     }
 }
 
@@ -95,7 +95,7 @@ async fn one_bad_read_is_no_damage() {
 async fn a_store_that_loses_what_it_took_is_found() {
     let (stage, pack) = stage().await;
     let stores = [arc(&stage.store)];
-    let losing = Faulty::new(Memory::new(), 1).rule(When::always(Fault::Short).on(On::Put));
+    let losing = Faulty::new(Memory::new(), 1).rule(When::always(Fault::Short).on(CallKind::Put));
     sources(&stage, &stores).pack(&losing, pack).await.unwrap_err();
 }
 
@@ -107,21 +107,25 @@ async fn other_objects_are_checked_too_and_manifests_by_their_hash() {
     let objects = stage.store.objects();
     for (name, object) in objects.iter().filter(|(name, _)| names::parse_pack(name).is_none()) {
         let copied = from.object(&to, name, Some(manifest::hash(object))).await.unwrap();
-        assert_eq!(copied, Copy::Put(object.len() as u64), "{name}");
+        assert_eq!(copied, CopyOutcome::Put(object.len() as u64), "{name}");
         to.replace(name, flipped(object, &[object.len() - 1]));
         assert_eq!(
             from.object(&to, name, None).await.unwrap(),
             copied,
             "{name} was damaged"
         );
-        assert_eq!(from.object(&to, name, None).await.unwrap(), Copy::There, "{name}");
+        assert_eq!(
+            from.object(&to, name, None).await.unwrap(),
+            CopyOutcome::There,
+            "{name}"
+        );
     }
     let (name, _) = objects
         .iter()
         .find(|(name, _)| names::parse_point(name).is_some())
         .unwrap();
     let other = from.object(&Memory::new(), name, Some([7; 32])).await.unwrap();
-    assert_eq!(other, Copy::Damaged, "the log knows another manifest");
+    assert_eq!(other, CopyOutcome::Damaged, "the log knows another manifest");
 }
 
 #[tokio::test]
@@ -137,16 +141,19 @@ async fn copies_that_are_damaged_in_different_places_make_a_whole_one() {
     other.replace(&name, flipped(&whole, &[last]));
     let stores = [arc(&other)];
     let from = sources(&stage, &stores);
-    assert_eq!(mend(&from, &one, pack).await.unwrap(), Copy::Put(whole.len() as u64));
+    assert_eq!(
+        mend(&from, &one, pack).await.unwrap(),
+        CopyOutcome::Put(whole.len() as u64)
+    );
     assert_eq!(one.objects()[&name], whole);
-    assert_eq!(mend(&from, &one, pack).await.unwrap(), Copy::There);
+    assert_eq!(mend(&from, &one, pack).await.unwrap(), CopyOutcome::There);
     // The same frame is damaged in both.
     one.replace(&name, flipped(&whole, &[first]));
     other.replace(&name, flipped(&whole, &[first + 1]));
-    assert_eq!(mend(&from, &one, pack).await.unwrap(), Copy::Damaged);
+    assert_eq!(mend(&from, &one, pack).await.unwrap(), CopyOutcome::Damaged);
     assert_eq!(
         mend(&from, &Memory::new(), PackId { seq: 99, ..pack }).await.unwrap(),
-        Copy::Missing
+        CopyOutcome::Missing
     );
 }
 
@@ -169,7 +176,7 @@ async fn a_damaged_object_stays_until_a_whole_one_takes_its_place_in_one_step() 
             (mended, store)
         };
         let (mended, store) = mending(None).await;
-        assert_eq!(mended.unwrap(), Copy::Put(whole.len() as u64), "{name}");
+        assert_eq!(mended.unwrap(), CopyOutcome::Put(whole.len() as u64), "{name}");
         let calls = store.trace();
         // A delete that somebody repeats could arrive late, and take the new object with it.
         assert!(calls.iter().all(|call| !call.starts_with("delete")), "{calls:?}");
@@ -208,13 +215,13 @@ async fn an_object_that_differs_gives_way_to_the_one_of_the_source() {
     put_moved(&there, point.writer, &moved).await.unwrap();
     let stores = [arc(&stage.store)];
     let from = sources(&stage, &stores);
-    assert_eq!(from.object(&to, &name, None).await.unwrap(), Copy::There);
+    assert_eq!(from.object(&to, &name, None).await.unwrap(), CopyOutcome::There);
     assert!(matches!(
         mend_object(&from, &to, &name, None).await.unwrap(),
-        Copy::Put(_)
+        CopyOutcome::Put(_)
     ));
     assert_eq!(to.objects()[&name], stage.store.objects()[&name]);
-    assert_eq!(mend_object(&from, &to, &name, None).await.unwrap(), Copy::There);
+    assert_eq!(mend_object(&from, &to, &name, None).await.unwrap(), CopyOutcome::There);
 }
 
 #[tokio::test]
@@ -223,7 +230,7 @@ async fn two_stores_are_told_what_each_of_them_lacks() {
     let other = Memory::new();
     let compared = compare(&stage.store, &other).await.unwrap();
     let all = compared.other_lacks;
-    assert!(compared.one_lacks == Lacks::default() && compared.other_packs.is_empty());
+    assert!(compared.one_lacks == MissingObjects::default() && compared.other_packs.is_empty());
     assert!(all.packs.length(pack).is_some() && all.segments.len() == 1 && all.points.len() == 1);
     for (name, object) in stage.store.objects() {
         other.replace(&name, object);
@@ -240,12 +247,12 @@ async fn two_stores_are_told_what_each_of_them_lacks() {
 
 #[tokio::test]
 async fn packs_that_a_point_needs_are_told_once_and_are_enough_for_it() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let first = stage.back_up(1, &[1, 2, 3], None).await;
     let second = stage.back_up(2, &[1, 2, 4], Some(&first)).await;
     stage.back_up(3, &[7, 8], None).await;
     let folder = tempfile::tempdir().unwrap();
-    let mut needed = Needed::new(Arc::clone(&stage.vault), folder.path());
+    let mut needed = NeededPacks::new(Arc::clone(&stage.vault), folder.path());
     let packs = needed.by(&second).await.unwrap();
     assert_eq!(
         packs.iter().map(|pack| pack.writer.session.0).collect::<Vec<_>>(),
@@ -259,7 +266,7 @@ async fn packs_that_a_point_needs_are_told_once_and_are_enough_for_it() {
     for pack in packs {
         sources(&stage, &stores).pack(&to, pack).await.unwrap();
     }
-    let there = Stage {
+    let there = TestVault {
         store: to.clone(),
         vault: Arc::new(stage.vault.in_store(arc(&to))),
         ..stage
@@ -269,7 +276,7 @@ async fn packs_that_a_point_needs_are_told_once_and_are_enough_for_it() {
 }
 
 /// Makes a vault, and returns also what opens it.
-async fn made(store: &Memory) -> (Created, Unlock) {
+async fn made(store: &Memory) -> (CreatedVault, Unlock) {
     let spec = NewVault {
         url: String::from("memory://main"),
         region: String::new(),
@@ -281,7 +288,7 @@ async fn made(store: &Memory) -> (Created, Unlock) {
         settle: Duration::ZERO,
     };
     let unlock = Unlock::File(Key::random());
-    let mut prepared = Prepared::new(spec, VaultId::random());
+    let mut prepared = PreparedVault::new(spec, VaultId::random());
     prepared.add_slot("cluster", unlock.clone());
     (prepared.publish(store).await.unwrap(), unlock)
 }
@@ -296,8 +303,8 @@ fn claim(vault: VaultId, listed: ListedClaim) -> Claim {
     }
 }
 
-fn joining<'a>(claim: &'a Claim, keys: &'a Opened, others: &'a [Arc<dyn Backend>]) -> Joining<'a> {
-    Joining {
+fn joining<'a>(claim: &'a Claim, keys: &'a OpenedKeys, others: &'a [Arc<dyn Backend>]) -> JoinContext<'a> {
+    JoinContext {
         claim,
         keys,
         others,
@@ -384,7 +391,7 @@ async fn a_place_is_refused_that_is_taken_or_is_a_store_of_the_vault_already() {
 async fn a_whole_vault_is_copied_without_keys() {
     let (main, disk) = (Memory::new(), Memory::new());
     let (created, unlock) = made(&main).await;
-    let stage = Stage::new();
+    let stage = TestVault::new();
     // Packs of another vault are damaged ones for this one.
     let strange = stage.back_up(1, &[1], None).await.attachments[0].hint.pack;
     let object = stage.store.objects()[&names::pack(strange)].clone();
@@ -424,10 +431,10 @@ async fn what_is_moved_while_a_vault_is_listed_is_copied_too() {
         created.keys.keyring.clone(),
     );
     let vault = Arc::new(vault);
-    let with_new_index = || Stage {
+    let with_new_index = || TestVault {
         store: main.clone(),
         vault: Arc::clone(&vault),
-        ..Stage::new()
+        ..TestVault::new()
     };
     let point = with_new_index().back_up(1, &[1, 2], None).await;
     let old = point.attachments[0].hint.pack;
@@ -446,16 +453,16 @@ async fn what_is_moved_while_a_vault_is_listed_is_copied_too() {
     };
     // The packs are listed after that, and what was moved before it.
     let late = When::call(0, Fault::Slow(Duration::from_secs(2)))
-        .on(On::List)
+        .on(CallKind::List)
         .below(names::PACKS);
     let slow: Arc<dyn Backend> = Arc::new(Faulty::new(main.clone(), 1).rule(late));
     let progress = Progress::default();
     let (seeded, ()) = tokio::join!(seed(&slow, &disk, &progress), cycle);
     assert!(seeded.unwrap().is_complete && !disk.objects().contains_key(&names::pack(old)));
-    let there = Stage {
+    let there = TestVault {
         store: disk.clone(),
         vault: Arc::new(vault.in_store(arc(&disk))),
-        ..Stage::new()
+        ..TestVault::new()
     };
     there.check(&point, &[1, 2]).await;
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tresor_vocabulary::ids::SessionId;
 
-use super::{Answer, ChunkIndex, IndexSession};
+use super::{ChunkIndex, IndexSession, LookupResult};
 use crate::ids::{ChunkId, ClusterId, Location, PackId, PartId, Writer};
 
 /// Generates one test per check. The closure returns a value to keep alive, and the index.
@@ -67,7 +67,7 @@ pub fn location(part: u64, seq: u32) -> Location {
     }
 }
 
-async fn lookup(index: &dyn ChunkIndex, ids: &[ChunkId]) -> Vec<Answer> {
+async fn lookup(index: &dyn ChunkIndex, ids: &[ChunkId]) -> Vec<LookupResult> {
     index.lookup(session(1, 0), ids).await.expect("the index answers")
 }
 
@@ -88,16 +88,19 @@ async fn locate(index: &dyn ChunkIndex, ids: &[ChunkId]) -> Vec<Option<Location>
 
 /// Checks that only an insert, not a lookup, makes an id known.
 pub async fn unknown_ids_are_new_and_inserted_ones_known(index: Arc<dyn ChunkIndex>) {
-    assert_eq!(lookup(&*index, &[id(1), id(2)]).await, [Answer::New, Answer::New]);
+    assert_eq!(
+        lookup(&*index, &[id(1), id(2)]).await,
+        [LookupResult::New, LookupResult::New]
+    );
     assert_eq!(
         lookup(&*index, &[id(1)]).await,
-        [Answer::New],
+        [LookupResult::New],
         "asking alone must not make an id known"
     );
     insert(&*index, &[(id(1), location(1, 4))]).await;
     assert_eq!(
         lookup(&*index, &[id(1), id(2)]).await,
-        [Answer::Known(location(1, 4)), Answer::New]
+        [LookupResult::Known(location(1, 4)), LookupResult::New]
     );
     assert_eq!(locate(&*index, &[id(1), id(2)]).await, [Some(location(1, 4)), None]);
     assert!(index.count().await.expect("the index counts") >= 1);
@@ -109,7 +112,7 @@ pub async fn the_first_location_wins(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(2, 2)), (id(2), location(2, 2))]).await;
     assert_eq!(
         lookup(&*index, &[id(1), id(2)]).await,
-        [Answer::Known(location(1, 1)), Answer::Known(location(2, 2))]
+        [LookupResult::Known(location(1, 1)), LookupResult::Known(location(2, 2))]
     );
 }
 
@@ -117,19 +120,19 @@ pub async fn the_first_location_wins(index: Arc<dyn ChunkIndex>) {
 pub async fn a_lost_entry_is_new_until_another_location_is_inserted(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     lose(&*index, &[(id(1), location(1, 1))]).await;
-    assert_eq!(lookup(&*index, &[id(1)]).await, [Answer::New]);
+    assert_eq!(lookup(&*index, &[id(1)]).await, [LookupResult::New]);
     insert(&*index, &[(id(1), location(1, 1))]).await;
     assert_eq!(
         lookup(&*index, &[id(1)]).await,
-        [Answer::New],
+        [LookupResult::New],
         "a repeated insert must not bring back what is lost"
     );
     insert(&*index, &[(id(1), location(1, 2))]).await;
-    assert_eq!(lookup(&*index, &[id(1)]).await, [Answer::Known(location(1, 2))]);
+    assert_eq!(lookup(&*index, &[id(1)]).await, [LookupResult::Known(location(1, 2))]);
     insert(&*index, &[(id(1), location(1, 3))]).await;
     assert_eq!(
         lookup(&*index, &[id(1)]).await,
-        [Answer::Known(location(1, 2))],
+        [LookupResult::Known(location(1, 2))],
         "the replacement is good and stays"
     );
 }
@@ -153,7 +156,7 @@ pub async fn marking_another_location_lost_does_nothing(index: Arc<dyn ChunkInde
     .await;
     assert_eq!(
         lookup(&*index, &[id(1), id(2)]).await,
-        [Answer::Known(location(1, 1)), Answer::New]
+        [LookupResult::Known(location(1, 1)), LookupResult::New]
     );
 }
 
@@ -169,7 +172,7 @@ pub async fn answers_come_in_the_order_asked_also_for_repeated_ids(index: Arc<dy
     assert_eq!(locate(&*index, &ids).await, expected);
     let answers: Vec<_> = expected
         .into_iter()
-        .map(|found| found.map_or(Answer::New, Answer::Known))
+        .map(|found| found.map_or(LookupResult::New, LookupResult::Known))
         .collect();
     assert_eq!(lookup(&*index, &ids).await, answers);
 }
@@ -186,9 +189,9 @@ pub async fn ten_thousand_ids_are_answered_at_once(index: Arc<dyn ChunkIndex>) {
     assert_eq!(answers.len(), ids.len());
     for (n, answer) in (0..).zip(answers) {
         let expected = if n % 2 == 0 {
-            Answer::Known(location(n % 7, n as u32))
+            LookupResult::Known(location(n % 7, n as u32))
         } else {
-            Answer::New
+            LookupResult::New
         };
         assert_eq!(answer, expected, "id {n}");
     }
@@ -279,7 +282,7 @@ pub async fn one_of_many_concurrent_inserts_wins_for_all(index: Arc<dyn ChunkInd
             seen.push(task.await.expect("no task panics"));
         }
         let last = lookup(&*index, &ids).await;
-        assert!(last.iter().all(|answer| matches!(answer, Answer::Known(_))));
+        assert!(last.iter().all(|answer| matches!(answer, LookupResult::Known(_))));
         for answers in &seen {
             assert_eq!(*answers, last, "two sessions were told different places");
         }
@@ -294,13 +297,13 @@ pub async fn a_session_that_knows_a_list_is_answered_nothing_without_one(index: 
     insert(&*index, &[(id(1), location(1, 1))]).await;
     let later = session(2, 7);
     let answers = index.lookup(later, &[id(1)]).await.expect("the index answers");
-    assert_eq!(answers, [Answer::New], "a list may have struck the pack");
+    assert_eq!(answers, [LookupResult::New], "a list may have struck the pack");
     assert_eq!(locate(&*index, &[id(1)]).await, [Some(location(1, 1))]);
     index
         .insert(later, &[(id(1), location(1, 2))])
         .await
         .expect("the index takes entries");
-    assert_eq!(lookup(&*index, &[id(1)]).await, [Answer::Known(location(1, 2))]);
+    assert_eq!(lookup(&*index, &[id(1)]).await, [LookupResult::Known(location(1, 2))]);
 }
 
 /// Checks that lookups and inserts of another cluster fail with `Foreign`.

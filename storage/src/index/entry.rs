@@ -1,16 +1,16 @@
 //! The index's entry for one id, and the rules for changing it.
 //!
 //! The rules are pure, and every index implementation is a map with these rules.
-//! A location is **good** if the index may answer with its pack ([`super::ByList`]). These invariants hold:
+//! A location is **good** if the index may answer with its pack ([`super::ActivePackList`]). These invariants hold:
 //! 1. A good location is replaced only when it is lost.
-//! 2. A lost location gives [`Answer::New`] until another one is inserted. Inserting the same one does not repair it, since that may be a retry.
-//! 3. A location that is not good gives [`Answer::New`], too, and the next insert replaces it. Readers still find it until then.
+//! 2. A lost location gives [`LookupResult::New`] until another one is inserted. Inserting the same one does not repair it, since that may be a retry.
+//! 3. A location that is not good gives [`LookupResult::New`], too, and the next insert replaces it. Readers still find it until then.
 //! 4. If nothing changes, nothing is written. A lookup never writes.
 //! 5. A rebuild never undoes what sessions did meanwhile.
 
 use crate::ids::{ChunkId, Location, PackId, Writer};
 
-use super::Answer;
+use super::LookupResult;
 
 /// The index entry of one id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -30,10 +30,10 @@ impl Entry {
 }
 
 /// What a lookup answers. `is_good` says whether the index may answer with the entry's pack.
-pub fn answer(existing: Option<Entry>, is_good: impl Fn(PackId) -> bool) -> Answer {
+pub fn answer(existing: Option<Entry>, is_good: impl Fn(PackId) -> bool) -> LookupResult {
     match existing {
-        Some(entry) if !entry.is_lost && is_good(entry.location.pack) => Answer::Known(entry.location),
-        Some(_) | None => Answer::New,
+        Some(entry) if !entry.is_lost && is_good(entry.location.pack) => LookupResult::Known(entry.location),
+        Some(_) | None => LookupResult::New,
     }
 }
 
@@ -56,7 +56,7 @@ pub fn decide_lost(existing: Option<Entry>, location: Location) -> Option<Entry>
 
 /// One entry as a rebuild finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Found {
+pub struct RebuiltEntry {
     /// The piece's content id.
     pub id: ChunkId,
     /// Where the piece is stored.
@@ -68,7 +68,7 @@ pub struct Found {
 /// Merges an entry from a rebuild with what sessions did before or meanwhile. Compare with `existing` to know whether to write.
 ///
 /// An intact entry is inserted. A lost one marks only an entry at the same location, where a retried insert of the damaged piece may have come first.
-pub fn decide_fill(existing: Option<Entry>, found: &Found, is_good: impl Fn(PackId) -> bool) -> Entry {
+pub fn decide_fill(existing: Option<Entry>, found: &RebuiltEntry, is_good: impl Fn(PackId) -> bool) -> Entry {
     match existing {
         None => Entry {
             location: found.location,
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn lookups_answer_good_places_alone() {
-        assert_eq!(answer(None, is_good), Answer::New);
-        assert_eq!(answer(Some(entry(1, false)), is_good), Answer::Known(at(1)));
-        assert_eq!(answer(Some(entry(1, true)), is_good), Answer::New);
-        assert_eq!(answer(Some(entry(1, false)), is_struck), Answer::New);
+        assert_eq!(answer(None, is_good), LookupResult::New);
+        assert_eq!(answer(Some(entry(1, false)), is_good), LookupResult::Known(at(1)));
+        assert_eq!(answer(Some(entry(1, true)), is_good), LookupResult::New);
+        assert_eq!(answer(Some(entry(1, false)), is_struck), LookupResult::New);
     }
 
     #[test]
@@ -310,7 +310,7 @@ mod tests {
                 let was_good = counts.is_some_and(|seq: u32| !lost && !struck[seq as usize]);
                 match step {
                     Step::Lookup => {
-                        let expected = counts.filter(|_| was_good).map_or(Answer::New, |seq| Answer::Known(at(seq)));
+                        let expected = counts.filter(|_| was_good).map_or(LookupResult::New, |seq| LookupResult::Known(at(seq)));
                         prop_assert_eq!(answer(kept, is_good), expected);
                     }
                     Step::Insert(seq) => {
@@ -325,7 +325,7 @@ mod tests {
                     }
                     Step::Strike(seq) => struck[seq as usize] = true,
                     Step::Fill(seq, is_lost) => {
-                        let found = Found { id: ChunkId([0; 32]), location: at(seq), is_lost };
+                        let found = RebuiltEntry { id: ChunkId([0; 32]), location: at(seq), is_lost };
                         kept = Some(decide_fill(kept, &found, is_good));
                         if counts.is_none() {
                             (counts, lost) = (Some(seq), is_lost);

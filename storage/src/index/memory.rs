@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use async_trait::async_trait;
 
 use super::entry::{self, Entry};
-use super::{Answer, ByList, ChunkIndex, GoesBy, IndexError, IndexSession, is_preferred, may_answer};
+use super::{
+    ActivePackList, ChunkIndex, IndexError, IndexSession, LookupResult, PackListCell, is_preferred, may_answer,
+};
 use crate::ids::{ChunkId, ClusterId, Location, PackId};
 
 /// A volatile [`ChunkIndex`] with about 120 bytes per entry. It belongs to the cluster of the first session that uses it.
 #[derive(Debug, Default)]
 pub struct MemoryIndex {
     inner: Mutex<Inner>,
-    goes_by: GoesBy,
+    goes_by: PackListCell,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +49,7 @@ impl MemoryIndex {
     }
 
     /// Sets the pack list that the index uses from now on.
-    pub fn go_by(&self, list: Option<Arc<ByList>>) {
+    pub fn go_by(&self, list: Option<Arc<ActivePackList>>) {
         self.goes_by.set(list);
     }
 
@@ -69,7 +71,7 @@ impl MemoryIndex {
 
 #[async_trait]
 impl ChunkIndex for MemoryIndex {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         let mut inner = self.lock();
         inner.admit(session)?;
         let by = self.goes_by.now();
@@ -124,13 +126,13 @@ mod tests {
     use super::*;
     use crate::ids::ListId;
     use crate::index::conformance::{self, id, location, session};
-    use crate::sweep::{List, Standing};
+    use crate::sweep::{List, PackStatus};
     use tresor_vocabulary::ids::SessionId;
 
     conformance::suite!(async || ((), MemoryIndex::new()));
 
     /// A pack list of the conformance checks' cluster, with packs of session 1.
-    fn by(number: u64, standings: &[(u32, Standing)]) -> Arc<ByList> {
+    fn by(number: u64, standings: &[(u32, PackStatus)]) -> Arc<ActivePackList> {
         let mut list = List::new(ListId {
             cluster: ClusterId(0xc1),
             begin: 10,
@@ -140,7 +142,7 @@ mod tests {
             list.add(location(1, *seq).pack, *standing);
         }
         let list = Arc::new(list);
-        Arc::new(ByList { number, list })
+        Arc::new(ActivePackList { number, list })
     }
 
     #[tokio::test]
@@ -150,9 +152,12 @@ mod tests {
             .insert(session(1, 0), &[(id(1), location(1, 1)), (id(2), location(1, 2))])
             .await
             .unwrap();
-        index.go_by(Some(by(20, &[(1, Standing::Good), (2, Standing::Struck { at: 0 })])));
+        index.go_by(Some(by(
+            20,
+            &[(1, PackStatus::Good), (2, PackStatus::Struck { at: 0 })],
+        )));
         let known = index.lookup(session(21, 20), &[id(1), id(2)]).await.unwrap();
-        assert_eq!(known, [Answer::Known(location(1, 1)), Answer::New]);
+        assert_eq!(known, [LookupResult::Known(location(1, 1)), LookupResult::New]);
         assert_eq!(
             index.locate(&[id(2)]).await.unwrap(),
             [Some(location(1, 2))],
@@ -170,28 +175,37 @@ mod tests {
             .await
             .unwrap();
         let known = index.lookup(session(22, 20), &[id(1), id(2)]).await.unwrap();
-        assert_eq!(known, [Answer::Known(location(1, 1)), Answer::Known(later)]);
+        assert_eq!(known, [LookupResult::Known(location(1, 1)), LookupResult::Known(later)]);
     }
 
     #[tokio::test]
     async fn a_session_that_knows_a_newer_list_is_answered_nothing() {
         let index = MemoryIndex::new();
         index.load(&[(id(1), location(1, 1))]);
-        index.go_by(Some(by(20, &[(1, Standing::Good)])));
+        index.go_by(Some(by(20, &[(1, PackStatus::Good)])));
         assert_eq!(
             index.lookup(session(21, 20), &[id(1)]).await.unwrap(),
-            [Answer::Known(location(1, 1))]
+            [LookupResult::Known(location(1, 1))]
         );
-        assert_eq!(index.lookup(session(31, 30), &[id(1)]).await.unwrap(), [Answer::New]);
+        assert_eq!(
+            index.lookup(session(31, 30), &[id(1)]).await.unwrap(),
+            [LookupResult::New]
+        );
         // A pack that the list lacks arrived late.
         index.go_by(Some(by(30, &[])));
-        assert_eq!(index.lookup(session(31, 30), &[id(1)]).await.unwrap(), [Answer::New]);
+        assert_eq!(
+            index.lookup(session(31, 30), &[id(1)]).await.unwrap(),
+            [LookupResult::New]
+        );
     }
 
     #[tokio::test]
     async fn a_rebuild_prefers_good_packs_to_struck_ones() {
         let index = MemoryIndex::new();
-        index.go_by(Some(by(20, &[(1, Standing::Struck { at: 5 }), (2, Standing::Good)])));
+        index.go_by(Some(by(
+            20,
+            &[(1, PackStatus::Struck { at: 5 }), (2, PackStatus::Good)],
+        )));
         index.load(&[(id(1), location(1, 1))]);
         index.load(&[(id(1), location(1, 2))]);
         index.load(&[(id(1), location(1, 1))]);

@@ -3,7 +3,7 @@
 //! It is only a cache of what the stores contain. Losing it costs a rebuild or duplicates.
 //! Workers that share an index by slots use the same interface, so it has sessions.
 //!
-//! Garbage collection writes a pack list ([`ByList`]). An index answers only with packs that the list calls good.
+//! Garbage collection writes a pack list ([`ActivePackList`]). An index answers only with packs that the list calls good.
 //! So entries of deleted packs need no removal, and garbage collection never writes to an index.
 //!
 //! Read the interface below, then the rules (`entry`), then the maps (`memory`, `rocks`). `segment` and `checkpoint`
@@ -20,7 +20,7 @@ pub(crate) mod runs;
 pub mod segment;
 pub mod slot;
 
-pub use entry::{Entry, Found};
+pub use entry::{Entry, RebuiltEntry};
 pub use memory::MemoryIndex;
 #[cfg(feature = "rocks")]
 pub use rocks::{RocksIndex, SlotRow, Stamp};
@@ -48,14 +48,14 @@ pub struct IndexSession {
 
 /// The pack list that an index uses.
 #[derive(Debug, Clone)]
-pub struct ByList {
+pub struct ActivePackList {
     /// The index of the log entry that reported or adopted the list. It only grows.
     pub number: u64,
     /// The states of the packs.
     pub list: Arc<List>,
 }
 
-impl ByList {
+impl ActivePackList {
     /// Whether an index may answer a session with a pack.
     ///
     /// ◆ The list must call the pack good, and be no older than the newest list when the session opened.
@@ -68,20 +68,20 @@ impl ByList {
 
 /// An index's current pack list. Without a list every pack is good, but only for sessions that know of no list.
 #[derive(Debug, Default)]
-struct GoesBy(RwLock<Option<Arc<ByList>>>);
+struct PackListCell(RwLock<Option<Arc<ActivePackList>>>);
 
-impl GoesBy {
-    fn set(&self, list: Option<Arc<ByList>>) {
+impl PackListCell {
+    fn set(&self, list: Option<Arc<ActivePackList>>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = list;
     }
 
-    fn now(&self) -> Option<Arc<ByList>> {
+    fn now(&self) -> Option<Arc<ActivePackList>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 /// Whether an index with this pack list may answer a session with a pack.
-fn may_answer(by: Option<&ByList>, session: &IndexSession, pack: PackId) -> bool {
+fn may_answer(by: Option<&ActivePackList>, session: &IndexSession, pack: PackId) -> bool {
     match by {
         Some(by) => by.answers(session, pack),
         None => session.start_epoch == 0 || !holds(Rule::Newer),
@@ -89,13 +89,13 @@ fn may_answer(by: Option<&ByList>, session: &IndexSession, pack: PackId) -> bool
 }
 
 /// Whether a rebuild prefers this pack. Condemned and gone packs are useless to writers.
-fn is_preferred(by: Option<&ByList>, pack: PackId) -> bool {
+fn is_preferred(by: Option<&ActivePackList>, pack: PackId) -> bool {
     by.is_none_or(|by| by.list.is_good(pack))
 }
 
 /// The result of looking up one id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum LookupResult {
     /// The vault has no reliable copy: store the piece.
     New,
     /// Another open session is storing the piece now: defer it, then ask again.
@@ -152,10 +152,10 @@ impl IndexError {
 /// The chunk index of one vault.
 #[async_trait]
 pub trait ChunkIndex: Send + Sync + 'static {
-    /// Answers for each id, in order. Accepts any number of ids. Callers that write treat an error as [`Answer::New`].
+    /// Answers for each id, in order. Accepts any number of ids. Callers that write treat an error as [`LookupResult::New`].
     ///
-    /// ◆ It answers `Known` only with packs that are good in a pack list no older than the session's ([`ByList::answers`]).
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError>;
+    /// ◆ It answers `Known` only with packs that are good in a pack list no older than the session's ([`ActivePackList::answers`]).
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError>;
 
     /// Records the locations of pieces whose pack is already durable. The entries are durable when this returns.
     ///

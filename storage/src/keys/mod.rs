@@ -17,11 +17,11 @@ pub use file::{KeyFile, create_secret};
 pub use keyring::{Generation, GenerationKeys, Key, Keyring};
 pub use kit::RecoveryKit;
 pub use opening::{
-    Change, Draft, Ignored, Opened, RevisionObject, Stamp, first_revision, names_slot_kind, open_revisions,
+    Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, names_slot_kind, open_revisions,
 };
 pub use revision::{ObjectHash, Revision};
 pub use slot::{Grant, KeySlotInfo, KeySlotKind, NewKeySlot, SLOT_NAME_MAX};
-pub use unlock::{PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, Stretched, Unlock};
+pub use unlock::{PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, StretchedPassphrase, Unlock};
 
 use tresor_vocabulary::failure::Kind;
 

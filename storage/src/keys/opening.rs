@@ -25,7 +25,7 @@ pub struct RevisionObject {
 
 /// A revision that was ignored, with the reason for alerts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ignored {
+pub struct IgnoredRevision {
     /// The name of the revision's object.
     pub name: String,
     /// What is wrong with it.
@@ -34,7 +34,7 @@ pub struct Ignored {
 
 /// A vault's keys, opened.
 #[derive(Debug, Clone)]
-pub struct Opened {
+pub struct OpenedKeys {
     /// The keys that the slot grants, merged from all valid revisions.
     pub keyring: Keyring,
     /// The current revision: the valid one with the highest rank.
@@ -44,7 +44,7 @@ pub struct Opened {
     /// The slot that was opened.
     pub slot: String,
     /// Objects that are unreadable or invalid.
-    pub ignored: Vec<Ignored>,
+    pub ignored: Vec<IgnoredRevision>,
     /// Revisions that the same secret opens but that name another header. They come from an attempt to create a vault with the same
     /// id, which lost the race. They may be deleted, because their header can never be written.
     pub strays: Vec<String>,
@@ -147,13 +147,13 @@ pub fn open_revisions(
     header_hash: Option<&ObjectHash>,
     objects: &[RevisionObject],
     unlock: &Unlock,
-) -> Result<Opened, KeyError> {
+) -> Result<OpenedKeys, KeyError> {
     let mut ignored = Vec::new();
     let mut decoded = Vec::new();
     for object in objects.iter().take(KEY_REVISIONS_MAX) {
         match Decoded::read(vault, &object.name, &object.bytes) {
             Ok(revision) => decoded.push(revision),
-            Err(why) => ignored.push(Ignored {
+            Err(why) => ignored.push(IgnoredRevision {
                 name: object.name.clone(),
                 why,
             }),
@@ -175,7 +175,7 @@ pub fn open_revisions(
                 // Each secret opens the keys of one vault, as the anchors prove. Two passphrase slots have different secrets.
                 if opened.first().is_some_and(|(_, best)| best.ring.id != slot.ring.id) {
                     let why = FormatError::Authentication("anchor of the key slot");
-                    ignored.push(Ignored {
+                    ignored.push(IgnoredRevision {
                         name: decoded.revision.object_name(),
                         why,
                     });
@@ -184,7 +184,7 @@ pub fn open_revisions(
                 }
             }
             Ok(None) => unfit.push(decoded),
-            Err(why) => ignored.push(Ignored {
+            Err(why) => ignored.push(IgnoredRevision {
                 name: decoded.revision.object_name(),
                 why,
             }),
@@ -203,7 +203,7 @@ pub fn open_revisions(
         name: slot,
         secret,
     } = of_best;
-    ignored.extend(strays.iter().map(|revision| Ignored {
+    ignored.extend(strays.iter().map(|revision| IgnoredRevision {
         name: revision.object_name(),
         why: FormatError::Mismatch(
             "header hash of the key revision",
@@ -234,13 +234,13 @@ pub fn open_revisions(
                     other.revision.number,
                 ));
             }
-            Err(why) => ignored.push(Ignored {
+            Err(why) => ignored.push(IgnoredRevision {
                 name: other.revision.object_name(),
                 why,
             }),
         }
     }
-    Ok(Opened {
+    Ok(OpenedKeys {
         keyring,
         revision: best.revision,
         hash: best.hash,
@@ -254,7 +254,7 @@ pub fn open_revisions(
     })
 }
 
-impl Opened {
+impl OpenedKeys {
     /// The kind of credential that opened the keys, for messages.
     pub fn opened_with(&self) -> &'static str {
         self.unlock
@@ -377,7 +377,7 @@ impl Revision {
 
 impl Draft {
     /// Opens an object that was read back from a store, and compares its keys with the expected ones. Runs Argon2id for a passphrase.
-    pub fn check_read_back(&self, bytes: &Bytes, unlock: &Unlock) -> Result<Opened, KeyError> {
+    pub fn check_read_back(&self, bytes: &Bytes, unlock: &Unlock) -> Result<OpenedKeys, KeyError> {
         let object = RevisionObject {
             name: self.object.name.clone(),
             bytes: bytes.clone(),
@@ -421,7 +421,7 @@ fn open_one(vault: VaultId, decoded: &Decoded, secrets: &mut Secrets<'_>) -> Res
     Ok(None)
 }
 
-fn nothing_opened(vault: VaultId, unlock: &Unlock, none_unfit: bool, ignored: &[Ignored]) -> KeyError {
+fn nothing_opened(vault: VaultId, unlock: &Unlock, none_unfit: bool, ignored: &[IgnoredRevision]) -> KeyError {
     // If a complete revision exists but none of its slots fits, the secret is wrong. Otherwise report the first damage.
     match ignored.iter().find(|i| !matches!(i.why, FormatError::Mismatch(..))) {
         Some(first) if none_unfit => KeyError::Revisions(vault.to_string(), first.name.clone(), first.why.clone()),

@@ -48,7 +48,7 @@ fn first(slots: &[NewKeySlot]) -> Draft {
     first_revision(VAULT, HEADER, &stamp(1, 5), Keyring::generate(), slots).unwrap()
 }
 
-fn open(objects: &[&Draft], unlock: &Unlock) -> Result<Opened, KeyError> {
+fn open(objects: &[&Draft], unlock: &Unlock) -> Result<OpenedKeys, KeyError> {
     let objects: Vec<RevisionObject> = objects.iter().map(|d| d.object.clone()).collect();
     open_revisions(VAULT, Some(&HEADER), &objects, unlock)
 }
@@ -258,7 +258,7 @@ fn slots_are_added_and_removed_by_name_within_the_rules() {
     let (host, ops) = (file(), passphrase("correct horse"));
     let one = first(&[slot("host", &host)]);
     let opened = open(&[&one], &host).unwrap();
-    let change = |opened: &Opened, change: Change| opened.change(&stamp(1, 5), &change);
+    let change = |opened: &OpenedKeys, change: Change| opened.change(&stamp(1, 5), &change);
     let remove = |name: &str| Change::Remove {
         slot: name.to_owned(),
         compromised: false,

@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{VaultId, random_bytes};
 use super::keyring::{Generation, GenerationKeys, Key, Keyring};
 use super::recipient::{Context, Pair, Public, kek_for};
 use super::unlock::{Opener, PassphraseCost, Secrets, check_passphrase};
-use super::wrap::{Place, Purpose, Wrapped, unwrap, wrap};
+use super::wrap::{KeyBinding, Purpose, Wrapped, unwrap, wrap};
 use super::{KeyError, Unlock};
 use crate::bounds::SHORT_TEXT_MAX;
 use crate::error::FormatError;
@@ -213,7 +213,7 @@ impl KeySlot {
             let key = of(ring, purpose, generation).ok_or(KeyError::NotAllowed("change keys"))?;
             Ok(wrap(
                 &kek,
-                Place {
+                KeyBinding {
                     vault,
                     slot: self.id,
                     purpose,
@@ -247,7 +247,7 @@ impl SealedKeySlot {
         let (mut id, mut cut) = (None, None);
         let (mut meta, mut data) = (BTreeMap::new(), BTreeMap::new());
         for wrapped in &self.keys {
-            let place = Place {
+            let place = KeyBinding {
                 vault,
                 slot: slot.id,
                 purpose: wrapped.purpose,

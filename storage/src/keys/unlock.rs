@@ -36,8 +36,8 @@ pub enum Unlock {
     /// The secret of a recovery kit.
     Kit(Key),
     /// A passphrase after key stretching. It creates and opens that passphrase's slot without running Argon2id again.
-    Stretched(Stretched),
-    /// The secret of any slot, from [`Opened::secret`](super::Opened::secret). It reopens the slot without the passphrase or Argon2id.
+    Stretched(StretchedPassphrase),
+    /// The secret of any slot, from [`Opened::secret`](super::OpenedKeys::secret). It reopens the slot without the passphrase or Argon2id.
     Slot(Key),
 }
 
@@ -61,7 +61,7 @@ impl fmt::Debug for Unlock {
 
 /// The secret derived from a passphrase, with its parameters. Creating the slot needs only this, not the passphrase.
 #[derive(Debug, Clone)]
-pub struct Stretched {
+pub struct StretchedPassphrase {
     /// The output of Argon2id.
     pub key: Key,
     /// The slot's random salt.
@@ -70,7 +70,7 @@ pub struct Stretched {
     pub cost: PassphraseCost,
 }
 
-impl Stretched {
+impl StretchedPassphrase {
     /// Checks a new passphrase, and stretches it with Argon2id. Have the user type it twice, because nothing else detects a typing error.
     pub fn new(passphrase: &str, cost: PassphraseCost) -> Result<Self, KeyError> {
         check_passphrase(passphrase)?;

@@ -36,7 +36,7 @@ impl Purpose {
 
 /// The context that a wrapped key is bound to through its associated data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct KeyBinding {
     pub(super) vault: VaultId,
     pub(super) slot: [u8; 16],
     pub(super) purpose: Purpose,
@@ -44,7 +44,7 @@ pub(super) struct Place {
     pub(super) generation: Option<Generation>,
 }
 
-impl Place {
+impl KeyBinding {
     fn associated_data(&self) -> Vec<u8> {
         let mut data = Vec::with_capacity(64);
         data.extend_from_slice(b"tresor key v1");
@@ -95,7 +95,7 @@ fn cipher(kek: &Key) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, kek.expose()).expect("AES-256 takes 32 bytes"))
 }
 
-pub(super) fn wrap(kek: &Key, place: Place, key: &Key) -> Wrapped {
+pub(super) fn wrap(kek: &Key, place: KeyBinding, key: &Key) -> Wrapped {
     let nonce: [u8; NONCE_LEN] = random_bytes();
     let mut sealed = [0; SEALED_LEN];
     let (text, tag_place) = sealed.split_at_mut(32);
@@ -118,7 +118,7 @@ pub(super) fn wrap(kek: &Key, place: Place, key: &Key) -> Wrapped {
 
 /// Decrypts a key that was wrapped for exactly this `place`.
 /// The slot's public key already proves that `kek` is right, so [`FormatError::Authentication`] at a slot means damage.
-pub(super) fn unwrap(kek: &Key, place: Place, wrapped: &Wrapped) -> Result<Key, FormatError> {
+pub(super) fn unwrap(kek: &Key, place: KeyBinding, wrapped: &Wrapped) -> Result<Key, FormatError> {
     let mut buffer = Zeroizing::new(wrapped.sealed);
     let plain = cipher(kek)
         .open_in_place(
@@ -137,8 +137,8 @@ pub(super) fn unwrap(kek: &Key, place: Place, wrapped: &Wrapped) -> Result<Key, 
 mod tests {
     use super::*;
 
-    fn place() -> Place {
-        Place {
+    fn place() -> KeyBinding {
+        KeyBinding {
             vault: VaultId([1; 16]),
             slot: [2; 16],
             purpose: Purpose::Data,
@@ -152,23 +152,23 @@ mod tests {
         let wrapped = wrap(&kek, place(), &key);
         assert!(unwrap(&kek, place(), &wrapped).unwrap() == key);
         let others = [
-            Place {
+            KeyBinding {
                 vault: VaultId([9; 16]),
                 ..place()
             },
-            Place {
+            KeyBinding {
                 slot: [9; 16],
                 ..place()
             },
-            Place {
+            KeyBinding {
                 purpose: Purpose::Meta,
                 ..place()
             },
-            Place {
+            KeyBinding {
                 generation: Some(Generation(4)),
                 ..place()
             },
-            Place {
+            KeyBinding {
                 generation: None,
                 ..place()
             },

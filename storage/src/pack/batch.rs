@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::BytesMut;
 
-use crate::seal::{Laid, ObjectSeal};
+use crate::seal::{ObjectSeal, PendingFrame};
 
 /// Consecutive frames of a pack that are not encrypted yet. The pack cannot be finished without them.
 #[must_use]
@@ -16,7 +16,7 @@ pub struct Batch {
     /// The batch's offset in the pack.
     pub(super) offset: usize,
     pub(super) bytes: BytesMut,
-    pub(super) frames: Vec<Laid>,
+    pub(super) frames: Vec<PendingFrame>,
     pub(super) pack: Arc<Sealing>,
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use crate::buffers::Pool;
     use crate::ids::{ChunkId, ClusterId, PackId, PartId, Writer};
     use crate::keys::Keyring;
-    use crate::pack::{PACK_ROOM, PackBuilder, PackKeys, PackShape, PiecesBuilder, Placed};
+    use crate::pack::{PACK_ROOM, PackBuilder, PackKeys, PackShape, PiecesBuilder, PlacedFrame};
     use crate::seal::{Codec, Compressed, FrameKind};
     use crate::vault::open_pieces;
 
@@ -94,7 +94,7 @@ mod tests {
     }
 
     /// Frame `n` has one chunk, which repeats that byte and is not compressed.
-    fn fill(keyring: &Keyring, buffer: BytesMut) -> (PackBuilder, Vec<Placed>, Vec<Batch>) {
+    fn fill(keyring: &Keyring, buffer: BytesMut) -> (PackBuilder, Vec<PlacedFrame>, Vec<Batch>) {
         let mut builder = PackBuilder::in_buffer(keyring, VAULT, pack(), buffer).unwrap();
         let (mut places, mut batches) = (Vec::new(), Vec::new());
         for n in 0..FRAMES {

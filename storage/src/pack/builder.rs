@@ -13,7 +13,9 @@ use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, PACK_CHUNKS_MAX, PACK_FRAMES_MAX, PA
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
 use crate::keys::Keyring;
-use crate::seal::{Compressed, FRAME_OVERHEAD, FrameKind, Laid, ObjectHeader, ObjectKind, ObjectSeal, compress};
+use crate::seal::{
+    Compressed, FRAME_OVERHEAD, FrameKind, ObjectHeader, ObjectKind, ObjectSeal, PendingFrame, compress,
+};
 use crate::vault::names;
 
 /// Buffer capacity for a pack: the target size, the frame that crosses it, and the footer.
@@ -23,7 +25,7 @@ const BATCH_MIN: usize = 1 << 20;
 
 /// The location of a frame that was added to a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Placed {
+pub struct PlacedFrame {
     /// The pack that holds the frame.
     pub pack: PackId,
     /// The frame's offset in the pack, bytes.
@@ -32,7 +34,7 @@ pub struct Placed {
     pub length: u32,
 }
 
-impl Placed {
+impl PlacedFrame {
     /// The location of a piece of the frame.
     pub fn at(self, place: u32) -> Location {
         Location {
@@ -70,7 +72,7 @@ pub struct PackBuilder {
     offset: usize,
     /// The rest of the buffer, with the frames of the next batch.
     rest: BytesMut,
-    laid: Vec<Laid>,
+    laid: Vec<PendingFrame>,
     chunks: usize,
     footer: Footer,
 }
@@ -128,7 +130,7 @@ impl PackBuilder {
         table: &PiecesBuilder,
         ids: &[ChunkId],
         coded: &Compressed,
-    ) -> Result<Placed> {
+    ) -> Result<PlacedFrame> {
         assert!(!self.is_full_for(ids.len()), "the caller asks first");
         assert_eq!(table.count(), ids.len(), "one id for each piece");
         assert!(
@@ -136,7 +138,7 @@ impl PackBuilder {
             "frames are bounded"
         );
         let (offset, length) = self.lay(kind, coded)?;
-        let placed = Placed {
+        let placed = PlacedFrame {
             pack: self.id,
             offset,
             length,

@@ -14,7 +14,7 @@ mod read;
 mod trailer;
 
 pub use batch::Batch;
-pub use builder::{FinishedPack, PACK_ROOM, PackBuilder, Placed};
+pub use builder::{FinishedPack, PACK_ROOM, PackBuilder, PlacedFrame};
 pub use footer::{Footer, FooterFrame};
 pub use pieces::{Pieces, PiecesBuilder};
 pub use read::{PackKeys, PackShape, read_footer, scan_frames};

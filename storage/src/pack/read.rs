@@ -7,7 +7,7 @@ use super::footer::Footer;
 use super::trailer::{TRAILER, Trailer};
 use crate::backend::Backend;
 use crate::bounds::{FOOTER_PLAIN_MAX, PACK_MAX};
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::PackId;
 use crate::keys::Keyring;
 use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind, OBJECT_HEADER, ObjectHeader, ObjectKind, ObjectSeal};

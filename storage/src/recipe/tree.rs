@@ -13,7 +13,7 @@ use super::node::{Child, Node};
 use super::root::Root;
 use crate::bounds::{GRAIN, NODE_CHILDREN, SEGMENT};
 use crate::chunk::IdKeys;
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::{ChunkId, Location};
 
 /// Nodes cached per tree. A walk in disk order needs one per level, and parallel walks a few more.
@@ -22,7 +22,7 @@ const NODES_KEPT: usize = 32;
 const NODES_AT_ONCE: u64 = NODES_KEPT as u64 / 2;
 
 /// The level of a node, and its index there.
-type Place = (u8, u64);
+type NodePosition = (u8, u64);
 
 /// Gives the bytes of recipe nodes.
 #[async_trait]
@@ -42,7 +42,7 @@ pub struct Tree {
     keys: IdKeys,
     source: Arc<dyn NodeSource>,
     /// The node that was used last comes first.
-    kept: Mutex<VecDeque<(Place, Arc<Node>)>>,
+    kept: Mutex<VecDeque<(NodePosition, Arc<Node>)>>,
 }
 
 impl Tree {
@@ -85,7 +85,7 @@ impl Tree {
         }
     }
 
-    fn kept_node(&self, wanted: Place) -> Option<Arc<Node>> {
+    fn kept_node(&self, wanted: NodePosition) -> Option<Arc<Node>> {
         let mut kept = self.kept.lock().expect("no panic while held");
         let at = kept.iter().position(|(place, _)| *place == wanted)?;
         let (place, node) = kept.remove(at)?;

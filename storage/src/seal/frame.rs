@@ -191,7 +191,7 @@ impl FrameHeader {
 
 /// A frame that was copied into a buffer, and is not encrypted yet.
 #[must_use]
-pub(crate) struct Laid {
+pub(crate) struct PendingFrame {
     header: FrameHeader,
     start: usize,
 }
@@ -271,7 +271,13 @@ impl ObjectSeal {
     }
 
     /// The first half of [`seal_onto`](Self::seal_onto): appends the compressed bytes, with space for header and tag.
-    pub(crate) fn lay(&self, kind: FrameKind, number: u32, coded: &Compressed, buffer: &mut BytesMut) -> Result<Laid> {
+    pub(crate) fn lay(
+        &self,
+        kind: FrameKind,
+        number: u32,
+        coded: &Compressed,
+        buffer: &mut BytesMut,
+    ) -> Result<PendingFrame> {
         assert!(
             coded.plain_length as usize <= kind.plain_max(),
             "frames are bounded before they are sealed"
@@ -289,13 +295,13 @@ impl ObjectSeal {
         buffer.extend_from_slice(&[0; FRAME_HEADER]);
         buffer.extend_from_slice(&coded.bytes);
         buffer.extend_from_slice(&[0; TAG]);
-        Ok(Laid { header, start })
+        Ok(PendingFrame { header, start })
     }
 
     /// The second half: encrypts the frame in place, in the buffer that `lay` appended it to.
     #[expect(clippy::needless_pass_by_value, reason = "encrypting twice would decrypt")]
-    pub(crate) fn encrypt(&self, laid: Laid, buffer: &mut [u8]) {
-        let Laid { header, start } = laid;
+    pub(crate) fn encrypt(&self, laid: PendingFrame, buffer: &mut [u8]) {
+        let PendingFrame { header, start } = laid;
         let key = self.key(header.kind).expect("it was there when the frame was laid");
         let (head, sealed) = buffer[start..start + header.length()].split_at_mut(FRAME_HEADER);
         let (coded, room) = sealed.split_at_mut(sealed.len() - TAG);

@@ -8,7 +8,7 @@ mod header;
 mod object;
 
 pub use compress::{Codec, Compressed, compress, compress_into, compressed_room};
-pub(crate) use frame::Laid;
+pub(crate) use frame::PendingFrame;
 pub use frame::{FRAME_HEADER, FRAME_OVERHEAD, FrameHeader, FrameKind, ObjectSeal};
 pub use header::{OBJECT_HEADER, ObjectHeader, ObjectKind};
 pub use object::{open_object, seal_object};

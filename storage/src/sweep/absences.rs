@@ -14,9 +14,9 @@ const LISTINGS_MAX: u32 = 3;
 
 /// The newest pack lists in a store. Several attempts at a garbage collection run may each have written one.
 #[derive(Debug, Default)]
-pub struct Absences(BTreeMap<ListId, List>);
+pub struct ExpectedAbsences(BTreeMap<ListId, List>);
 
-impl Absences {
+impl ExpectedAbsences {
     /// Reads the newest pack lists of a store.
     pub async fn read(vault: &Vault) -> Result<Self> {
         let mut absences = Self::default();
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
     use crate::backend::Backend as _;
     use crate::ids::{ClusterId, PartId, Writer};
-    use crate::sweep::stage::{CLUSTER, Stage};
-    use crate::sweep::{Standing, put_list};
+    use crate::sweep::test_vault::{CLUSTER, TestVault};
+    use crate::sweep::{PackStatus, put_list};
     use crate::vault::claim::ListedClaim;
 
     fn id(cluster: ClusterId, begin: u64, session: u64) -> ListId {
@@ -92,15 +92,15 @@ mod tests {
 
     #[tokio::test]
     async fn the_newest_list_of_the_newest_holder_explains() {
-        let stage = Stage::new();
+        let stage = TestVault::new();
         let vault = &stage.vault;
         let pack = |seq| PackId::new(Writer::new(CLUSTER, SessionId(5), PartId(1)), seq);
-        let mut absences = Absences::read(vault).await.unwrap();
+        let mut absences = ExpectedAbsences::read(vault).await.unwrap();
         assert!(!absences.explain(pack(0)), "nothing was ever let go");
         let put = async |id, good: &[u32]| {
             let mut list = List::new(id);
             list.former.insert(CLUSTER);
-            good.iter().for_each(|seq| list.add(pack(*seq), Standing::Good));
+            good.iter().for_each(|seq| list.add(pack(*seq), PackStatus::Good));
             put_list(vault, &list).await.unwrap();
         };
         put(id(CLUSTER, 10, 11), &[0]).await;

@@ -16,7 +16,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{finished, put, read};
 use crate::catalogue::StatePart;
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{ClusterId, ListId, PackId, Writer};
 use crate::index::runs::{Runs, take, take_u32, take_u64};
 use crate::seal::ObjectKind;
@@ -31,7 +31,7 @@ const PARTS_MAX: usize = 256;
 
 /// The status of a pack in a pack list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum PackStatus {
     /// Indexes may answer with it.
     Good,
     /// Condemned: indexes hide it from all sessions that open afterwards. Readers still follow hints into it.
@@ -92,11 +92,11 @@ impl List {
     }
 
     /// Adds a pack. Panics unless each writer's packs come in ascending order, because a pack might otherwise get two statuses.
-    pub fn add(&mut self, pack: PackId, standing: Standing) {
+    pub fn add(&mut self, pack: PackId, standing: PackStatus) {
         let set = match standing {
-            Standing::Good => &mut self.good,
-            Standing::Struck { at } => self.struck.entry(at).or_default(),
-            Standing::Gone => &mut self.gone,
+            PackStatus::Good => &mut self.good,
+            PackStatus::Struck { at } => self.struck.entry(at).or_default(),
+            PackStatus::Gone => &mut self.gone,
         };
         assert!(set.push(pack), "packs are added in their order");
     }
@@ -120,24 +120,24 @@ impl List {
     ///
     /// ◆ An unlisted pack whose session had ended at Begin counts as condemned by this list. It arrived after the store was listed, so the marks of
     /// this run and the next one do not protect data that relies on it.
-    pub fn standing(&self, pack: PackId) -> Standing {
+    pub fn standing(&self, pack: PackId) -> PackStatus {
         if self.good.contains(pack) {
-            return Standing::Good;
+            return PackStatus::Good;
         }
         if self.gone.contains(pack) {
-            return Standing::Gone;
+            return PackStatus::Gone;
         }
         let strike = self.struck.iter().find(|(_, packs)| packs.contains(pack));
         match strike {
-            Some((at, _)) => Standing::Struck { at: *at },
-            None if self.had_ended(pack.writer) => Standing::Struck { at: 0 },
-            None => Standing::Good,
+            Some((at, _)) => PackStatus::Struck { at: *at },
+            None if self.had_ended(pack.writer) => PackStatus::Struck { at: 0 },
+            None => PackStatus::Good,
         }
     }
 
     /// Whether indexes may answer with a pack.
     pub fn is_good(&self, pack: PackId) -> bool {
-        self.standing(pack) == Standing::Good || (!self.has(pack) && !holds(Rule::Absent))
+        self.standing(pack) == PackStatus::Good || (!self.has(pack) && !holds(Rule::Absent))
     }
 
     /// The log index at which a pack was condemned, if it was. `counted` is the log index at which this list took effect, or was taken over.
@@ -145,9 +145,9 @@ impl List {
     /// ◆ Positions in another cluster's log mean nothing in the log of `reader`. But all these condemnations happened before it took the list over.
     pub fn struck_at(&self, pack: PackId, counted: u64, reader: ClusterId) -> Option<u64> {
         match self.standing(pack) {
-            Standing::Struck { at } if at != 0 && reader == self.id.cluster => Some(at),
-            Standing::Struck { .. } => Some(counted),
-            Standing::Good | Standing::Gone => None,
+            PackStatus::Struck { at } if at != 0 && reader == self.id.cluster => Some(at),
+            PackStatus::Struck { .. } => Some(counted),
+            PackStatus::Good | PackStatus::Gone => None,
         }
     }
 
@@ -386,10 +386,10 @@ mod tests {
         list.former.insert(ClusterId(3));
         list.points.insert(PointId([5; 16]));
         for (seq, standing) in [
-            (0, Standing::Good),
-            (1, Standing::Struck { at: 40 }),
-            (2, Standing::Struck { at: 0 }),
-            (3, Standing::Gone),
+            (0, PackStatus::Good),
+            (1, PackStatus::Struck { at: 40 }),
+            (2, PackStatus::Struck { at: 0 }),
+            (3, PackStatus::Gone),
         ] {
             list.add(pack(7, 50, seq), standing);
         }
@@ -401,10 +401,10 @@ mod tests {
     #[test]
     fn packs_stand_as_they_were_added() {
         let list = list();
-        assert_eq!(list.standing(pack(7, 50, 0)), Standing::Good);
-        assert_eq!(list.standing(pack(7, 50, 1)), Standing::Struck { at: 40 });
-        assert_eq!(list.standing(pack(7, 50, 2)), Standing::Struck { at: 0 });
-        assert_eq!(list.standing(pack(7, 50, 3)), Standing::Gone);
+        assert_eq!(list.standing(pack(7, 50, 0)), PackStatus::Good);
+        assert_eq!(list.standing(pack(7, 50, 1)), PackStatus::Struck { at: 40 });
+        assert_eq!(list.standing(pack(7, 50, 2)), PackStatus::Struck { at: 0 });
+        assert_eq!(list.standing(pack(7, 50, 3)), PackStatus::Gone);
         assert_eq!(
             list.struck().map(|(at, pack)| (at, pack.seq)).collect::<Vec<_>>(),
             [(0, 2), (40, 1)]
@@ -420,14 +420,14 @@ mod tests {
     fn a_pack_that_it_lacks_is_struck_unless_its_session_lasted_beyond_begin() {
         let list = list();
         for (absent, standing) in [
-            (pack(7, 50, 4), Standing::Struck { at: 0 }),
-            (pack(7, 90, 0), Standing::Good),
-            (pack(7, 101, 0), Standing::Good),
-            (pack(3, 900, 0), Standing::Struck { at: 0 }),
-            (pack(8, 1, 0), Standing::Good),
+            (pack(7, 50, 4), PackStatus::Struck { at: 0 }),
+            (pack(7, 90, 0), PackStatus::Good),
+            (pack(7, 101, 0), PackStatus::Good),
+            (pack(3, 900, 0), PackStatus::Struck { at: 0 }),
+            (pack(8, 1, 0), PackStatus::Good),
         ] {
             assert_eq!(list.standing(absent), standing, "{absent}");
-            assert_eq!(list.explains_absence(absent), standing != Standing::Good, "{absent}");
+            assert_eq!(list.explains_absence(absent), standing != PackStatus::Good, "{absent}");
         }
         assert!(!list.explains_absence(pack(7, 50, 0)), "it is lost");
         assert!(!list.explains_absence(pack(7, 50, 1)), "readers may still need it");
@@ -449,8 +449,8 @@ mod tests {
     fn what_a_returned_list_calls_gone_is_struck_by_it() {
         let returned = list().returned();
         assert_eq!(returned.gone().count(), 0);
-        assert_eq!(returned.standing(pack(7, 50, 3)), Standing::Struck { at: 0 });
-        assert_eq!(returned.standing(pack(7, 50, 1)), Standing::Struck { at: 40 });
+        assert_eq!(returned.standing(pack(7, 50, 3)), PackStatus::Struck { at: 0 });
+        assert_eq!(returned.standing(pack(7, 50, 1)), PackStatus::Struck { at: 40 });
         assert_eq!(returned.struck_at(pack(7, 50, 3), 70, ClusterId(7)), Some(70));
         let none = List::new(ID);
         assert_eq!(none.clone().returned(), none);
@@ -481,9 +481,9 @@ mod tests {
             list.points = points.into_iter().map(PointId).collect();
             for ((session, seq), (what, is_forgotten)) in packs {
                 let standing = match what {
-                    0 => Standing::Good,
-                    1 => Standing::Gone,
-                    at => Standing::Struck { at: at - 2 },
+                    0 => PackStatus::Good,
+                    1 => PackStatus::Gone,
+                    at => PackStatus::Struck { at: at - 2 },
                 };
                 list.add(pack(7, session, seq), standing);
                 if is_forgotten {

@@ -11,10 +11,10 @@ use futures::{StreamExt, stream};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::MovedPlaces;
-use super::marked::{Marked, NEEDED};
+use super::RelocationResolver;
+use super::marked::{MarkSet, NEEDED};
 use crate::bounds::{CHUNK_GRAINS_MAX, GRAIN, INDEX_BATCH};
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::manifest::{Attachment, Manifest};
@@ -45,10 +45,10 @@ pub struct MarkOptions {
 /// Marks the live data of points.
 pub struct Marker {
     index: Arc<dyn ChunkIndex>,
-    moves: Arc<MovedPlaces>,
+    moves: Arc<RelocationResolver>,
     options: MarkOptions,
     reader: VaultReader,
-    marked: Marked,
+    marked: MarkSet,
     /// A walk began and did not finish, so the marks are incomplete.
     is_torn: bool,
 }
@@ -87,12 +87,17 @@ struct Walk {
 
 impl Marker {
     /// Creates a marker without marks. `moves` must know all objects of `moved/` that existed after Begin.
-    pub fn new(vault: Arc<Vault>, index: Arc<dyn ChunkIndex>, moves: Arc<MovedPlaces>, options: MarkOptions) -> Self {
+    pub fn new(
+        vault: Arc<Vault>,
+        index: Arc<dyn ChunkIndex>,
+        moves: Arc<RelocationResolver>,
+        options: MarkOptions,
+    ) -> Self {
         Self {
             index,
             moves,
             reader: VaultReader::new(vault, None),
-            marked: Marked::new(&options.spill, options.memory),
+            marked: MarkSet::new(&options.spill, options.memory),
             options,
             is_torn: false,
         }
@@ -130,7 +135,7 @@ impl Marker {
     ///
     /// # Panics
     /// ◆ If an earlier call failed or was cancelled. The marks are then incomplete, and using them would delete live data.
-    pub fn finish(self) -> Marked {
+    pub fn finish(self) -> MarkSet {
         assert!(!self.is_torn, "marks of a walk that did not end mean nothing");
         self.marked
     }

@@ -8,9 +8,9 @@ use futures::TryStreamExt;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 
-use super::paper::{KEPT_MAX, PAPER_TARGET, PackNeeds, Paper, decode_needs, encode_needs, read_papers};
 use super::spill::{Section, Spill};
-use crate::error::{Doing, FormatError, Result};
+use super::step_result::{KEPT_MAX, PAPER_TARGET, PackNeeds, StepResult, decode_needs, encode_needs, read_papers};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{ListId, Location, PackId};
 use crate::index::runs::{take_u32, take_u64};
 use crate::tasks::finished;
@@ -84,7 +84,7 @@ fn frame_bytes(needs: &PackNeeds, frame: u32) -> usize {
 
 /// The result of marking: live pieces, move order, followed `moved/` objects and walked points.
 #[derive(Debug, Default)]
-pub struct Marked {
+pub struct MarkSet {
     folder: PathBuf,
     memory: usize,
     /// ◆ A leaf or node in here counts as visited, with everything below it. So these marks spill later than those of chunks.
@@ -100,7 +100,7 @@ pub struct Marked {
     places: Vec<Range<u64>>,
 }
 
-impl Marked {
+impl MarkSet {
     /// Creates an empty set. Marks beyond `memory` bytes spill to a file in `folder`.
     pub(super) fn new(folder: &Path, memory: usize) -> Self {
         Self {
@@ -123,18 +123,18 @@ impl Marked {
         Ok(marked)
     }
 
-    fn take(&mut self, paper: Paper) -> Result<(), FormatError> {
+    fn take(&mut self, paper: StepResult) -> Result<(), FormatError> {
         match paper {
-            Paper::Needs { forgotten, packs } => {
+            StepResult::Needs { forgotten, packs } => {
                 for needs in packs {
                     self.chunks.merge(forgotten, needs)?;
                 }
             }
-            Paper::Order(places) => self.order.extend(places),
-            Paper::Kept(packs) => self.followed.extend(packs),
-            Paper::Points(points) => self.points.extend(points),
+            StepResult::Order(places) => self.order.extend(places),
+            StepResult::Kept(packs) => self.followed.extend(packs),
+            StepResult::Points(points) => self.points.extend(points),
             // These come from other steps of the run.
-            Paper::Packs(_) | Paper::Moved(_) => {}
+            StepResult::Packs(_) | StepResult::Moved(_) => {}
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Marked {
         if !self.order.is_empty() {
             let order = std::mem::take(&mut self.order);
             self.places
-                .push(spill.append([Paper::Order(order).encode()].into_iter())?);
+                .push(spill.append([StepResult::Order(order).encode()].into_iter())?);
         }
         self.spill = Some(spill);
         Ok(())
@@ -230,8 +230,8 @@ impl Marked {
     fn read_places(&self, section: &Range<u64>) -> Result<Vec<Location>> {
         let length = (section.end - section.start) as usize;
         let bytes = self.spill().read(section.clone()).take(length)?;
-        match Paper::decode(&bytes.unwrap_or_default())? {
-            Paper::Order(places) => Ok(places),
+        match StepResult::decode(&bytes.unwrap_or_default())? {
+            StepResult::Order(places) => Ok(places),
             _ => Err(FormatError::Malformed(WHAT, "there are no places").into()),
         }
     }
@@ -247,16 +247,16 @@ impl Marked {
     }
 
     /// All marks as step results, for the run's other jobs. May read the spill file.
-    pub fn papers(&self) -> impl Iterator<Item = Result<Paper>> {
+    pub fn papers(&self) -> impl Iterator<Item = Result<StepResult>> {
         let needs = NeedsPapers {
             needs: self.needs(),
             layers: BTreeMap::new(),
         };
-        let order = chunked(self.order(), PLACES_MAX).map(|places| places.map(Paper::Order));
+        let order = chunked(self.order(), PLACES_MAX).map(|places| places.map(StepResult::Order));
         let followed = chunked(self.followed.iter().copied().map(Ok), KEPT_MAX);
-        let followed = followed.map(|packs| packs.map(|packs| Paper::Kept(packs.into_iter().collect())));
+        let followed = followed.map(|packs| packs.map(|packs| StepResult::Kept(packs.into_iter().collect())));
         let points = chunked(self.points.iter().copied().map(Ok), POINTS_MAX);
-        let points = points.map(|points| points.map(|points| Paper::Points(points.into_iter().collect())));
+        let points = points.map(|points| points.map(|points| StepResult::Points(points.into_iter().collect())));
         needs.chain(order).chain(followed).chain(points)
     }
 }
@@ -360,7 +360,7 @@ struct NeedsPapers<I> {
 }
 
 impl<I: Iterator<Item = Result<(u64, PackNeeds)>>> Iterator for NeedsPapers<I> {
-    type Item = Result<Paper>;
+    type Item = Result<StepResult>;
 
     fn next(&mut self) -> Option<Self::Item> {
         for needs in self.needs.by_ref() {
@@ -379,11 +379,11 @@ impl<I: Iterator<Item = Result<(u64, PackNeeds)>>> Iterator for NeedsPapers<I> {
             if *bytes >= PAPER_TARGET {
                 let packs = std::mem::take(packs);
                 self.layers.remove(&forgotten);
-                return Some(Ok(Paper::Needs { forgotten, packs }));
+                return Some(Ok(StepResult::Needs { forgotten, packs }));
             }
         }
         let (forgotten, (packs, _)) = self.layers.pop_first()?;
-        Some(Ok(Paper::Needs { forgotten, packs }))
+        Some(Ok(StepResult::Needs { forgotten, packs }))
     }
 }
 
@@ -400,7 +400,7 @@ mod tests {
     use crate::chunk::Profile;
     use crate::ids::{ClusterId, PartId, Writer};
     use crate::keys::Keyring;
-    use crate::sweep::PaperWriter;
+    use crate::sweep::StepResultWriter;
 
     fn at(seq: u32, frame: u32, place: u32) -> Location {
         Location {
@@ -414,8 +414,8 @@ mod tests {
     /// One mark: layer, pack, frame, place. Frames with even numbers hold leaves and nodes.
     type Mark = (u64, u32, u32, u32);
 
-    async fn marked(marks: &[Mark], folder: &Path, memory: usize) -> Marked {
-        let mut marked = Marked::new(folder, memory);
+    async fn marked(marks: &[Mark], folder: &Path, memory: usize) -> MarkSet {
+        let mut marked = MarkSet::new(folder, memory);
         for (layer, seq, frame, place) in marks {
             let at = at(*seq, *frame, *place);
             marked.add(*layer, at, frame % 2 == 0, 1).unwrap();
@@ -427,7 +427,7 @@ mod tests {
         marked
     }
 
-    fn all(marked: &Marked) -> Vec<(u64, PackNeeds)> {
+    fn all(marked: &MarkSet) -> Vec<(u64, PackNeeds)> {
         marked.needs().collect::<Result<_>>().unwrap()
     }
 
@@ -465,7 +465,7 @@ mod tests {
                 for (session, marks) in (101..).zip([first, second]) {
                     let of = ListId { cluster: ClusterId(7), begin: 100, session: SessionId(session) };
                     let part = marked(marks, folder.path(), 1000).await;
-                    let mut writer = PaperWriter::new(&vault, of);
+                    let mut writer = StepResultWriter::new(&vault, of);
                     for paper in part.papers() {
                         writer.put(&paper.unwrap()).await.unwrap();
                     }
@@ -473,7 +473,7 @@ mod tests {
                     parts.push(of);
                 }
                 for memory in [1000, usize::MAX] {
-                    let joined = Marked::read(&vault, &parts, folder.path(), memory).await.unwrap();
+                    let joined = MarkSet::read(&vault, &parts, folder.path(), memory).await.unwrap();
                     assert_eq!(all(&joined), expected);
                     assert_eq!(joined.order().collect::<Result<Vec<_>>>().unwrap(), places);
                     assert_eq!(joined.followed(), in_memory.followed());
@@ -486,7 +486,7 @@ mod tests {
     #[tokio::test]
     async fn leaves_are_remembered_longer_than_chunks() {
         let folder = tempfile::tempdir().unwrap();
-        let mut marked = Marked::new(folder.path(), 4000);
+        let mut marked = MarkSet::new(folder.path(), 4000);
         assert!(marked.add(NEEDED, at(0, 0, 0), true, 1).unwrap());
         for frame in 0..100 {
             marked.add(NEEDED, at(1, frame, 0), false, 4).unwrap();
@@ -500,7 +500,7 @@ mod tests {
     #[tokio::test]
     async fn hints_that_disagree_are_damage() {
         let folder = tempfile::tempdir().unwrap();
-        let mut marked = Marked::new(folder.path(), 0);
+        let mut marked = MarkSet::new(folder.path(), 0);
         let shorter = Location {
             frame_length: 99,
             ..at(0, 0, 0)

@@ -4,7 +4,7 @@
 //! with good packs. So no new backup can refer to a condemned pack, and it can be deleted when all older backups have ended. Its live pieces are
 //! moved first, and an object in `moved/` records their new locations. "Begin" is the log entry that starts a run.
 //!
-//! Read `list`, then `plan`, which decides, then `moved`. `mark` walks recipes, and `marked` holds the marks. `paper` has the step results that
+//! Read `list`, then `plan`, which decides, then `moved`. `mark` walks recipes, and `marked` holds the marks. `step_result` has the step results that
 //! the jobs of a run exchange, since they may run on several workers.
 
 mod absences;
@@ -14,11 +14,11 @@ mod marked;
 mod moved;
 mod moved_places;
 mod names;
-mod paper;
 mod plan;
 mod spill;
+mod step_result;
 #[cfg(test)]
-pub(crate) mod stage;
+pub(crate) mod test_vault;
 
 use std::collections::BTreeSet;
 
@@ -28,21 +28,23 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::backend::BackendError;
 use crate::bounds::SMALL_OBJECT_MAX;
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::Writer;
 use crate::seal::{ObjectHeader, ObjectKind, open_object, seal_object};
 use crate::vault::{Vault, VaultError};
 
-pub use absences::Absences;
+pub use absences::ExpectedAbsences;
 pub(crate) use list::check_head;
-pub use list::{List, Standing, put_list, read_list};
+pub use list::{List, PackStatus, put_list, read_list};
 pub use mark::{MarkOptions, Marker};
-pub use marked::Marked;
+pub use marked::MarkSet;
 pub use moved::{Moved, put_moved, read_moved};
-pub use moved_places::MovedPlaces;
-pub use names::{Names, read_names};
-pub use paper::{FrameNeeds, KEPT_MAX, PAPER_TARGET, PackNeeds, Paper, PaperWriter, Places, read_papers};
-pub use plan::{ListNumbers, PlanInput, Planned, StruckNumbers, plan_list, plan_moves};
+pub use moved_places::RelocationResolver;
+pub use names::{VaultListing, read_names};
+pub use plan::{CondemnedTotals, ListNumbers, PlanInput, PlannedList, plan_list, plan_moves};
+pub use step_result::{
+    FrameNeeds, KEPT_MAX, PAPER_TARGET, PackNeeds, PlaceRanges, StepResult, StepResultWriter, read_papers,
+};
 
 /// Whether open sessions and the grace period allow deleting a condemned pack. The caller has checked that all its live data, if any, was moved.
 ///

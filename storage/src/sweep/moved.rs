@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{finished, put, read};
 use crate::bounds::PACK_CHUNKS_MAX;
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{Location, PackId, Writer};
 use crate::index::runs::{encode_writer, take, take_u32, take_writer};
 use crate::seal::ObjectKind;

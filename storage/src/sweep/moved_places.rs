@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 
 use super::moved::{Moved, read_moved};
 use crate::backend::Backend;
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{Location, PackId};
 use crate::vault::{Cache, Vault, names};
 
@@ -18,14 +18,14 @@ const PLACES_KEPT: usize = 1 << 18;
 const READS: usize = 16;
 
 /// Resolves and caches the current locations of pieces from gone packs.
-pub struct MovedPlaces {
+pub struct RelocationResolver {
     vault: Arc<Vault>,
     /// The packs that have an object in `moved/`, listed lazily.
     packs: OnceCell<BTreeSet<PackId>>,
     kept: Cache<PackId, Arc<Moved>>,
 }
 
-impl MovedPlaces {
+impl RelocationResolver {
     /// Creates a resolver. `known` are the packs that have an object in `moved/`. With `None`, they are listed on first use.
     pub fn new(vault: Arc<Vault>, known: Option<BTreeSet<PackId>>) -> Self {
         Self {
@@ -207,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn places_are_followed_to_the_end_and_others_stay() {
         let (_, vault) = vault(&[(at(0, 1), at(1, 0)), (at(0, 2), at(1, 5)), (at(1, 5), at(2, 0))]).await;
-        let moves = MovedPlaces::new(vault, None);
+        let moves = RelocationResolver::new(vault, None);
         let asked = [at(0, 2), at(0, 1), at(0, 3), at(5, 1), at(1, 5)];
         let resolved = moves.resolve_all(&asked).await.unwrap();
         assert_eq!(resolved, [at(2, 0), at(1, 0), at(0, 3), at(5, 1), at(2, 0)]);
@@ -220,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn a_pack_that_goes_meanwhile_is_asked_for_only_when_it_is_missed() {
         let (store, vault) = vault(&[]).await;
-        let moves = MovedPlaces::new(Arc::clone(&vault), None);
+        let moves = RelocationResolver::new(Arc::clone(&vault), None);
         assert_eq!(moves.resolve(at(0, 1)).await.unwrap(), at(0, 1));
         assert_eq!(moves.next(at(0, 1)).await.unwrap(), None);
         let mut moved = Moved::new(at(0, 0).pack);
@@ -243,7 +243,7 @@ mod tests {
     async fn a_circle_and_a_damaged_object_are_damage() {
         let (store, vault) = vault(&[(at(0, 1), at(1, 0)), (at(1, 0), at(0, 1)), (at(3, 0), at(4, 0))]).await;
         store.replace(&names::moved(at(3, 0).pack), "rubbish");
-        let moves = MovedPlaces::new(vault, None);
+        let moves = RelocationResolver::new(vault, None);
         for place in [at(0, 1), at(3, 0)] {
             assert_eq!(moves.resolve(place).await.unwrap_err().kind(), Kind::Corrupt);
         }

@@ -6,8 +6,8 @@ use futures::TryStreamExt;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::moved_places::list_moved;
-use crate::backend::{Backend, Listed};
-use crate::error::{Doing, Result};
+use crate::backend::{Backend, ListedObject};
+use crate::error::{ErrorContext, Result};
 use crate::ids::{ListId, PackId};
 use crate::index::rebuild::PackList;
 use crate::vault::claim::{ListedClaim, list_claims};
@@ -15,7 +15,7 @@ use crate::vault::{Vault, names};
 
 /// The listing of a vault. Each collection is sorted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct VaultListing {
     /// Packs with their lengths.
     pub packs: PackList,
     /// Manifests of points.
@@ -36,10 +36,10 @@ pub struct Names {
 ///
 /// Packs, segments and manifests are listed in all reachable stores, and everything else in the main store. Packs are listed last, because
 /// manifests, segments and `moved/` objects are written after the packs that they name. So those packs never appear to be missing.
-pub async fn read_names(vault: &Vault) -> Result<Names> {
+pub async fn read_names(vault: &Vault) -> Result<VaultListing> {
     let main = vault.main_store();
     let claims = list_claims(main).await?.listed;
-    Ok(Names {
+    Ok(VaultListing {
         claims,
         lists: list(main, names::LISTS, parse_list).await?,
         manifests: list_all(vault, names::POINTS, names::parse_point).await?,
@@ -68,7 +68,7 @@ async fn list_all<T: Ord + Send>(vault: &Vault, folder: &str, parse: fn(&str) ->
 pub(super) async fn list<T: Ord>(backend: &dyn Backend, folder: &str, parse: fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let mut found = BTreeSet::new();
     let mut listing = backend.list(folder);
-    while let Some(Listed { name, .. }) = listing.try_next().await.doing(|| format!("list {folder}"))? {
+    while let Some(ListedObject { name, .. }) = listing.try_next().await.doing(|| format!("list {folder}"))? {
         found.extend(parse(&name));
     }
     Ok(found.into_iter().collect())
@@ -93,7 +93,7 @@ mod tests {
         let store = Memory::new();
         let backend = Arc::new(store.clone());
         let vault = Vault::new(VaultId([1; 16]), Profile::default(), backend, Keyring::generate());
-        assert_eq!(read_names(&vault).await.unwrap(), Names::default());
+        assert_eq!(read_names(&vault).await.unwrap(), VaultListing::default());
         let pack = |seq| PackId::new(Writer::new(ClusterId(7), SessionId(5), PartId(1)), seq);
         let list = |begin| ListId {
             cluster: ClusterId(7),
@@ -120,7 +120,7 @@ mod tests {
         ] {
             store.create(&name, &[Bytes::from_static(b"four")]).await.unwrap();
         }
-        let expected = Names {
+        let expected = VaultListing {
             packs: [(pack(0), 4), (pack(2), 4)].into_iter().collect(),
             manifests: vec![point],
             moved: BTreeSet::from([pack(1)]),

@@ -13,9 +13,9 @@ use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::marked::NEEDED;
-use super::{List, Names, PackNeeds, Standing, may_go};
+use super::{List, PackNeeds, PackStatus, VaultListing, may_go};
 use crate::bounds::PACK_TARGET;
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{ClusterId, ListId, PackId};
 use crate::vault::{Vault, names};
 
@@ -31,7 +31,7 @@ pub struct PlanInput<'a> {
     /// The id of the new list.
     pub id: ListId,
     /// The store's listing, taken after Begin.
-    pub names: &'a Names,
+    pub names: &'a VaultListing,
     /// The previous list, and the index in this cluster's log at which it took effect, or was taken over.
     pub before: Option<(&'a List, u64)>,
     /// Writing sessions that were open at Begin.
@@ -50,7 +50,7 @@ pub struct PlanInput<'a> {
 
 /// Totals of the packs that were condemned together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StruckNumbers {
+pub struct CondemnedTotals {
     /// The log index of the condemnation. 0: this list condemns them.
     pub at: u64,
     /// Number of packs.
@@ -67,7 +67,7 @@ pub struct ListNumbers {
     /// Estimated live bytes among them. Packs of open sessions count in full.
     pub needed: u64,
     /// Condemned packs, the oldest condemnation first.
-    pub struck: Vec<StruckNumbers>,
+    pub struck: Vec<CondemnedTotals>,
     /// Bytes of the packs that this list deletes.
     pub gone: u64,
     /// The oldest log entry whose forgotten points still have data of their own in the store. 0: there is none.
@@ -76,14 +76,14 @@ pub struct ListNumbers {
 
 /// A list that is to be checked against the store.
 #[derive(Debug)]
-pub struct Planned {
+pub struct PlannedList {
     list: List,
     said: ListNumbers,
     /// Live packs that the store's listing lacked.
     absent: BTreeSet<PackId>,
 }
 
-impl Planned {
+impl PlannedList {
     /// Checks that the store has every live pack, and returns the list.
     ///
     /// ◆ A delayed upload may have added a pack after the listing. If the pack is still missing, it is lost, and this fails. Then nothing may be
@@ -99,14 +99,14 @@ impl Planned {
 
 /// The marks of a pack over all layers.
 #[derive(Debug, Default)]
-struct Found {
+struct PackMarks {
     needed: Option<PackNeeds>,
     /// The oldest log entry whose forgotten points had data in the pack that no live point needs.
     forgotten: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum PackVerdict {
     /// Its session had not ended, so the list omits it.
     Open,
     Good,
@@ -117,7 +117,7 @@ enum Fate {
 
 /// Why a pack with live data is condemned, in order of priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reason {
+enum CondemnReason {
     /// Moving the intact pieces out lets the damaged pack be deleted.
     Damaged,
     Forgotten,
@@ -128,7 +128,7 @@ enum Reason {
 /// A pack with live data that could be condemned.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    reason: Reason,
+    reason: CondemnReason,
     /// Its live share, in thousandths.
     share: u64,
     /// Its index in the listing.
@@ -139,7 +139,7 @@ struct Candidate {
 /// Plans a list from this run's marks, sorted by pack and layer. The caller still fills [`List::moves`] and [`List::points`].
 ///
 /// Fails if points need a pack that an earlier list deleted. Then the marks are wrong, or data is lost.
-pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64, PackNeeds)>>) -> Result<Planned> {
+pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64, PackNeeds)>>) -> Result<PlannedList> {
     let mut list = List::new(input.id);
     list.open.clone_from(input.open);
     list.former = former(input);
@@ -162,7 +162,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
                 next = next_pack(&mut needs)?;
                 found
             }
-            None => Found::default(),
+            None => PackMarks::default(),
         };
         let length = u64::from(length);
         let needed = found.needed.as_ref().map(|needs| needs.bytes().clamp(1, length.max(1)));
@@ -172,16 +172,16 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         }
         let fate = fate(input, &list, pack, needed)?;
         match fate {
-            Fate::Struck(at) if at != 0 => left = left.saturating_sub(needed.unwrap_or(0)),
-            Fate::Good if !(input.young)(pack) => {
+            PackVerdict::Struck(at) if at != 0 => left = left.saturating_sub(needed.unwrap_or(0)),
+            PackVerdict::Good if !(input.young)(pack) => {
                 let needed = needed.expect("a pack that nobody needs is struck");
                 let share = needed.saturating_mul(1000) / length.max(1);
                 let reason = match () {
-                    () if (input.damaged)(pack) => Some(Reason::Damaged),
-                    () if forgotten.contains_key(&pack) => Some(Reason::Forgotten),
+                    () if (input.damaged)(pack) => Some(CondemnReason::Damaged),
+                    () if forgotten.contains_key(&pack) => Some(CondemnReason::Forgotten),
                     // Even a nearly empty small pack waits for others. It wastes little, and short frames skew its estimate.
-                    () if length < SMALL => Some(Reason::Small),
-                    () if share < NEEDED_MIN => Some(Reason::PartlyNeeded),
+                    () if length < SMALL => Some(CondemnReason::Small),
+                    () if share < NEEDED_MIN => Some(CondemnReason::PartlyNeeded),
                     () => None,
                 };
                 candidates.extend(reason.map(|reason| Candidate {
@@ -194,13 +194,13 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
             _ => {}
         }
         match fate {
-            Fate::Gone => said.gone += length,
+            PackVerdict::Gone => said.gone += length,
             _ => said.stored += length,
         }
         said.needed += match fate {
-            Fate::Open => length,
-            Fate::Gone => 0,
-            Fate::Good | Fate::Struck(_) => needed.unwrap_or(0),
+            PackVerdict::Open => length,
+            PackVerdict::Gone => 0,
+            PackVerdict::Good | PackVerdict::Struck(_) => needed.unwrap_or(0),
         };
         fates.push(fate);
     }
@@ -211,22 +211,22 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         next = next_pack(&mut needs)?;
     }
     for number in choose(candidates, left) {
-        fates[number] = Fate::Struck(0);
+        fates[number] = PackVerdict::Struck(0);
     }
-    let mut struck: BTreeMap<u64, StruckNumbers> = BTreeMap::new();
+    let mut struck: BTreeMap<u64, CondemnedTotals> = BTreeMap::new();
     for ((pack, length), fate) in input.names.packs.iter().zip(fates) {
         let standing = match fate {
-            Fate::Open => continue,
-            Fate::Good => Standing::Good,
-            Fate::Struck(at) => Standing::Struck { at },
-            Fate::Gone => Standing::Gone,
+            PackVerdict::Open => continue,
+            PackVerdict::Good => PackStatus::Good,
+            PackVerdict::Struck(at) => PackStatus::Struck { at },
+            PackVerdict::Gone => PackStatus::Gone,
         };
         list.add(pack, standing);
         if let Some(entry) = forgotten.get(&pack) {
             list.add_forgotten(pack, *entry);
         }
-        if let Fate::Struck(at) = fate {
-            let numbers = struck.entry(at).or_insert(StruckNumbers { at, packs: 0, bytes: 0 });
+        if let PackVerdict::Struck(at) = fate {
+            let numbers = struck.entry(at).or_insert(CondemnedTotals { at, packs: 0, bytes: 0 });
             numbers.packs += 1;
             numbers.bytes += u64::from(length);
         }
@@ -235,7 +235,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
     // The newest condemnation has the number 0, and sorts last.
     said.struck.sort_by_key(|struck| struck.at.wrapping_sub(1));
     said.forgotten = list.oldest_forgotten().unwrap_or(0);
-    Ok(Planned { list, said, absent })
+    Ok(PlannedList { list, said, absent })
 }
 
 /// Chooses the condemned packs that this run empties, the emptiest first, since they free the most per byte copied. `needs` are this run's marks.
@@ -302,18 +302,18 @@ fn forgotten_before(input: &PlanInput<'_>) -> BTreeMap<PackId, u64> {
 }
 
 /// Combines the marks of all layers for the next pack.
-fn next_pack<I>(needs: &mut Peekable<I>) -> Result<Option<(PackId, Found)>>
+fn next_pack<I>(needs: &mut Peekable<I>) -> Result<Option<(PackId, PackMarks)>>
 where
     I: Iterator<Item = Result<(u64, PackNeeds)>>,
 {
-    let mut of: Option<(PackId, Found)> = None;
-    let is_next = |next: &Result<(u64, PackNeeds)>, of: &Option<(PackId, Found)>| match (next, of) {
+    let mut of: Option<(PackId, PackMarks)> = None;
+    let is_next = |next: &Result<(u64, PackNeeds)>, of: &Option<(PackId, PackMarks)>| match (next, of) {
         (Ok((_, needs)), Some((pack, _))) => needs.pack == *pack,
         _ => true,
     };
     while let Some(next) = needs.next_if(|next| is_next(next, &of)) {
         let (layer, needs) = next?;
-        let (_, found) = of.get_or_insert_with(|| (needs.pack, Found::default()));
+        let (_, found) = of.get_or_insert_with(|| (needs.pack, PackMarks::default()));
         // The live layer comes first, and then the oldest log entry.
         let is_alone = || found.needed.as_ref().is_none_or(|needed| needs.exceed(needed));
         if layer == NEEDED {
@@ -326,7 +326,7 @@ where
 }
 
 /// Whether a pack that the listing lacks should be in the store.
-fn is_missed(input: &PlanInput<'_>, list: &List, pack: PackId, found: &Found) -> bool {
+fn is_missed(input: &PlanInput<'_>, list: &List, pack: PackId, found: &PackMarks) -> bool {
     found.needed.is_some() && list.had_ended(pack.writer) && !(input.damaged)(pack) && are_marks_new()
 }
 
@@ -336,37 +336,37 @@ fn are_marks_new() -> bool {
 }
 
 /// Decides a pack's status, before `choose` condemns packs with live data.
-fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -> Result<Fate> {
+fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -> Result<PackVerdict> {
     if !list.had_ended(pack.writer) {
-        return Ok(Fate::Open);
+        return Ok(PackVerdict::Open);
     }
     if let Some((before, counted)) = input.before {
-        if before.standing(pack) == Standing::Gone {
+        if before.standing(pack) == PackStatus::Gone {
             // ◆ The pack may be deleted at any moment, so its live data can no longer be saved.
             if needed.is_some() && !(input.damaged)(pack) && are_marks_new() {
                 let why = FormatError::Malformed("list of packs", "points need a pack that it let go");
                 return Err(why).doing(|| format!("plan what becomes of pack {pack}"));
             }
-            return Ok(Fate::Gone);
+            return Ok(PackVerdict::Gone);
         }
         if let Some(at) = before.struck_at(pack, counted, input.id.cluster) {
             let is_spared = needed.is_some() && !(input.moved)(pack) && holds(Rule::Mark);
             return Ok(match may_go(at, input.ripe, input.open) && !is_spared {
-                true => Fate::Gone,
-                false => Fate::Struck(at),
+                true => PackVerdict::Gone,
+                false => PackVerdict::Struck(at),
             });
         }
     }
     Ok(match needed.is_none() && !(input.young)(pack) {
-        true => Fate::Struck(0),
-        false => Fate::Good,
+        true => PackVerdict::Struck(0),
+        false => PackVerdict::Good,
     })
 }
 
 /// Chooses packs with live data to condemn, until the move budget `left` is used up. Returns their indexes in the listing.
 fn choose(mut candidates: Vec<Candidate>, mut left: u64) -> Vec<usize> {
     candidates.sort_unstable();
-    let first_small = candidates.partition_point(|candidate| candidate.reason < Reason::Small);
+    let first_small = candidates.partition_point(|candidate| candidate.reason < CondemnReason::Small);
     // Take small packs in the order of writing, so that neighbours are compacted together.
     candidates[first_small..].sort_unstable_by_key(|candidate| candidate.number);
     let (mut chosen, mut moved) = (Vec::new(), 0);

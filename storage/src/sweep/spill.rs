@@ -63,7 +63,7 @@ impl Spill {
 
     pub(super) fn read(&self, section: Range<u64>) -> Section<'_> {
         let left = section.end - section.start;
-        let places = Places {
+        let places = OffsetReader {
             file: &self.file,
             at: section.start,
         };
@@ -82,12 +82,12 @@ fn trouble(folder: &Path, error: io::Error) -> VaultError {
 }
 
 /// A reader with its own offset, so that several can share one file.
-struct Places<'a> {
+struct OffsetReader<'a> {
     file: &'a File,
     at: u64,
 }
 
-impl Read for Places<'_> {
+impl Read for OffsetReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.at)?;
         self.at += read as u64;
@@ -98,7 +98,7 @@ impl Read for Places<'_> {
 /// The unread rest of a section.
 pub(super) struct Section<'a> {
     folder: &'a Path,
-    bytes: BufReader<io::Take<Places<'a>>>,
+    bytes: BufReader<io::Take<OffsetReader<'a>>>,
 }
 
 impl Section<'_> {

@@ -65,16 +65,16 @@ impl Concurrency {
 
 /// One running request, which counts until it is dropped. Lowering the limit does not interrupt running requests.
 #[derive(Debug)]
-pub(super) struct UnderWay(Arc<Throttle>);
+pub(super) struct InFlightRequest(Arc<Throttle>);
 
-impl UnderWay {
+impl InFlightRequest {
     pub(super) async fn take(throttle: &Arc<Throttle>) -> Self {
         throttle.concurrency.take().await;
         Self(Arc::clone(throttle))
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightRequest {
     fn drop(&mut self) {
         self.0.concurrency.state().used -= 1;
         self.0.concurrency.changed.notify_one();

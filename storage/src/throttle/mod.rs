@@ -1,6 +1,6 @@
 //! Limits for bandwidth, request rate and concurrent requests. They may change while transfers run.
 //!
-//! A [`Throttle`] is one limit, shared by all jobs under it. A [`Pace`] is the chain of throttles that one job's transfers pass: its own and the
+//! A [`Throttle`] is one limit, shared by all jobs under it. A [`ThrottleChain`] is the chain of throttles that one job's transfers pass: its own and the
 //! shared ones. Data is cut into slices of at most a fortieth of a second. Each slice is charged to the limit before it is sent, or before more
 //! is received. So use stays close to the limit in any ten seconds, whatever the size of objects. A change applies from the next slice on.
 //!
@@ -19,7 +19,7 @@ mod tests;
 use std::sync::{Mutex, PoisonError};
 
 pub use bucket::{BURST, Bucket, NotYet};
-pub use pace::{Pace, Permit};
+pub use pace::{Permit, ThrottleChain};
 pub(crate) use progress::Progress;
 
 use concurrency::Concurrency;
@@ -84,7 +84,7 @@ impl Rates {
 
 /// The total traffic through a throttle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Passed {
+pub struct ThrottleCounters {
     /// Bytes uploaded.
     pub upload: u64,
     /// Bytes downloaded.
@@ -134,8 +134,8 @@ impl Throttle {
     }
 
     /// The total traffic so far.
-    pub fn passed(&self) -> Passed {
-        Passed {
+    pub fn passed(&self) -> ThrottleCounters {
+        ThrottleCounters {
             upload: self.upload.passed(),
             download: self.download.passed(),
             requests: self.requests.passed() / REQUEST,

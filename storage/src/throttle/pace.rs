@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures::Stream;
 use tokio::sync::Mutex;
 
-use super::concurrency::UnderWay;
+use super::concurrency::InFlightRequest;
 use super::progress::Progress;
 use super::{Direction, REQUEST, Rates, SLICE_MAX, Throttle};
 
 /// The throttles of one job. Clones share the job's queues.
 #[derive(Clone, Default)]
-pub struct Pace {
+pub struct ThrottleChain {
     /// The job's own throttle first, then the shared ones, because data that have passed a shared one are sent at once.
     throttles: Arc<[Arc<Throttle>]>,
     /// One queue each for uploads, downloads and requests. Only the lock's holder competes with other jobs.
@@ -25,7 +25,7 @@ pub struct Pace {
     _kept: Option<Arc<dyn Send + Sync>>,
 }
 
-impl fmt::Debug for Pace {
+impl fmt::Debug for ThrottleChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pace")
             .field("throttles", &self.throttles.len())
@@ -37,10 +37,10 @@ impl fmt::Debug for Pace {
 #[must_use]
 #[derive(Debug)]
 pub struct Permit {
-    _under_way: Vec<UnderWay>,
+    _under_way: Vec<InFlightRequest>,
 }
 
-impl Pace {
+impl ThrottleChain {
     /// Chains a job's own throttle with those that it shares with other jobs.
     pub fn new(own: Arc<Throttle>, shared: impl IntoIterator<Item = Arc<Throttle>>) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl Pace {
     }
 
     #[cfg(test)]
-    pub(super) fn own_passed(&self) -> super::Passed {
+    pub(super) fn own_passed(&self) -> super::ThrottleCounters {
         self.throttles.first().map(|own| own.passed()).unwrap_or_default()
     }
 
@@ -157,7 +157,7 @@ impl Pace {
     pub async fn request(&self) -> Permit {
         let mut under_way = Vec::with_capacity(self.throttles.len());
         for throttle in self.throttles.iter() {
-            under_way.push(UnderWay::take(throttle).await);
+            under_way.push(InFlightRequest::take(throttle).await);
         }
         let is_open = self.throttles.iter().all(|throttle| throttle.requests.is_open());
         let _turn = match is_open {

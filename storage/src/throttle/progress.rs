@@ -80,25 +80,25 @@ impl Progress {
     }
 
     /// Pauses the clock for a throttling wait, until the guard is dropped.
-    pub(super) fn wait(self: &Arc<Self>) -> Waiting {
+    pub(super) fn wait(self: &Arc<Self>) -> WaitGuard {
         let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
         clock.waiting = match clock.waiting {
             None => Some((1, Instant::now())),
             Some((count, since)) => Some((count + 1, since)),
         };
-        Waiting {
+        WaitGuard {
             of: Arc::clone(self),
             _around: self.around.as_ref().map(|around| Box::new(around.wait())),
         }
     }
 }
 
-pub(super) struct Waiting {
+pub(super) struct WaitGuard {
     of: Arc<Progress>,
-    _around: Option<Box<Waiting>>,
+    _around: Option<Box<WaitGuard>>,
 }
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         let mut clock = self.of.clock.lock().unwrap_or_else(PoisonError::into_inner);
         match clock.waiting {
@@ -118,7 +118,7 @@ mod tests {
     use futures::StreamExt as _;
 
     use super::*;
-    use crate::throttle::Pace;
+    use crate::throttle::ThrottleChain;
 
     async fn pass(seconds: u64) {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -147,7 +147,7 @@ mod tests {
         let progress = Progress::begin();
         let taken = async {
             let body = vec![Bytes::from(vec![0; 2 << 20]), Bytes::from(vec![0; 100])];
-            let mut slices = std::pin::pin!(Pace::default().of_request().stream(body));
+            let mut slices = std::pin::pin!(ThrottleChain::default().of_request().stream(body));
             let mut count = 0;
             while slices.next().await.is_some() {
                 assert_eq!(progress.idle().as_secs(), 0);

@@ -25,7 +25,7 @@ fn jobs(count: usize, shared: &[Arc<Throttle>]) -> Vec<Arc<Throttle>> {
     (0..count)
         .map(|_| {
             let own = Arc::new(Throttle::default());
-            let pace = Pace::new(Arc::clone(&own), shared.iter().cloned());
+            let pace = ThrottleChain::new(Arc::clone(&own), shared.iter().cloned());
             for _ in 0..2 {
                 put_packs(&pace);
             }
@@ -34,7 +34,7 @@ fn jobs(count: usize, shared: &[Arc<Throttle>]) -> Vec<Arc<Throttle>> {
         .collect()
 }
 
-fn put_packs(pace: &Pace) {
+fn put_packs(pace: &ThrottleChain) {
     let pace = pace.clone();
     tokio::spawn(async move {
         loop {
@@ -94,7 +94,7 @@ async fn a_change_counts_within_a_second() {
 #[tokio::test(start_paused = true)]
 async fn a_limit_that_is_removed_frees_who_waits() {
     let store = Arc::new(Throttle::new(upload(0)));
-    let pace = Pace::new(Arc::default(), [Arc::clone(&store)]);
+    let pace = ThrottleChain::new(Arc::default(), [Arc::clone(&store)]);
     let waiting: Vec<_> = (0..20)
         .map(|_| {
             let pace = pace.clone();
@@ -114,7 +114,7 @@ async fn a_limit_that_is_removed_frees_who_waits() {
 #[tokio::test(start_paused = true)]
 async fn a_job_with_many_requests_gets_no_more_than_one_with_few() {
     let store = Arc::new(Throttle::new(upload(50 * MB)));
-    let pace = || Pace::new(Arc::default(), [Arc::clone(&store)]);
+    let pace = || ThrottleChain::new(Arc::default(), [Arc::clone(&store)]);
     let (many, few) = (pace(), pace());
     for _ in 0..16 {
         put_packs(&many);
@@ -123,7 +123,7 @@ async fn a_job_with_many_requests_gets_no_more_than_one_with_few() {
         put_packs(&few);
     }
     sleep(Duration::from_secs(60)).await;
-    let bytes = |pace: &Pace| pace.own_passed().upload;
+    let bytes = |pace: &ThrottleChain| pace.own_passed().upload;
     assert_within(bytes(&many), bytes(&few), 5);
 }
 
@@ -148,7 +148,7 @@ async fn requests_of_eight_jobs_keep_to_their_number_a_second_and_at_a_time() {
     }));
     let under_way = Arc::new(std::sync::atomic::AtomicI64::new(0));
     for _ in 0..8 {
-        let pace = Pace::new(Arc::default(), [Arc::clone(&store)]);
+        let pace = ThrottleChain::new(Arc::default(), [Arc::clone(&store)]);
         for _ in 0..4 {
             let (pace, under_way) = (pace.clone(), Arc::clone(&under_way));
             tokio::spawn(async move {
@@ -187,7 +187,7 @@ async fn who_stops_waiting_has_taken_nothing_and_holds_nothing() {
         concurrency: Some(1),
         ..Rates::NONE
     }));
-    let pace = Pace::new(Arc::clone(&throttle), []);
+    let pace = ThrottleChain::new(Arc::clone(&throttle), []);
     let gone = timeout(Duration::from_secs(1), async {
         let _permit = pace.request().await;
         pace.take(Direction::Upload, PACK).await;
@@ -206,7 +206,7 @@ async fn who_stops_waiting_has_taken_nothing_and_holds_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn buffers_are_sent_whole_and_in_order_at_the_rate() {
-    let pace = Pace::new(Arc::new(Throttle::new(upload(MB))), []);
+    let pace = ThrottleChain::new(Arc::new(Throttle::new(upload(MB))), []);
     let buffers: Vec<Bytes> = (0..7_u8)
         .map(|i| Bytes::from(vec![i; usize::from(i) * 100_000]))
         .collect();
@@ -222,7 +222,7 @@ async fn buffers_are_sent_whole_and_in_order_at_the_rate() {
 #[test]
 fn what_a_pace_keeps_goes_with_the_last_that_can_pass() {
     let kept = Arc::new(());
-    let pace = Pace::new(Arc::default(), []).keeping(kept.clone());
+    let pace = ThrottleChain::new(Arc::default(), []).keeping(kept.clone());
     let of_request = pace.of_request();
     drop(pace);
     assert_eq!(Arc::strong_count(&kept), 2);

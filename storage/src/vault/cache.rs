@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::OnceCell;
 
-struct Kept<V> {
+struct CacheEntry<V> {
     cell: Arc<OnceCell<V>>,
     weight: usize,
     /// The logical time of the last access.
@@ -14,7 +14,7 @@ struct Kept<V> {
 }
 
 struct State<K, V> {
-    kept: HashMap<K, Kept<V>>,
+    kept: HashMap<K, CacheEntry<V>>,
     /// Keys by the time of their last access.
     order: BTreeMap<u64, K>,
     turn: u64,
@@ -26,7 +26,7 @@ impl<K: Hash + Eq + Copy, V> State<K, V> {
     fn cell(&mut self, key: K) -> Arc<OnceCell<V>> {
         self.turn += 1;
         let turn = self.turn;
-        let kept = self.kept.entry(key).or_insert_with(|| Kept {
+        let kept = self.kept.entry(key).or_insert_with(|| CacheEntry {
             cell: Arc::new(OnceCell::new()),
             weight: 0,
             turn,
@@ -83,7 +83,7 @@ impl<K: Hash + Eq + Copy, V: Clone> Cache<K, V> {
         let fetched = cell.get_or_try_init(fetch).await.cloned();
         let mut state = self.state.lock().expect("no panic while held");
         // Another cell may be in the map by now.
-        let is_ours = |kept: &&mut Kept<V>| Arc::ptr_eq(&kept.cell, &cell);
+        let is_ours = |kept: &&mut CacheEntry<V>| Arc::ptr_eq(&kept.cell, &cell);
         match &fetched {
             Ok(value) => {
                 let weight = weigh(value).max(1);

@@ -20,7 +20,7 @@ use tresor_vocabulary::ids::VaultId;
 use super::{VaultError, names};
 use crate::backend::{Backend, BackendError};
 use crate::bounds::{CLAIM_MAX, CLAIMS_MAX, NAME_MAX, SHORT_TEXT_MAX};
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::ClusterId;
 use crate::stored;
 
@@ -90,7 +90,7 @@ pub struct Claimant {
 
 /// The status of our claim among the claims of a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ClaimStatus {
     /// Nobody claims the vault.
     Free,
     /// Our claim ranks first.
@@ -116,14 +116,14 @@ pub struct Claims {
 }
 
 /// Ranks `ours` against the vault's claims.
-pub fn decide(claims: &[ListedClaim], ours: Option<ListedClaim>) -> Standing {
+pub fn decide(claims: &[ListedClaim], ours: Option<ListedClaim>) -> ClaimStatus {
     let first = claims.iter().copied().max_by_key(|claim| claim.rank());
     match (first, ours) {
-        (None, None) => Standing::Free,
-        (None, Some(_)) => Standing::Gone,
-        (Some(first), Some(ours)) if first == ours => Standing::Ours,
-        (Some(first), Some(ours)) if first.rank() < ours.rank() => Standing::Gone,
-        (Some(by), _) => Standing::Outranked { by },
+        (None, None) => ClaimStatus::Free,
+        (None, Some(_)) => ClaimStatus::Gone,
+        (Some(first), Some(ours)) if first == ours => ClaimStatus::Ours,
+        (Some(first), Some(ours)) if first.rank() < ours.rank() => ClaimStatus::Gone,
+        (Some(by), _) => ClaimStatus::Outranked { by },
     }
 }
 
@@ -235,8 +235,8 @@ pub async fn check_standing(backend: &dyn Backend, vault: VaultId, ours: ListedC
     let first = first_of(backend, vault, Some(ours)).await?;
     let counted: Vec<ListedClaim> = first.iter().map(|(listed, _)| *listed).collect();
     match (decide(&counted, Some(ours)), first) {
-        (Standing::Ours, _) => Ok(()),
-        (Standing::Outranked { .. }, Some((listed, claim))) => {
+        (ClaimStatus::Ours, _) => Ok(()),
+        (ClaimStatus::Outranked { .. }, Some((listed, claim))) => {
             let (holder, since) = in_words(listed, claim);
             Err(VaultError::TakenOver(holder, since).into())
         }
@@ -393,14 +393,17 @@ mod tests {
     #[test]
     fn the_highest_number_ranks_first_and_of_one_number_the_lowest_cluster() {
         let claims = [listed(1, 5), listed(2, 9), listed(2, 7)];
-        assert_eq!(decide(&claims, Some(listed(2, 7))), Standing::Ours);
+        assert_eq!(decide(&claims, Some(listed(2, 7))), ClaimStatus::Ours);
         for other in [listed(1, 5), listed(2, 9), listed(2, 8)] {
-            assert_eq!(decide(&claims, Some(other)), Standing::Outranked { by: listed(2, 7) });
+            assert_eq!(
+                decide(&claims, Some(other)),
+                ClaimStatus::Outranked { by: listed(2, 7) }
+            );
         }
-        assert_eq!(decide(&claims, None), Standing::Outranked { by: listed(2, 7) });
-        assert_eq!(decide(&claims, Some(listed(3, 1))), Standing::Gone);
-        assert_eq!(decide(&[], Some(listed(1, 1))), Standing::Gone);
-        assert_eq!(decide(&[], None), Standing::Free);
+        assert_eq!(decide(&claims, None), ClaimStatus::Outranked { by: listed(2, 7) });
+        assert_eq!(decide(&claims, Some(listed(3, 1))), ClaimStatus::Gone);
+        assert_eq!(decide(&[], Some(listed(1, 1))), ClaimStatus::Gone);
+        assert_eq!(decide(&[], None), ClaimStatus::Free);
         assert_eq!(next_number(&claims), Ok(3));
         assert_eq!(next_number(&[]), Ok(1));
         assert!(next_number(&[listed(u64::MAX, 1)]).is_err());
@@ -410,7 +413,7 @@ mod tests {
         #[test]
         fn exactly_one_of_any_claims_is_ours(claims in prop::collection::hash_set((1u64..4, 1u64..6), 1..12)) {
             let claims: Vec<ListedClaim> = claims.into_iter().map(|(n, c)| listed(n, c)).collect();
-            let first = claims.iter().filter(|c| decide(&claims, Some(**c)) == Standing::Ours).count();
+            let first = claims.iter().filter(|c| decide(&claims, Some(**c)) == ClaimStatus::Ours).count();
             prop_assert_eq!(first, 1);
         }
     }
@@ -458,7 +461,7 @@ mod tests {
         let all = all.iter().filter_map(|name| names::parse_claim(name));
         let all: Vec<_> = all.map(|(number, cluster)| ListedClaim { number, cluster }).collect();
         assert_eq!(all.len(), 3);
-        assert_eq!(decide(&all, Some(second)), Standing::Outranked { by: FENCE });
+        assert_eq!(decide(&all, Some(second)), ClaimStatus::Outranked { by: FENCE });
         assert!(next_number(&all).is_err(), "it finds no number for a claim of its own");
         let text = store.read(&FENCE.object_name(), CLAIM_MAX).await.unwrap();
         assert_eq!(Claim::decode(FENCE, &text).unwrap().vault, VAULT);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::backend::{Backend, Copies, Listed};
+use crate::backend::{Backend, Copies, ListedObject};
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::PackId;
 use crate::keys::{Key, KeyError, Keyring};
 use crate::pack::{Footer, read_footer};
@@ -115,7 +115,7 @@ impl Vault {
 
     /// Lists a large folder in each store in turn. `each` gets a name once per store that has it.
     /// Returns whether all stores answered, and fails if none did.
-    pub(crate) async fn list_each(&self, folder: &str, mut each: impl FnMut(Listed) + Send) -> Result<bool> {
+    pub(crate) async fn list_each(&self, folder: &str, mut each: impl FnMut(ListedObject) + Send) -> Result<bool> {
         let stores: Vec<&dyn Backend> = match &self.copies {
             None => vec![self.backend.as_ref()],
             Some(copies) => copies.members().iter().map(|member| member.backend.as_ref()).collect(),

@@ -21,11 +21,11 @@ use super::claim::{Claimant, ListedClaim, claim_above, list_claims, next_number}
 use super::header::{Header, Redundancy, StoreEntry, header_hash};
 use super::revisions::{blocking, store_revision};
 use super::{VaultError, names};
-use crate::backend::{Abilities, Backend, BackendError, probe};
+use crate::backend::{Backend, BackendError, StoreCapabilities, probe};
 use crate::bounds::HEADER_MAX;
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::{ClusterId, PartId, Writer};
-use crate::keys::{Draft, KeyError, Keyring, NewKeySlot, ObjectHash, Opened, Stamp, Unlock, first_revision};
+use crate::keys::{Draft, KeyError, Keyring, NewKeySlot, ObjectHash, OpenedKeys, Stamp, Unlock, first_revision};
 
 /// The settings of a new vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct NewVault {
 
 /// A vault whose keys are generated, but which has no objects in a store yet.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedVault {
     spec: NewVault,
     vault: VaultId,
     keyring: Keyring,
@@ -59,20 +59,20 @@ pub struct Prepared {
 
 /// The result of creating a vault.
 #[derive(Debug)]
-pub struct Created {
+pub struct CreatedVault {
     /// The content of `vault.pb`.
     pub header: Header,
     /// The BLAKE3 of `vault.pb`.
     pub header_hash: ObjectHash,
     /// Its keys, as read back.
-    pub keys: Opened,
+    pub keys: OpenedKeys,
     /// The vault's first claim, which this process holds.
     pub claim: ListedClaim,
     /// The store's probed capabilities. A missing one deserves a warning.
-    pub abilities: Abilities,
+    pub abilities: StoreCapabilities,
 }
 
-impl Prepared {
+impl PreparedVault {
     /// Generates keys for a vault id that the caller chose, so another process can repeat an interrupted attempt. Of several attempts
     /// under one id, the one that wrote `vault.pb` counts. [`delete_strays`](super::revisions::delete_strays) removes the others' leftovers.
     pub fn new(spec: NewVault, vault: VaultId) -> Self {
@@ -94,7 +94,7 @@ impl Prepared {
     /// # Errors
     /// [`VaultError::VaultExists`], [`VaultError::UnfitStore`], [`KeyError::Slot`] if there is no slot or a bad one, and errors of
     /// the store. After an error there is no vault, unless the store did not answer the last put.
-    pub async fn publish(self, backend: &dyn Backend) -> Result<Created> {
+    pub async fn publish(self, backend: &dyn Backend) -> Result<CreatedVault> {
         let Self {
             spec,
             vault,
@@ -161,7 +161,7 @@ impl Prepared {
             Ok(keys)
         };
         match made.await {
-            Ok(keys) => Ok(Created {
+            Ok(keys) => Ok(CreatedVault {
                 header,
                 header_hash: hash,
                 keys,
@@ -231,13 +231,13 @@ pub(crate) async fn exists(backend: &dyn Backend, url: &str) -> VaultError {
 }
 
 /// Probes a store's capabilities. Refuses a store that cannot hold a vault.
-pub(crate) async fn fit(backend: &dyn Backend, url: &str) -> Result<Abilities> {
+pub(crate) async fn fit(backend: &dyn Backend, url: &str) -> Result<StoreCapabilities> {
     let abilities = probe(backend)
         .await
         .doing(|| format!("try what the store {url} can do"))?;
     let lacks = match abilities {
-        Abilities { lists_fresh: false, .. } => "it does not list new objects at once",
-        Abilities {
+        StoreCapabilities { lists_fresh: false, .. } => "it does not list new objects at once",
+        StoreCapabilities {
             ranged_reads: false, ..
         } => "it cannot read a part of an object",
         _ => return Ok(abilities),
@@ -246,7 +246,7 @@ pub(crate) async fn fit(backend: &dyn Backend, url: &str) -> Result<Abilities> {
 }
 
 /// Stores the revision and opens it with every unlock.
-async fn store_proven(backend: &dyn Backend, draft: &Draft, unlocks: &[Unlock]) -> Result<Opened> {
+async fn store_proven(backend: &dyn Backend, draft: &Draft, unlocks: &[Unlock]) -> Result<OpenedKeys> {
     let mut first = None;
     for unlock in unlocks {
         let opened = store_revision(backend, draft, unlock).await?;
@@ -259,7 +259,7 @@ async fn put_header(
     backend: &dyn Backend,
     url: &str,
     bytes: Bytes,
-    abilities: Abilities,
+    abilities: StoreCapabilities,
     settle: Duration,
 ) -> Result<()> {
     if !abilities.create_only {

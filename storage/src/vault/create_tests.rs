@@ -12,9 +12,11 @@ use super::super::test_store::TestStore;
 use super::*;
 use crate::Error;
 use crate::backend::Memory;
-use crate::backend::far::Far;
-use crate::backend::faulty::{Fault, Faulty, On, Rule};
-use crate::keys::{Change, Generation, Grant, Key, KeyFile, KeySlotKind, PassphraseCost, RevisionObject, Stretched};
+use crate::backend::faulty::{CallKind, Fault, Faulty, Rule};
+use crate::backend::high_latency::HighLatency;
+use crate::keys::{
+    Change, Generation, Grant, Key, KeyFile, KeySlotKind, PassphraseCost, RevisionObject, StretchedPassphrase,
+};
 
 const CHEAP: PassphraseCost = PassphraseCost {
     memory_kib: 64,
@@ -46,10 +48,10 @@ impl Home {
         self.0.path().join("keys").join(vault.to_string())
     }
 
-    fn prepare(&self) -> Prepared {
+    fn prepare(&self) -> PreparedVault {
         let vault = VaultId::random();
         KeyFile::create(&self.key_path(vault), vault, &Key::random()).unwrap();
-        let mut prepared = Prepared::new(spec(), vault);
+        let mut prepared = PreparedVault::new(spec(), vault);
         prepared.add_slot("this host", self.unlock(vault));
         prepared
     }
@@ -81,7 +83,7 @@ async fn change_keys(
     stamp: &Stamp,
     (unlock, proof): (&Unlock, &Unlock),
     change: &Change,
-) -> Result<Opened> {
+) -> Result<OpenedKeys> {
     let opened = open_keys(backend, vault, header_hash, unlock).await?;
     let next = draft_change(&opened, stamp, proof, change).await?;
     put_change(backend, vault, header_hash, ours, unlock, &next).await?;
@@ -105,7 +107,7 @@ async fn a_vault_that_was_made_opens_with_its_key_file() {
 
 #[tokio::test(start_paused = true)]
 async fn a_vault_far_away_is_made_in_few_turns() {
-    let far = Far::new(Memory::new());
+    let far = HighLatency::new(Memory::new());
     let key = Key::random();
     let made = prepare_with(VaultId([6; 16]), &key).publish(&far).await.unwrap();
     assert_eq!(
@@ -116,8 +118,8 @@ async fn a_vault_far_away_is_made_in_few_turns() {
     check_standing(&far, VaultId([6; 16]), made.claim).await.unwrap();
 }
 
-fn prepare_with(vault: VaultId, key: &Key) -> Prepared {
-    let mut prepared = Prepared::new(spec(), vault);
+fn prepare_with(vault: VaultId, key: &Key) -> PreparedVault {
+    let mut prepared = PreparedVault::new(spec(), vault);
     prepared.add_slot("cluster", Unlock::File(key.clone()));
     prepared
 }
@@ -175,10 +177,10 @@ async fn assert_opens_and_is_tidied(store: &TestStore, vault: VaultId, unlock: &
 async fn a_vault_of_a_passphrase_opens_with_it_alone() {
     let store = TestStore::new();
     let vault = VaultId::random();
-    let mut prepared = Prepared::new(spec(), vault);
+    let mut prepared = PreparedVault::new(spec(), vault);
     let passphrase = Zeroizing::new(String::from("correct horse"));
     // Whoever makes the vault does not need the passphrase itself.
-    let stretched = Stretched::new(&passphrase, CHEAP).unwrap();
+    let stretched = StretchedPassphrase::new(&passphrase, CHEAP).unwrap();
     prepared.add_slot("ops", Unlock::Stretched(stretched.clone()));
     let created = prepared.publish(&store).await.unwrap();
     assert!(*created.keys.secret() == stretched.key);
@@ -277,7 +279,7 @@ async fn a_store_that_hides_what_it_stored_is_refused_with_the_reason() {
 #[tokio::test]
 async fn no_vault_is_made_that_nobody_could_open() {
     let store = TestStore::new();
-    let error = Prepared::new(spec(), VaultId::random())
+    let error = PreparedVault::new(spec(), VaultId::random())
         .publish(&store)
         .await
         .unwrap_err();
@@ -333,7 +335,7 @@ async fn a_key_is_replaced_and_the_former_revision_goes() {
 async fn a_store_that_deletes_nothing_takes_a_vault_and_changes_of_its_keys() {
     for fault in [Fault::Denied, Fault::Refused] {
         let home = Home::new();
-        let store = Faulty::new(Memory::new(), 1).rule(Rule::always(fault).on(On::Delete));
+        let store = Faulty::new(Memory::new(), 1).rule(Rule::always(fault).on(CallKind::Delete));
         let created = home.prepare().publish(&store).await.unwrap();
         assert!(!created.abilities.deletes);
         let (vault, hash) = (created.header.vault, created.header_hash);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::backend::Abilities;
+use crate::backend::StoreCapabilities;
 use crate::bounds::{HEADER_MAX, SHORT_TEXT_MAX, STORES_MAX, URL_MAX};
 use crate::error::FormatError;
 use crate::ids::ClusterId;
@@ -43,7 +43,7 @@ pub struct StoreEntry {
     /// Region label; may be empty.
     pub region: String,
     /// The capabilities probed when the vault was created.
-    pub abilities: Abilities,
+    pub abilities: StoreCapabilities,
 }
 
 /// The decoded content of `vault.pb`.
@@ -145,7 +145,7 @@ impl Header {
                 Ok(StoreEntry {
                     url: store.url,
                     region: store.region,
-                    abilities: Abilities {
+                    abilities: StoreCapabilities {
                         create_only: seen.create_only,
                         lists_fresh: seen.lists_fresh,
                         ranged_reads: seen.ranged_reads,
@@ -189,7 +189,7 @@ mod tests {
             stores: vec![StoreEntry {
                 url: String::from("s3://bucket/main"),
                 region: String::from("eu-1"),
-                abilities: Abilities {
+                abilities: StoreCapabilities {
                     create_only: true,
                     lists_fresh: true,
                     ranged_reads: true,
@@ -279,7 +279,7 @@ mod tests {
             geo: bool, abilities: [bool; 4],
         ) {
             let [create_only, lists_fresh, ranged_reads, deletes] = abilities;
-            let abilities = Abilities { create_only, lists_fresh, ranged_reads, deletes };
+            let abilities = StoreCapabilities { create_only, lists_fresh, ranged_reads, deletes };
             let stores = urls.into_iter().map(|url| StoreEntry { url, region: String::new(), abilities }).collect();
             let redundancy = if geo { Redundancy::Geo } else { Redundancy::Local };
             let header = Header { vault: VaultId(vault), profile, stores, redundancy, ..header() };

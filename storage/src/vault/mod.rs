@@ -20,7 +20,7 @@ pub use context::Vault;
 pub use parent::ParentNodes;
 pub use reader::{VaultReader, check_chunk, open_pieces, open_pieces_in};
 pub use uploads::Uploads;
-pub use writer::{Backlog, PackWriter, Written};
+pub use writer::{PackWriteTotals, PackWriter, UploadPressure};
 
 use tresor_vocabulary::failure::Kind;
 

@@ -12,7 +12,7 @@ use super::reader::VaultReader;
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
 use crate::recipe::NodeSource;
-use crate::sweep::MovedPlaces;
+use crate::sweep::RelocationResolver;
 
 /// Nodes and leaves of parent points.
 ///
@@ -20,7 +20,7 @@ use crate::sweep::MovedPlaces;
 pub struct ParentNodes {
     reader: Arc<VaultReader>,
     /// ◆ From the main store only, because GC marks by that store alone. Another store may still point to an earlier GC run's locations.
-    moves: Arc<MovedPlaces>,
+    moves: Arc<RelocationResolver>,
 }
 
 impl ParentNodes {
@@ -29,7 +29,7 @@ impl ParentNodes {
         let vault = reader.vault();
         let moves = match vault.copies() {
             None => Arc::clone(reader.moves()),
-            Some(_) => Arc::new(MovedPlaces::new(Vault::in_main(vault), None)),
+            Some(_) => Arc::new(RelocationResolver::new(Vault::in_main(vault), None)),
         };
         Self { reader, moves }
     }
@@ -88,12 +88,12 @@ mod tests {
     use crate::backend::{Copies, Member, Memory};
     use crate::ids::{PartId, Writer};
     use crate::index::ChunkIndex;
-    use crate::sweep::stage::{CLUSTER, Stage};
+    use crate::sweep::test_vault::{CLUSTER, TestVault};
     use crate::sweep::{Moved, put_moved};
 
     #[tokio::test]
     async fn a_parents_node_is_the_one_to_which_the_parent_leads() {
-        let stage = Stage::new();
+        let stage = TestVault::new();
         let point = stage.back_up(1, &[1, 2], None).await;
         let leaf = stage.tree(&point).child(0, 0).await.unwrap().unwrap();
         let mut lost = leaf.hint;
@@ -108,7 +108,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_main_store_says_where_something_is_now() {
-        let stage = Stage::new();
+        let stage = TestVault::new();
         let mut places = Vec::new();
         for session in 1..=3 {
             let point = stage.back_up(session, &[1], None).await;

@@ -16,13 +16,13 @@ use super::context::Vault;
 use crate::backend::Backend;
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, READ_REQUEST_MAX, RECIPE_NODE_MAX};
 use crate::buffers::Pool;
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::pack::{PackKeys, Pieces};
 use crate::recipe::NodeSource;
 use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind};
-use crate::sweep::MovedPlaces;
+use crate::sweep::RelocationResolver;
 use crate::vault::names;
 
 /// Size of the cache of decrypted frames. A frame holds many leaves, and they are read in order.
@@ -44,7 +44,7 @@ const HEADER_NEAR: u64 = 64 << 10;
 pub struct VaultReader {
     vault: Arc<Vault>,
     index: Option<Arc<dyn ChunkIndex>>,
-    moves: Arc<MovedPlaces>,
+    moves: Arc<RelocationResolver>,
     frames: Cache<(PackId, u32), Arc<Pieces>>,
     buffers: Arc<Pool<Vec<u8>>>,
     keys: Cache<PackId, Arc<PackKeys>>,
@@ -58,7 +58,7 @@ impl VaultReader {
 
     /// As [`Self::new`], with a frame cache of `frames` bytes. Random access to a disk needs a larger cache.
     pub fn with_room(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>, frames: usize) -> Self {
-        let moves = Arc::new(MovedPlaces::new(Arc::clone(&vault), None));
+        let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault), None));
         Self {
             vault,
             index,
@@ -77,7 +77,7 @@ impl VaultReader {
 
     /// Shares an existing cache of moved pieces' locations.
     #[must_use]
-    pub fn led_by(self, moves: Arc<MovedPlaces>) -> Self {
+    pub fn led_by(self, moves: Arc<RelocationResolver>) -> Self {
         Self { moves, ..self }
     }
 
@@ -87,7 +87,7 @@ impl VaultReader {
     }
 
     /// The new locations of pieces from garbage-collected packs.
-    pub fn moves(&self) -> &Arc<MovedPlaces> {
+    pub fn moves(&self) -> &Arc<RelocationResolver> {
         &self.moves
     }
 

@@ -8,9 +8,10 @@ use super::claim::{ListedClaim, check_standing, put_whole};
 use super::{VaultError, names};
 use crate::backend::{Backend, BackendError, delete_if_allowed};
 use crate::bounds::{KEY_REVISION_MAX, KEY_REVISIONS_MAX};
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::keys::{
-    Change, Draft, Ignored, KeyError, ObjectHash, Opened, Revision, RevisionObject, Stamp, Unlock, open_revisions,
+    Change, Draft, IgnoredRevision, KeyError, ObjectHash, OpenedKeys, Revision, RevisionObject, Stamp, Unlock,
+    open_revisions,
 };
 use crate::tasks::finished;
 
@@ -25,7 +26,7 @@ pub struct Revisions {
     /// Objects named like revisions; not validated yet.
     pub objects: Vec<RevisionObject>,
     /// Objects skipped for their name, size or number.
-    pub ignored: Vec<Ignored>,
+    pub ignored: Vec<IgnoredRevision>,
 }
 
 /// Reads the objects of `keys/`, normally one. Fails with [`VaultError::TooMany`] if the listing is too long.
@@ -46,7 +47,7 @@ pub async fn read_revisions(backend: &dyn Backend) -> Result<Revisions> {
             }
             match names::parse_key_revision(&object.name) {
                 Some((number, _)) => numbered.push((number, object.name)),
-                None => found.ignored.push(Ignored {
+                None => found.ignored.push(IgnoredRevision {
                     name: object.name,
                     why: FormatError::Malformed("object in keys/", "its name is not that of a revision"),
                 }),
@@ -55,7 +56,7 @@ pub async fn read_revisions(backend: &dyn Backend) -> Result<Revisions> {
         numbered.sort_by(|a, b| b.cmp(a));
         for (_, name) in numbered.split_off(numbered.len().min(KEY_REVISIONS_MAX)) {
             let why = FormatError::too_large("number of objects in keys/", KEY_REVISIONS_MAX + 1, KEY_REVISIONS_MAX);
-            found.ignored.push(Ignored { name, why });
+            found.ignored.push(IgnoredRevision { name, why });
         }
         for (_, name) in numbered {
             match backend.read(&name, KEY_REVISION_MAX).await {
@@ -64,7 +65,7 @@ pub async fn read_revisions(backend: &dyn Backend) -> Result<Revisions> {
                 Err(BackendError::NotFound(..)) if listings < LISTINGS_MAX => continue 'list,
                 Err(BackendError::TooLarge(_, length, max)) => {
                     let why = FormatError::too_large("key revision (bytes)", length, max);
-                    found.ignored.push(Ignored { name, why });
+                    found.ignored.push(IgnoredRevision { name, why });
                 }
                 Err(error) => return Err(error).doing(|| format!("read {name}")),
             }
@@ -79,7 +80,7 @@ pub async fn open_keys(
     vault: VaultId,
     header_hash: &ObjectHash,
     unlock: &Unlock,
-) -> Result<Opened> {
+) -> Result<OpenedKeys> {
     open_keys_in(read_revisions(backend).await?, vault, header_hash, unlock).await
 }
 
@@ -89,7 +90,7 @@ pub async fn open_keys_in(
     vault: VaultId,
     header_hash: &ObjectHash,
     unlock: &Unlock,
-) -> Result<Opened> {
+) -> Result<OpenedKeys> {
     let (unlock, header_hash) = (unlock.clone(), *header_hash);
     let Revisions { objects, mut ignored } = revisions;
     let opened = blocking(move || open_revisions(vault, Some(&header_hash), &objects, &unlock)).await;
@@ -99,7 +100,12 @@ pub async fn open_keys_in(
 }
 
 /// Drafts the next revision without writing it. Fails with [`KeyError::Wrong`] unless `proof` opens it, so no revision has a wrong new secret.
-pub async fn draft_change(opened: &Opened, stamp: &Stamp, proof: &Unlock, change: &Change) -> Result<RevisionObject> {
+pub async fn draft_change(
+    opened: &OpenedKeys,
+    stamp: &Stamp,
+    proof: &Unlock,
+    change: &Change,
+) -> Result<RevisionObject> {
     let (opened, stamp, proof, change) = (opened.clone(), stamp.clone(), proof.clone(), change.clone());
     let draft = blocking(move || {
         let draft = opened.change(&stamp, &change)?;
@@ -115,7 +121,7 @@ pub async fn draft_change(opened: &Opened, stamp: &Stamp, proof: &Unlock, change
 /// has the old revision, the new one, or both. If it has both, the new one counts.
 ///
 /// # Errors
-/// Errors of the store and of [`Opened::check_next`], and [`VaultError::TakenOver`]. In the last case the revision may exist, and no pack may use its keys.
+/// Errors of the store and of [`OpenedKeys::check_next`], and [`VaultError::TakenOver`]. In the last case the revision may exist, and no pack may use its keys.
 pub async fn put_change(
     backend: &dyn Backend,
     vault: VaultId,
@@ -138,7 +144,7 @@ pub async fn put_change(
 }
 
 /// Writes a revision, reads it back and unwraps it. Only then may its keys be used.
-pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock) -> Result<Opened> {
+pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock) -> Result<OpenedKeys> {
     let name = &draft.object.name;
     put_whole(backend, name, draft.object.bytes.clone(), KEY_REVISION_MAX).await?;
     let bytes: Bytes = backend
@@ -167,8 +173,8 @@ pub(crate) async fn delete_superseded(backend: &dyn Backend, current: &Revision)
     Ok(())
 }
 
-/// Deletes the revisions of losing attempts to create this vault ([`Opened::strays`]). They are never used, so leftovers are harmless.
-pub async fn delete_strays(backend: &dyn Backend, opened: &Opened) {
+/// Deletes the revisions of losing attempts to create this vault ([`OpenedKeys::strays`]). They are never used, so leftovers are harmless.
+pub async fn delete_strays(backend: &dyn Backend, opened: &OpenedKeys) {
     for name in &opened.strays {
         if let Err(error) = backend.delete(name).await {
             tracing::warn!(object = name, %error, "could not delete the key revision of an unfinished vault");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
-use crate::backend::{Backend, BackendError, Listed};
+use crate::backend::{Backend, BackendError, ListedObject};
 
 #[derive(Default)]
 pub(crate) struct TestStore {
@@ -115,13 +115,13 @@ impl Backend for TestStore {
         Ok(self.whole(name)?.len() as u64)
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let listed: Vec<_> = self.with(|objects| {
             objects
                 .iter()
                 .filter(|(name, _)| name.starts_with(prefix) && !self.hides.load(Ordering::Relaxed))
                 .map(|(name, bytes)| {
-                    Ok(Listed {
+                    Ok(ListedObject {
                         name: name.clone(),
                         length: bytes.len() as u64,
                     })

@@ -18,11 +18,11 @@ use super::uploads::Uploads;
 use crate::backend::BackendError;
 use crate::bounds::PACKS_IN_FLIGHT;
 use crate::buffers::Pool;
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId, Writer};
 use crate::index::segment::IndexSegmentBuilder;
 use crate::index::{ChunkIndex, IndexSession};
-use crate::pack::{FinishedPack, PACK_ROOM, PackBuilder, PiecesBuilder, Placed, TRAILER};
+use crate::pack::{FinishedPack, PACK_ROOM, PackBuilder, PiecesBuilder, PlacedFrame, TRAILER};
 use crate::recipe::NodeSink;
 use crate::seal::{Compressed, FrameKind, ObjectKind, compress, seal_object};
 use crate::tasks::finished;
@@ -30,7 +30,7 @@ use crate::vault::VaultError;
 
 /// Totals of a session's writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct PackWriteTotals {
     /// Packs uploaded.
     pub packs: u64,
     /// Index segments uploaded.
@@ -47,7 +47,7 @@ pub struct Written {
 
 /// How the store keeps up with a writer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Backlog {
+pub struct UploadPressure {
     /// All upload slots are busy, so the next full pack has to wait.
     pub is_behind: bool,
     /// How long the last pack took to become durable. Zero before the first one.
@@ -82,7 +82,7 @@ pub struct PackWriter {
     putting: FuturesUnordered<JoinHandle<Result<StoredPack>>>,
     index_segment: IndexSegmentBuilder,
     settled: Vec<ChunkId>,
-    written: Written,
+    written: PackWriteTotals,
     put_time: Duration,
 }
 
@@ -104,7 +104,7 @@ impl PackWriter {
             putting: FuturesUnordered::new(),
             index_segment: IndexSegmentBuilder::default(),
             settled: Vec::new(),
-            written: Written::default(),
+            written: PackWriteTotals::default(),
             put_time: Duration::ZERO,
         }
     }
@@ -132,8 +132,8 @@ impl PackWriter {
     }
 
     /// How the store keeps up.
-    pub fn backlog(&self) -> Backlog {
-        Backlog {
+    pub fn backlog(&self) -> UploadPressure {
+        UploadPressure {
             is_behind: self.putting.len() >= self.puts_max,
             put_time: self.put_time,
         }
@@ -146,7 +146,7 @@ impl PackWriter {
         table: &PiecesBuilder,
         ids: &[ChunkId],
         coded: &Compressed,
-    ) -> Result<Placed> {
+    ) -> Result<PlacedFrame> {
         if self.open.as_ref().is_some_and(|pack| pack.is_full_for(ids.len())) {
             self.close_pack().await?;
         }
@@ -226,7 +226,7 @@ impl PackWriter {
     }
 
     /// The totals so far, without packs that are still uploading.
-    pub fn written(&self) -> &Written {
+    pub fn written(&self) -> &PackWriteTotals {
         &self.written
     }
 
@@ -262,7 +262,7 @@ impl PackWriter {
     ///
     /// # Errors
     /// The first failure; nothing may then be committed.
-    pub async fn finish(mut self) -> Result<Written> {
+    pub async fn finish(mut self) -> Result<PackWriteTotals> {
         self.close_pack().await?;
         while !self.putting.is_empty() {
             self.settle_one().await?;

@@ -2,7 +2,7 @@
 
 use tresor_vocabulary::ids::VaultId;
 
-use super::finding::{Fault, Spot};
+use super::finding::{DamageSite, Fault};
 use crate::bounds::{GRAIN, PACK_MAX};
 use crate::chunk::IdKeys;
 use crate::error::{Error, FormatError, Result};
@@ -48,7 +48,7 @@ pub(super) fn examine(
     let header =
         ObjectHeader::parse(pack).and_then(|header| header.expect(ObjectKind::Pack, vault, Some((id.writer, id.seq))));
     if let Err(error) = header {
-        verdict.faults.push(Fault::format(Spot::Pack(id), &error));
+        verdict.faults.push(Fault::format(DamageSite::Pack(id), &error));
         return Ok(verdict);
     }
     let shape = PackShape::check(vault, id, pack);
@@ -62,7 +62,7 @@ pub(super) fn examine(
     let keys = match PackKeys::from_header(&context.keyring, vault, id, pack) {
         Ok(keys) => keys,
         Err(error) => {
-            verdict.faults.push(Fault::of(Spot::Pack(id), error)?);
+            verdict.faults.push(Fault::of(DamageSite::Pack(id), error)?);
             return Ok(verdict);
         }
     };
@@ -74,7 +74,7 @@ pub(super) fn examine(
             Some(footer)
         }
         Err(error) => {
-            verdict.faults.push(Fault::of(Spot::Footer(id), error)?);
+            verdict.faults.push(Fault::of(DamageSite::Footer(id), error)?);
             listed.and_then(|plain| Footer::decode(plain).ok())
         }
     };
@@ -89,16 +89,18 @@ pub(super) fn examine(
                 verdict.frames += 1;
                 verdict.pieces += pieces;
             }
-            Err(error) => verdict.faults.push(Fault::of(Spot::Frame(id, row.offset), error)?),
+            Err(error) => verdict
+                .faults
+                .push(Fault::of(DamageSite::Frame(id, row.offset), error)?),
         }
     }
     match shape {
         Ok(shape) if shape.frames.len() != footer.frames.len() + 1 => {
             let error = FormatError::Malformed("footer", "lists other frames than the pack has");
-            verdict.faults.push(Fault::format(Spot::Footer(id), &error));
+            verdict.faults.push(Fault::format(DamageSite::Footer(id), &error));
         }
         // The frames and the header are intact. So only the trailer or unused bytes can differ.
-        Err(error) if verdict.faults.is_empty() => verdict.faults.push(Fault::format(Spot::Footer(id), &error)),
+        Err(error) if verdict.faults.is_empty() => verdict.faults.push(Fault::format(DamageSite::Footer(id), &error)),
         _ => {}
     }
     Ok(verdict)
@@ -122,10 +124,10 @@ fn without_keys(id: PackId, pack: &[u8], error: &FormatError, verdict: &mut Verd
         .is_some_and(|(_, frame)| frame.kind == FrameKind::Footer);
     // The hash is wrong although all frames are right. The damage is in the header's salt or in the trailer, and only a key can tell.
     let spot = match error {
-        FormatError::Checksum(..) => Spot::Pack(id),
-        _ if has_footer => Spot::Footer(id),
-        _ if scan.good.is_empty() => Spot::Pack(id),
-        _ => Spot::Footer(id),
+        FormatError::Checksum(..) => DamageSite::Pack(id),
+        _ if has_footer => DamageSite::Footer(id),
+        _ if scan.good.is_empty() => DamageSite::Pack(id),
+        _ => DamageSite::Footer(id),
     };
     verdict.faults.push(Fault::format(spot, error));
 }
@@ -302,11 +304,11 @@ impl Scan {
     fn faults(&self, id: PackId) -> impl Iterator<Item = Fault> + '_ {
         self.bad.iter().map(move |gap| {
             let spot = match gap {
-                Gap { is_footer: true, .. } => Spot::Footer(id),
+                Gap { is_footer: true, .. } => DamageSite::Footer(id),
                 Gap {
                     is_one: true, start, ..
-                } => Spot::Frame(id, *start),
-                Gap { start, end, .. } => Spot::Range(id, *start, *end),
+                } => DamageSite::Frame(id, *start),
+                Gap { start, end, .. } => DamageSite::Range(id, *start, *end),
             };
             Fault::format(spot, &gap.error)
         })
@@ -398,7 +400,7 @@ mod tests {
             examine(self.vault.id, ID, pack, depth, keys, listed).unwrap()
         }
 
-        fn spots(&self, pack: &[u8], keyed: bool, listed: bool) -> Vec<Spot> {
+        fn spots(&self, pack: &[u8], keyed: bool, listed: bool) -> Vec<DamageSite> {
             self.look(pack, Depth::Checks, keyed, listed)
                 .faults
                 .into_iter()
@@ -436,7 +438,7 @@ mod tests {
     #[test]
     fn a_damaged_frame_is_told_from_its_neighbours_with_and_without_keys() {
         let sample = sample();
-        let second = Spot::Frame(ID, sample.starts[1] as u32);
+        let second = DamageSite::Frame(ID, sample.starts[1] as u32);
         let mut pack = sample.pack.clone();
         pack[sample.starts[1] + 40] ^= 1;
         for (keyed, listed) in [(false, false), (true, false), (true, true)] {
@@ -446,7 +448,7 @@ mod tests {
         let mut pack = sample.pack.clone();
         pack[sample.starts[1]] ^= 1;
         assert_eq!(sample.spots(&pack, true, false), [second]);
-        let range = Spot::Range(ID, sample.starts[1] as u32, sample.starts[2] as u32);
+        let range = DamageSite::Range(ID, sample.starts[1] as u32, sample.starts[2] as u32);
         assert_eq!(sample.spots(&pack, false, false), [range]);
     }
 
@@ -458,8 +460,11 @@ mod tests {
             pack[at] ^= 1;
             for listed in [true, false] {
                 let spots = sample.spots(&pack, true, listed);
-                assert!(spots.contains(&Spot::Footer(ID)), "byte {at}: {spots:?}");
-                let harmed: Vec<_> = spots.iter().filter(|spot| !matches!(spot, Spot::Footer(_))).collect();
+                assert!(spots.contains(&DamageSite::Footer(ID)), "byte {at}: {spots:?}");
+                let harmed: Vec<_> = spots
+                    .iter()
+                    .filter(|spot| !matches!(spot, DamageSite::Footer(_)))
+                    .collect();
                 assert!(harmed.is_empty(), "byte {at}: {spots:?}");
             }
             assert!(!sample.spots(&pack, false, false).is_empty());
@@ -478,9 +483,9 @@ mod tests {
                 for (i, start) in sample.starts[..5].iter().enumerate() {
                     let is_whole = length >= sample.starts[i + 1];
                     let lost = spots.iter().any(|spot| match spot {
-                        Spot::Pack(_) => true,
-                        Spot::Frame(_, at) => *at as usize == *start,
-                        Spot::Range(_, from, to) => (*from as usize..*to as usize).contains(start),
+                        DamageSite::Pack(_) => true,
+                        DamageSite::Frame(_, at) => *at as usize == *start,
+                        DamageSite::Range(_, from, to) => (*from as usize..*to as usize).contains(start),
                         _ => false,
                     });
                     // Without a footer the last bytes before the cut are taken for a trailer's.

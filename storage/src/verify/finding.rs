@@ -80,7 +80,7 @@ impl FindingKind {
 
 /// The location of damage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Spot {
+pub enum DamageSite {
     /// An object other than a pack.
     Object(String),
     /// A pack: nothing in it can be read.
@@ -95,7 +95,7 @@ pub enum Spot {
     Footer(PackId),
 }
 
-impl Spot {
+impl DamageSite {
     /// The pack, if it is in one.
     pub fn pack(&self) -> Option<PackId> {
         match self {
@@ -127,7 +127,7 @@ pub struct Finding {
     /// A description for users.
     pub what: String,
     /// Where in the object; never empty.
-    pub spots: Vec<Spot>,
+    pub spots: Vec<DamageSite>,
     /// Recovery points that cannot be fully restored because of it, as far as known ([`super::Report::harms_known`]).
     pub harms: Vec<PointId>,
 }
@@ -135,22 +135,22 @@ pub struct Finding {
 /// Damage seen in one object while it was examined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
-    pub(super) spot: Spot,
+    pub(super) spot: DamageSite,
     pub(super) kind: FindingKind,
     pub(super) what: String,
 }
 
 impl Fault {
-    pub(super) fn new(spot: Spot, kind: FindingKind, what: String) -> Self {
+    pub(super) fn new(spot: DamageSite, kind: FindingKind, what: String) -> Self {
         Self { spot, kind, what }
     }
 
-    pub(super) fn format(spot: Spot, error: &FormatError) -> Self {
+    pub(super) fn format(spot: DamageSite, error: &FormatError) -> Self {
         Self::new(spot, FindingKind::of_format(error), error.to_string())
     }
 
     /// Turns an error at a spot into a fault. Passes the error on if it says nothing about the object.
-    pub(super) fn of(spot: Spot, error: Error) -> Result<Self> {
+    pub(super) fn of(spot: DamageSite, error: Error) -> Result<Self> {
         match FindingKind::of(&error) {
             Some(kind) => Ok(Self::new(spot, kind, chain(&error))),
             None => Err(error),
@@ -159,7 +159,7 @@ impl Fault {
 }
 
 #[derive(Debug)]
-struct Draft {
+struct PendingFinding {
     kind: FindingKind,
     what: String,
     harms: BTreeSet<PointId>,
@@ -167,14 +167,14 @@ struct Draft {
 
 /// Collects findings, and keeps the first one for each spot.
 #[derive(Debug, Default)]
-pub(super) struct Drafts {
-    spots: BTreeMap<Spot, Draft>,
+pub(super) struct FindingCollector {
+    spots: BTreeMap<DamageSite, PendingFinding>,
     dropped: u64,
     /// The lowest and highest pack among the dropped findings.
     dropped_in: Option<(PackId, PackId)>,
 }
 
-impl Drafts {
+impl FindingCollector {
     pub(super) fn add(&mut self, fault: Fault) {
         if self.spots.contains_key(&fault.spot) {
             return;
@@ -189,7 +189,7 @@ impl Drafts {
         }
         self.spots.insert(
             fault.spot,
-            Draft {
+            PendingFinding {
                 kind: fault.kind,
                 what: fault.what,
                 harms: BTreeSet::new(),
@@ -197,13 +197,13 @@ impl Drafts {
         );
     }
 
-    pub(super) fn harm(&mut self, spot: &Spot, point: PointId) {
+    pub(super) fn harm(&mut self, spot: &DamageSite, point: PointId) {
         if let Some(draft) = self.spots.get_mut(spot) {
             draft.harms.insert(point);
         }
     }
 
-    pub(super) fn has(&self, spot: &Spot) -> bool {
+    pub(super) fn has(&self, spot: &DamageSite) -> bool {
         self.spots.contains_key(spot)
     }
 
@@ -218,8 +218,8 @@ impl Drafts {
     }
 
     /// The locations whose pieces are unreadable.
-    pub(super) fn damaged(&self) -> Damaged {
-        let mut damaged = Damaged::default();
+    pub(super) fn damaged(&self) -> DamageMap {
+        let mut damaged = DamageMap::default();
         for (spot, draft) in &self.spots {
             if draft.kind.is_damage() {
                 damaged.add(spot);
@@ -243,10 +243,10 @@ impl Drafts {
         for (spot, draft) in self.spots {
             let object = spot.object();
             let what = match &spot {
-                Spot::Frame(_, offset) => format!("frame at {offset}: {}", draft.what),
-                Spot::Range(_, start, _) => format!("frames from {start} on: {}", draft.what),
-                Spot::Place(_, offset, _) => format!("frame at {offset}: {}", draft.what),
-                Spot::Footer(_) => format!("footer: {}", draft.what),
+                DamageSite::Frame(_, offset) => format!("frame at {offset}: {}", draft.what),
+                DamageSite::Range(_, start, _) => format!("frames from {start} on: {}", draft.what),
+                DamageSite::Place(_, offset, _) => format!("frame at {offset}: {}", draft.what),
+                DamageSite::Footer(_) => format!("footer: {}", draft.what),
                 _ => draft.what,
             };
             let (finding, harms) = findings.entry((object.clone(), draft.kind)).or_insert_with(|| {
@@ -280,7 +280,7 @@ impl Drafts {
 
 /// A set of unreadable locations in packs.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Damaged {
+pub(super) struct DamageMap {
     packs: BTreeMap<PackId, DamagedPack>,
 }
 
@@ -291,15 +291,15 @@ struct DamagedPack {
     ranges: BTreeSet<(u32, u32)>,
 }
 
-impl Damaged {
-    pub(super) fn add(&mut self, spot: &Spot) {
+impl DamageMap {
+    pub(super) fn add(&mut self, spot: &DamageSite) {
         match spot {
-            Spot::Object(_) | Spot::Footer(_) | Spot::Place(..) => {}
-            Spot::Pack(pack) => self.packs.entry(*pack).or_default().whole = true,
-            Spot::Frame(pack, offset) => {
+            DamageSite::Object(_) | DamageSite::Footer(_) | DamageSite::Place(..) => {}
+            DamageSite::Pack(pack) => self.packs.entry(*pack).or_default().whole = true,
+            DamageSite::Frame(pack, offset) => {
                 self.packs.entry(*pack).or_default().frames.insert(*offset);
             }
-            Spot::Range(pack, start, end) => {
+            DamageSite::Range(pack, start, end) => {
                 self.packs.entry(*pack).or_default().ranges.insert((*start, *end));
             }
         }
@@ -310,17 +310,17 @@ impl Damaged {
     }
 
     /// The damaged spot that contains a location.
-    pub(super) fn at(&self, location: Location) -> Option<Spot> {
+    pub(super) fn at(&self, location: Location) -> Option<DamageSite> {
         let pack = self.packs.get(&location.pack)?;
         if pack.whole {
-            return Some(Spot::Pack(location.pack));
+            return Some(DamageSite::Pack(location.pack));
         }
         let at = location.frame_offset;
         if pack.frames.contains(&at) {
-            return Some(Spot::Frame(location.pack, at));
+            return Some(DamageSite::Frame(location.pack, at));
         }
         let range = pack.ranges.iter().find(|(start, end)| (*start..*end).contains(&at))?;
-        Some(Spot::Range(location.pack, range.0, range.1))
+        Some(DamageSite::Range(location.pack, range.0, range.1))
     }
 }
 
@@ -334,20 +334,20 @@ mod tests {
         PackId::new(Writer::new(ClusterId(1), SessionId(2), PartId(3)), seq)
     }
 
-    fn fault(spot: Spot, kind: FindingKind) -> Fault {
+    fn fault(spot: DamageSite, kind: FindingKind) -> Fault {
         Fault::new(spot, kind, String::from("frame has a wrong checksum"))
     }
 
     #[test]
     fn frames_of_one_pack_become_one_finding_that_names_the_points_of_all() {
-        let mut drafts = Drafts::default();
+        let mut drafts = FindingCollector::default();
         let (one, two) = (PointId([1; 16]), PointId([2; 16]));
         for offset in [96, 5000, 96] {
-            drafts.add(fault(Spot::Frame(pack(0), offset), FindingKind::Corrupt));
+            drafts.add(fault(DamageSite::Frame(pack(0), offset), FindingKind::Corrupt));
         }
-        drafts.harm(&Spot::Frame(pack(0), 96), two);
-        drafts.harm(&Spot::Frame(pack(0), 5000), one);
-        drafts.harm(&Spot::Frame(pack(9), 5000), one);
+        drafts.harm(&DamageSite::Frame(pack(0), 96), two);
+        drafts.harm(&DamageSite::Frame(pack(0), 5000), one);
+        drafts.harm(&DamageSite::Frame(pack(9), 5000), one);
         let findings = drafts.finish();
         assert_eq!(findings.len(), 1);
         assert_eq!(findings[0].harms, [one, two]);
@@ -360,11 +360,11 @@ mod tests {
 
     #[test]
     fn damage_is_where_it_was_found_and_nowhere_else() {
-        let mut drafts = Drafts::default();
-        drafts.add(fault(Spot::Pack(pack(0)), FindingKind::Missing));
-        drafts.add(fault(Spot::Frame(pack(1), 96), FindingKind::Corrupt));
-        drafts.add(fault(Spot::Footer(pack(2)), FindingKind::Corrupt));
-        drafts.add(fault(Spot::Pack(pack(3)), FindingKind::Unsupported));
+        let mut drafts = FindingCollector::default();
+        drafts.add(fault(DamageSite::Pack(pack(0)), FindingKind::Missing));
+        drafts.add(fault(DamageSite::Frame(pack(1), 96), FindingKind::Corrupt));
+        drafts.add(fault(DamageSite::Footer(pack(2)), FindingKind::Corrupt));
+        drafts.add(fault(DamageSite::Pack(pack(3)), FindingKind::Unsupported));
         let damaged = drafts.damaged();
         let at = |seq, frame_offset| {
             damaged.at(Location {
@@ -374,8 +374,8 @@ mod tests {
                 place: 0,
             })
         };
-        assert_eq!(at(0, 700), Some(Spot::Pack(pack(0))));
-        assert_eq!(at(1, 96), Some(Spot::Frame(pack(1), 96)));
+        assert_eq!(at(0, 700), Some(DamageSite::Pack(pack(0))));
+        assert_eq!(at(1, 96), Some(DamageSite::Frame(pack(1), 96)));
         assert_eq!(at(1, 97), None);
         assert_eq!(at(2, 96), None, "frames are read without the footer");
         assert_eq!(at(3, 96), None, "a newer version is not damage");
@@ -383,11 +383,14 @@ mod tests {
 
     #[test]
     fn endless_findings_are_counted_but_not_kept() {
-        let mut drafts = Drafts::default();
+        let mut drafts = FindingCollector::default();
         for seq in 0..FINDINGS_MAX as u32 + 7 {
-            drafts.add(fault(Spot::Pack(pack(seq)), FindingKind::Missing));
+            drafts.add(fault(DamageSite::Pack(pack(seq)), FindingKind::Missing));
         }
-        drafts.add(fault(Spot::Object(String::from("vault.pb")), FindingKind::Missing));
+        drafts.add(fault(
+            DamageSite::Object(String::from("vault.pb")),
+            FindingKind::Missing,
+        ));
         assert_eq!(drafts.dropped(), 8);
         let (first, last) = (FINDINGS_MAX as u32, FINDINGS_MAX as u32 + 6);
         assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::finding::{Finding, FindingKind, Spot};
+use super::finding::{DamageSite, Finding, FindingKind};
 use crate::bounds::INDEX_BATCH;
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::{ChunkIndex, IndexError};
@@ -58,7 +58,7 @@ pub fn plan_marks(
     for finding in findings {
         // The rest of this frame is good. But leaves expect a piece that is missing there, so nothing new may inherit from them.
         places.extend(finding.spots.iter().filter_map(|spot| match spot {
-            Spot::Place(pack, offset, place) => Some((*pack, *offset, *place)),
+            DamageSite::Place(pack, offset, place) => Some((*pack, *offset, *place)),
             _ => None,
         }));
         if matches!(finding.kind, FindingKind::Unsupported | FindingKind::Unreadable) {
@@ -66,13 +66,13 @@ pub fn plan_marks(
         }
         for spot in &finding.spots {
             match spot {
-                Spot::Pack(pack) => damage.insert((*pack, None)),
-                Spot::Frame(pack, offset) => damage.insert((*pack, Some(*offset))),
+                DamageSite::Pack(pack) => damage.insert((*pack, None)),
+                DamageSite::Frame(pack, offset) => damage.insert((*pack, Some(*offset))),
                 // It is unknown which pieces the index expects there.
-                Spot::Range(pack, ..) => damage.insert((*pack, None)),
-                Spot::Footer(pack) if !footers.contains_key(pack) => damage.insert((*pack, None)),
+                DamageSite::Range(pack, ..) => damage.insert((*pack, None)),
+                DamageSite::Footer(pack) if !footers.contains_key(pack) => damage.insert((*pack, None)),
                 // Reading pieces does not need the footer.
-                Spot::Footer(_) | Spot::Object(_) | Spot::Place(..) => false,
+                DamageSite::Footer(_) | DamageSite::Object(_) | DamageSite::Place(..) => false,
             };
         }
     }
@@ -114,7 +114,7 @@ mod tests {
         PackId::new(Writer::new(ClusterId(1), SessionId(2), PartId(3)), seq)
     }
 
-    fn finding(kind: FindingKind, spot: Spot) -> Finding {
+    fn finding(kind: FindingKind, spot: DamageSite) -> Finding {
         Finding {
             kind,
             object: spot.object(),
@@ -145,14 +145,14 @@ mod tests {
     fn of_a_damaged_frame_its_own_pieces_are_lost_and_of_a_pack_all() {
         let footers = BTreeMap::from([(pack(0), footer()), (pack(1), footer())]);
         let marks = plan_marks(
-            &[finding(FindingKind::Corrupt, Spot::Frame(pack(0), 196))],
+            &[finding(FindingKind::Corrupt, DamageSite::Frame(pack(0), 196))],
             &footers,
             &BTreeSet::new(),
         );
         assert_eq!(lost(&marks), [(20, 0), (21, 1)]);
         assert_eq!(marks.damage, [(pack(0), Some(196))]);
         let marks = plan_marks(
-            &[finding(FindingKind::Missing, Spot::Pack(pack(1)))],
+            &[finding(FindingKind::Missing, DamageSite::Pack(pack(1)))],
             &footers,
             &BTreeSet::new(),
         );
@@ -170,7 +170,7 @@ mod tests {
         };
         let references = BTreeSet::from([(ChunkId([7; 32]), at(0)), (ChunkId([8; 32]), at(1))]);
         let marks = plan_marks(
-            &[finding(FindingKind::Missing, Spot::Pack(pack(0)))],
+            &[finding(FindingKind::Missing, DamageSite::Pack(pack(0)))],
             &BTreeMap::new(),
             &references,
         );
@@ -188,7 +188,7 @@ mod tests {
         let references = BTreeSet::from([(ChunkId([7; 32]), at(0)), (ChunkId([8; 32]), at(1))]);
         let footers = BTreeMap::from([(pack(0), footer())]);
         let marks = plan_marks(
-            &[finding(FindingKind::Dangling, Spot::Place(pack(0), 96, 1))],
+            &[finding(FindingKind::Dangling, DamageSite::Place(pack(0), 96, 1))],
             &footers,
             &references,
         );
@@ -204,7 +204,7 @@ mod tests {
     fn a_footer_or_an_unreachable_pack_or_a_newer_version_loses_nothing() {
         let footers = BTreeMap::from([(pack(0), footer())]);
         let blind = plan_marks(
-            &[finding(FindingKind::Corrupt, Spot::Footer(pack(1)))],
+            &[finding(FindingKind::Corrupt, DamageSite::Footer(pack(1)))],
             &footers,
             &BTreeSet::new(),
         );
@@ -214,9 +214,9 @@ mod tests {
             "without any footer nothing new is to rely on the pack"
         );
         let findings = [
-            finding(FindingKind::Corrupt, Spot::Footer(pack(0))),
-            finding(FindingKind::Unreadable, Spot::Pack(pack(0))),
-            finding(FindingKind::Unsupported, Spot::Pack(pack(0))),
+            finding(FindingKind::Corrupt, DamageSite::Footer(pack(0))),
+            finding(FindingKind::Unreadable, DamageSite::Pack(pack(0))),
+            finding(FindingKind::Unsupported, DamageSite::Pack(pack(0))),
         ];
         assert!(plan_marks(&findings, &footers, &BTreeSet::new()).is_empty());
     }

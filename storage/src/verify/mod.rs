@@ -44,11 +44,11 @@ use crate::index::ChunkIndex;
 use crate::keys::KeyError;
 use crate::vault::{Vault, names as object_names};
 
-pub use finding::{FINDINGS_MAX, Finding, FindingKind, Spot};
+pub use finding::{DamageSite, FINDINGS_MAX, Finding, FindingKind};
 pub use marks::{LOST_MAX, Marks, plan_marks};
 pub use progress::{Phase, Progress, ProgressSnapshot};
 
-use recipes::{Found, Walk};
+use recipes::{RecipeWalkResult, Walk};
 use scan::Scan;
 
 /// The part of a vault to verify.
@@ -120,7 +120,7 @@ impl Target {
 
 /// Counts of the objects and bytes that a verify checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Checked {
+pub struct VerifyTotals {
     /// Packs read.
     pub packs: u64,
     /// Frames with correct checksums.
@@ -149,7 +149,7 @@ pub struct Report {
     /// Harmless anomalies.
     pub notes: Vec<String>,
     /// How much was checked.
-    pub checked: Checked,
+    pub checked: VerifyTotals,
     /// Whether every finding names all affected points. This needs keys and a complete run.
     pub harms_known: bool,
     /// Whether the verify ran to its end without being stopped.
@@ -218,7 +218,7 @@ pub async fn run(target: &Target, level: Level, options: &Options, progress: &Pr
             _ => true,
         };
         if is_chosen && !points.get(item).is_some_and(|points| points.contains(point)) {
-            let spot = Spot::Object(object_names::point(*item, *point));
+            let spot = DamageSite::Object(object_names::point(*item, *point));
             scan.missing(spot.clone(), "the point was made and not removed");
             scan.drafts.harm(&spot, *point);
         }
@@ -231,7 +231,7 @@ pub async fn run(target: &Target, level: Level, options: &Options, progress: &Pr
         let reached = found.reached.clone().unwrap_or_default();
         take(&mut scan, found, &mut references);
         for pack in reached {
-            scan.find(Spot::Pack(pack), "a recipe needs it").await?;
+            scan.find(DamageSite::Pack(pack), "a recipe needs it").await?;
         }
         packs = scan.names.packs().collect();
     }
@@ -274,7 +274,7 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
             // Pack lists come afterwards, because they say which packs were deleted.
             scan.list(&[POINTS, INDEX, PACKS, KEYS, CLUSTER, CATALOGUE, MOVED, LISTS])
                 .await?;
-            scan.find(Spot::Object(HEADER.to_owned()), "the vault needs it to cut disks")
+            scan.find(DamageSite::Object(HEADER.to_owned()), "the vault needs it to cut disks")
                 .await?;
             if !scan.progress.is_stopped() {
                 scan.read_lists().await?;
@@ -283,7 +283,7 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
                 scan.find_good_packs().await?;
                 for pack in &scan.target.archived {
                     scan.missing(
-                        Spot::Pack(*pack),
+                        DamageSite::Pack(*pack),
                         "it is archived, and has to be restored before anybody can read it",
                     );
                 }
@@ -296,7 +296,7 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
                 scan.list(&[object_names::POINTS, object_names::MOVED]).await?;
             }
             scan.read_lists().await?;
-            scan.find(Spot::Pack(pack), "it was asked for").await?;
+            scan.find(DamageSite::Pack(pack), "it was asked for").await?;
         }
         Scope::Item(item) => {
             let points = format!("{}{item}/", object_names::POINTS);
@@ -356,10 +356,10 @@ async fn walk(
     resolves: bool,
     only: Option<PackId>,
     collects: bool,
-) -> Result<Found> {
+) -> Result<RecipeWalkResult> {
     let (target, progress) = (scan.target, scan.progress);
     let Some(vault) = &target.vault else {
-        return Ok(Found::default());
+        return Ok(RecipeWalkResult::default());
     };
     progress.begin(if resolves { Phase::Recipes } else { Phase::Harm }, 0, 0);
     // Take the names out: the walk borrows their pack lengths while `scan` records unreadable manifests.
@@ -389,7 +389,11 @@ async fn walk(
 }
 
 /// Drops missing-data findings that affect only points deleted during the verify, because their packs may be gone by now.
-async fn leave_out_deleted(scan: &Scan<'_>, points: &BTreeMap<ItemId, Vec<PointId>>, found: &mut Found) -> Result<()> {
+async fn leave_out_deleted(
+    scan: &Scan<'_>,
+    points: &BTreeMap<ItemId, Vec<PointId>>,
+    found: &mut RecipeWalkResult,
+) -> Result<()> {
     let harmed: BTreeSet<PointId> = found.harms.values().flatten().copied().collect();
     let mut deleted = BTreeSet::new();
     for (item, points) in points {
@@ -410,7 +414,11 @@ async fn leave_out_deleted(scan: &Scan<'_>, points: &BTreeMap<ItemId, Vec<PointI
     Ok(())
 }
 
-fn take(scan: &mut Scan<'_>, found: Found, references: &mut BTreeSet<(crate::ids::ChunkId, crate::ids::Location)>) {
+fn take(
+    scan: &mut Scan<'_>,
+    found: RecipeWalkResult,
+    references: &mut BTreeSet<(crate::ids::ChunkId, crate::ids::Location)>,
+) {
     for fault in found.faults {
         scan.add(fault);
     }
@@ -479,7 +487,7 @@ async fn finish(
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::sweep::stage::History;
+    use crate::sweep::test_vault::History;
 
     /// What is found in a vault that has neither header nor key revisions.
     async fn findings(target: Target, level: Level, scope: Scope) -> Vec<Finding> {

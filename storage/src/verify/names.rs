@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_vocabulary::ids::{ItemId, PointId};
 
-use super::finding::{Fault, FindingKind, Spot};
-use crate::backend::Listed;
+use super::finding::{DamageSite, Fault, FindingKind};
+use crate::backend::ListedObject;
 use crate::bounds::PACKS_IN_FLIGHT;
 use crate::error::FormatError;
 use crate::ids::{PackId, Writer};
 use crate::pack::{Footer, FooterFrame, TRAILER};
 use crate::seal::OBJECT_HEADER;
-use crate::sweep::Absences;
+use crate::sweep::ExpectedAbsences;
 use crate::vault::names;
 
 /// The most missing packs reported per writer, because a bogus name can claim any sequence number.
@@ -44,8 +44,8 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn add(&mut self, listed: Listed) {
-        let Listed { name, length } = listed;
+    pub(super) fn add(&mut self, listed: ListedObject) {
+        let ListedObject { name, length } = listed;
         if let Some(pack) = names::parse_pack(&name) {
             self.packs.entry(pack.writer).or_default().insert(pack.seq, length);
         } else if let Some(segment) = names::parse_index_segment(&name) {
@@ -124,7 +124,7 @@ impl Names {
     }
 
     /// Checks that every pack in the index segments exists, unless it was garbage collected.
-    pub(super) fn compare(&self, listed: &SegmentsSay, let_go: &LetGo<'_>) -> Vec<Fault> {
+    pub(super) fn compare(&self, listed: &IndexedPacks, let_go: &CollectedPacks<'_>) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (pack, length) in &listed.packs {
             let what = match self.pack_length(*pack) {
@@ -138,13 +138,13 @@ impl Names {
                 ),
                 None => (FindingKind::Missing, String::from("an index segment lists it")),
             };
-            faults.push(Fault::new(Spot::Pack(*pack), what.0, what.1));
+            faults.push(Fault::new(DamageSite::Pack(*pack), what.0, what.1));
         }
         faults
     }
 
     /// Writers whose gaps can be judged only once it is known whether they finished.
-    pub(super) fn suspects(&self, listed: Option<&SegmentsSay>, let_go: &LetGo<'_>) -> BTreeSet<Writer> {
+    pub(super) fn suspects(&self, listed: Option<&IndexedPacks>, let_go: &CollectedPacks<'_>) -> BTreeSet<Writer> {
         let mut suspects = BTreeSet::new();
         for (writer, packs) in &self.packs {
             let missing = missing_packs(*writer, packs, let_go);
@@ -162,7 +162,7 @@ impl Names {
     }
 
     /// Packs of a writer that no index segment lists.
-    fn unlisted(&self, writer: Writer, packs: &BTreeMap<u32, u64>, listed: Option<&SegmentsSay>) -> Vec<u32> {
+    fn unlisted(&self, writer: Writer, packs: &BTreeMap<u32, u64>, listed: Option<&IndexedPacks>) -> Vec<u32> {
         match listed {
             Some(listed) if listed.unread.contains(&writer) => Vec::new(),
             Some(listed) => packs
@@ -180,8 +180,8 @@ impl Names {
         &self,
         suspects: &BTreeSet<Writer>,
         finished: &BTreeSet<Writer>,
-        listed: Option<&SegmentsSay>,
-        let_go: &LetGo<'_>,
+        listed: Option<&IndexedPacks>,
+        let_go: &CollectedPacks<'_>,
     ) -> (Vec<Fault>, Vec<String>) {
         let (mut faults, mut notes) = (Vec::new(), Vec::new());
         let none = BTreeMap::new();
@@ -195,7 +195,7 @@ impl Names {
                 for seq in &missing {
                     let what = String::from("later packs of its session are there");
                     faults.push(Fault::new(
-                        Spot::Pack(PackId::new(*writer, *seq)),
+                        DamageSite::Pack(PackId::new(*writer, *seq)),
                         FindingKind::Missing,
                         what,
                     ));
@@ -209,7 +209,7 @@ impl Names {
             if packs.is_empty() && !segments.is_empty() && !let_go.has(PackId::new(*writer, 0)) {
                 let what = String::from("an index segment of its session is there, and no segment is empty");
                 faults.push(Fault::new(
-                    Spot::Pack(PackId::new(*writer, 0)),
+                    DamageSite::Pack(PackId::new(*writer, 0)),
                     FindingKind::Missing,
                     what,
                 ));
@@ -230,7 +230,7 @@ impl Names {
                     0 => String::from("later segments of its session are there"),
                     n => format!("{n} packs of its session are in no index segment"),
                 };
-                faults.push(Fault::new(Spot::Object(name), FindingKind::Missing, what));
+                faults.push(Fault::new(DamageSite::Object(name), FindingKind::Missing, what));
             }
         }
         (faults, notes)
@@ -239,7 +239,7 @@ impl Names {
 
 /// The packs that index segments list; reading them needs keys.
 #[derive(Debug, Default)]
-pub(super) struct SegmentsSay {
+pub(super) struct IndexedPacks {
     /// Packs with their lengths.
     pub(super) packs: BTreeMap<PackId, u64>,
     /// Writers with a segment that could not be read.
@@ -250,30 +250,30 @@ pub(super) struct SegmentsSay {
 pub(super) fn cut_pack(pack: PackId, length: u64, footer: &Footer) -> Vec<Fault> {
     let error = |need: u64| FormatError::truncated("pack", need, length);
     if length < OBJECT_HEADER as u64 {
-        return vec![Fault::format(Spot::Pack(pack), &error(OBJECT_HEADER as u64))];
+        return vec![Fault::format(DamageSite::Pack(pack), &error(OBJECT_HEADER as u64))];
     }
     let end = |frame: &FooterFrame| u64::from(frame.offset) + u64::from(frame.length);
     let lost = footer.frames.iter().filter(|frame| end(frame) > length);
     let mut faults: Vec<Fault> = lost
-        .map(|frame| Fault::format(Spot::Frame(pack, frame.offset), &error(end(frame))))
+        .map(|frame| Fault::format(DamageSite::Frame(pack, frame.offset), &error(end(frame))))
         .collect();
     let all = footer.frames.last().map_or(OBJECT_HEADER as u64, end);
-    faults.push(Fault::format(Spot::Footer(pack), &error(all + TRAILER as u64)));
+    faults.push(Fault::format(DamageSite::Footer(pack), &error(all + TRAILER as u64)));
     faults
 }
 
 /// Which packs garbage collection has deleted, as far as known.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum LetGo<'a> {
+pub(super) enum CollectedPacks<'a> {
     /// Garbage collection never ran.
     Nothing,
     /// It ran, but the pack list cannot be read without keys.
     Unknown,
     /// The newest pack list says which.
-    These(&'a Absences),
+    These(&'a ExpectedAbsences),
 }
 
-impl LetGo<'_> {
+impl CollectedPacks<'_> {
     /// Whether a missing pack may have been garbage collected.
     pub(super) fn has(&self, pack: PackId) -> bool {
         match self {
@@ -289,7 +289,7 @@ impl LetGo<'_> {
 }
 
 /// A writer's missing packs below its highest sequence number.
-fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u64>, let_go: &LetGo<'_>) -> Vec<u32> {
+fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u64>, let_go: &CollectedPacks<'_>) -> Vec<u32> {
     gaps(packs.keys().copied(), |seq| !let_go.has(PackId::new(writer, seq)))
 }
 
@@ -322,13 +322,13 @@ mod tests {
     fn vault(packs: &[PackId], segments: &[PackId]) -> Names {
         let mut vault = Names::default();
         for id in packs {
-            vault.add(Listed {
+            vault.add(ListedObject {
                 name: names::pack(*id),
                 length: 1000,
             });
         }
         for id in segments {
-            vault.add(Listed {
+            vault.add(ListedObject {
                 name: names::index_segment(*id),
                 length: 100,
             });
@@ -336,9 +336,14 @@ mod tests {
         vault
     }
 
-    fn judged(vault: &Names, finished: &[Writer]) -> (Vec<Spot>, usize) {
-        let suspects = vault.suspects(None, &LetGo::Nothing);
-        let (faults, notes) = vault.judge(&suspects, &finished.iter().copied().collect(), None, &LetGo::Nothing);
+    fn judged(vault: &Names, finished: &[Writer]) -> (Vec<DamageSite>, usize) {
+        let suspects = vault.suspects(None, &CollectedPacks::Nothing);
+        let (faults, notes) = vault.judge(
+            &suspects,
+            &finished.iter().copied().collect(),
+            None,
+            &CollectedPacks::Nothing,
+        );
         (faults.into_iter().map(|fault| fault.spot).collect(), notes.len())
     }
 
@@ -356,7 +361,7 @@ mod tests {
     fn a_dense_writer_with_its_segment_is_no_suspect() {
         assert!(
             vault(&[pack(1, 0), pack(1, 1)], &[pack(1, 0)])
-                .suspects(None, &LetGo::Nothing)
+                .suspects(None, &CollectedPacks::Nothing)
                 .is_empty()
         );
     }
@@ -364,14 +369,14 @@ mod tests {
     #[test]
     fn a_gap_of_a_finished_session_is_damage_and_of_an_interrupted_one_a_note() {
         let vault = vault(&[pack(1, 0), pack(1, 2)], &[pack(1, 0)]);
-        assert_eq!(judged(&vault, &[writer(1)]), (vec![Spot::Pack(pack(1, 1))], 0));
+        assert_eq!(judged(&vault, &[writer(1)]), (vec![DamageSite::Pack(pack(1, 1))], 0));
         assert_eq!(judged(&vault, &[]), (vec![], 1));
     }
 
     #[test]
     fn a_segment_without_any_pack_misses_the_first() {
         let vault = vault(&[], &[pack(1, 0)]);
-        assert_eq!(judged(&vault, &[]), (vec![Spot::Pack(pack(1, 0))], 0));
+        assert_eq!(judged(&vault, &[]), (vec![DamageSite::Pack(pack(1, 0))], 0));
     }
 
     #[test]
@@ -393,12 +398,12 @@ mod tests {
         assert_eq!(
             spots,
             [
-                Spot::Frame(pack(1, 0), 196),
-                Spot::Frame(pack(1, 0), 296),
-                Spot::Footer(pack(1, 0))
+                DamageSite::Frame(pack(1, 0), 196),
+                DamageSite::Frame(pack(1, 0), 296),
+                DamageSite::Footer(pack(1, 0))
             ]
         );
-        assert_eq!(cut_pack(pack(1, 0), 95, &footer)[0].spot, Spot::Pack(pack(1, 0)));
+        assert_eq!(cut_pack(pack(1, 0), 95, &footer)[0].spot, DamageSite::Pack(pack(1, 0)));
     }
 
     #[test]
@@ -420,7 +425,7 @@ mod tests {
         let vault = vault(&[pack(1, 0)], &[]);
         assert_eq!(
             judged(&vault, &[writer(1)]),
-            (vec![Spot::Object(names::index_segment(pack(1, 0)))], 0)
+            (vec![DamageSite::Object(names::index_segment(pack(1, 0)))], 0)
         );
         assert_eq!(judged(&vault, &[]), (vec![], 0), "an interrupted session has none yet");
     }
@@ -434,17 +439,17 @@ mod tests {
             (pack(1, 2), 1001),
             (pack(1, 3), 5),
         ]);
-        let say = SegmentsSay {
+        let say = IndexedPacks {
             packs,
             unread: BTreeSet::new(),
         };
-        let faults = vault.compare(&say, &LetGo::Nothing);
+        let faults = vault.compare(&say, &CollectedPacks::Nothing);
         let found: Vec<_> = faults.into_iter().map(|fault| (fault.spot, fault.kind)).collect();
         assert_eq!(
             found,
             [
-                (Spot::Pack(pack(1, 1)), FindingKind::Corrupt),
-                (Spot::Pack(pack(1, 3)), FindingKind::Missing)
+                (DamageSite::Pack(pack(1, 1)), FindingKind::Corrupt),
+                (DamageSite::Pack(pack(1, 3)), FindingKind::Missing)
             ]
         );
     }
@@ -454,21 +459,21 @@ mod tests {
         // A finished session had four packs in two segments. The first two were garbage collected, with their segment.
         let store = vault(&[pack(1, 2), pack(1, 3)], &[pack(1, 1)]);
         let finished = BTreeSet::from([writer(1)]);
-        let say = SegmentsSay {
+        let say = IndexedPacks {
             packs: BTreeMap::from([(pack(1, 2), 1000), (pack(1, 3), 1000)]),
             unread: BTreeSet::new(),
         };
-        let suspects = store.suspects(Some(&say), &LetGo::Nothing);
+        let suspects = store.suspects(Some(&say), &CollectedPacks::Nothing);
         assert_eq!(suspects, finished);
-        let (faults, _) = store.judge(&suspects, &finished, Some(&say), &LetGo::Nothing);
+        let (faults, _) = store.judge(&suspects, &finished, Some(&say), &CollectedPacks::Nothing);
         assert_eq!(faults.len(), 3, "two packs and a segment");
-        assert!(store.suspects(Some(&say), &LetGo::Unknown).is_empty());
-        let (faults, notes) = store.judge(&suspects, &finished, Some(&say), &LetGo::Unknown);
+        assert!(store.suspects(Some(&say), &CollectedPacks::Unknown).is_empty());
+        let (faults, notes) = store.judge(&suspects, &finished, Some(&say), &CollectedPacks::Unknown);
         assert!(faults.is_empty() && notes.is_empty(), "{faults:?} {notes:?}");
         // A pack that no segment lists shows that its segment is missing.
         let store = vault(&[pack(1, 1), pack(1, 2), pack(1, 3)], &[pack(1, 1)]);
-        let (faults, _) = store.judge(&suspects, &finished, Some(&say), &LetGo::Unknown);
-        let segment = Spot::Object(names::index_segment(pack(1, 0)));
+        let (faults, _) = store.judge(&suspects, &finished, Some(&say), &CollectedPacks::Unknown);
+        let segment = DamageSite::Object(names::index_segment(pack(1, 0)));
         assert_eq!(
             faults.into_iter().map(|fault| fault.spot).collect::<Vec<_>>(),
             [segment]
@@ -479,7 +484,7 @@ mod tests {
     fn names_of_others_are_notes() {
         let mut vault = Names::default();
         for n in 0..NOTES_MAX + 5 {
-            vault.add(Listed {
+            vault.add(ListedObject {
                 name: format!("packs/zz/file-{n}"),
                 length: 1,
             });

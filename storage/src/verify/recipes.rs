@@ -10,11 +10,11 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tresor_vocabulary::ids::PointId;
 
-use super::finding::{Damaged, FINDINGS_MAX, Fault, FindingKind, Spot};
+use super::finding::{DamageMap, DamageSite, FINDINGS_MAX, Fault, FindingKind};
 use super::marks::LOST_MAX;
 use super::names::Names;
 use super::progress::Progress;
-use super::scan::Patience;
+use super::scan::UnreadableStreak;
 use crate::bounds::{GRAIN, INDEX_BATCH, NODE_CHILDREN};
 use crate::error::{Error, Result};
 use crate::ids::{ChunkId, Location, PackId};
@@ -22,7 +22,7 @@ use crate::index::ChunkIndex;
 use crate::manifest::Manifest;
 use crate::recipe::{Child, Entry, Leaf, NodeSource, Root, Tree};
 use crate::seal::FrameKind;
-use crate::sweep::MovedPlaces;
+use crate::sweep::RelocationResolver;
 use crate::vault::{Cache, Vault, VaultReader, check_chunk};
 
 /// Leaves whose chunks are resolved together: 1 GiB of disk, at most 65,536 chunks of about 100 B.
@@ -33,9 +33,9 @@ const READS_AT_ONCE: usize = 16;
 const ROWS_KEPT: usize = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct RecipeWalkResult {
     pub(super) faults: Vec<Fault>,
-    pub(super) harms: BTreeMap<Spot, BTreeSet<PointId>>,
+    pub(super) harms: BTreeMap<DamageSite, BTreeSet<PointId>>,
     /// Pieces that recipes expect in damaged locations; at most [`LOST_MAX`].
     pub(super) references: BTreeSet<(ChunkId, Location)>,
     /// Packs that the recipes need, when asked for.
@@ -56,7 +56,7 @@ struct Row {
 }
 
 /// The result of reading a pack's footer.
-enum Footing {
+enum FooterState {
     /// Its footer, sorted by place.
     Rows(Vec<Row>),
     /// The footer cannot be read: frames must be opened.
@@ -74,29 +74,29 @@ struct Reference {
 }
 
 /// A walked disk, kept for comparison with the same disk of the next point.
-struct Walked {
+struct WalkedDisk {
     tree: Arc<Tree>,
     /// Damage, keyed by the first segment that it affects.
-    harmed: BTreeMap<u64, BTreeSet<Spot>>,
+    harmed: BTreeMap<u64, BTreeSet<DamageSite>>,
 }
 
 pub(super) struct Walk<'a> {
     vault: Arc<Vault>,
     reader: Arc<VaultReader>,
     index: Option<Arc<dyn ChunkIndex>>,
-    moves: MovedPlaces,
+    moves: RelocationResolver,
     names: &'a Names,
     progress: &'a Progress,
-    footings: Cache<PackId, Arc<Footing>>,
+    footings: Cache<PackId, Arc<FooterState>>,
     /// If set, checks every chunk against footers; otherwise looks only for known damage.
     pub(super) resolves: bool,
     /// Limits the footer checks to this pack.
     pub(super) only: Option<PackId>,
-    damaged: Damaged,
+    damaged: DamageMap,
     /// Packs whose footers cannot be read.
     footless: BTreeSet<PackId>,
-    patience: Patience,
-    pub(super) found: Found,
+    patience: UnreadableStreak,
+    pub(super) found: RecipeWalkResult,
 }
 
 impl<'a> Walk<'a> {
@@ -105,10 +105,10 @@ impl<'a> Walk<'a> {
         index: Option<Arc<dyn ChunkIndex>>,
         names: &'a Names,
         progress: &'a Progress,
-        damaged: Damaged,
+        damaged: DamageMap,
     ) -> Self {
         let reader = Arc::new(VaultReader::new(Arc::clone(&vault), index.clone()));
-        let moves = MovedPlaces::new(Arc::clone(&vault), Some(names.moved().clone()));
+        let moves = RelocationResolver::new(Arc::clone(&vault), Some(names.moved().clone()));
         Self {
             vault,
             reader,
@@ -121,14 +121,14 @@ impl<'a> Walk<'a> {
             only: None,
             damaged,
             footless: BTreeSet::new(),
-            patience: Patience::default(),
-            found: Found::default(),
+            patience: UnreadableStreak::default(),
+            found: RecipeWalkResult::default(),
         }
     }
 
     /// Walks the points of one item, oldest first. Fails only for errors that are not damage, such as a missing permission or an unreachable store.
     pub(super) async fn item(&mut self, points: &[Manifest]) -> Result<()> {
-        let mut before: BTreeMap<&str, Walked> = BTreeMap::new();
+        let mut before: BTreeMap<&str, WalkedDisk> = BTreeMap::new();
         for manifest in points {
             let mut now = BTreeMap::new();
             for disk in &manifest.disks {
@@ -163,10 +163,10 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    async fn disk(&mut self, point: PointId, root: Root, before: Option<&Walked>) -> Result<Walked> {
+    async fn disk(&mut self, point: PointId, root: Root, before: Option<&WalkedDisk>) -> Result<WalkedDisk> {
         let source = Arc::clone(&self.reader) as Arc<dyn NodeSource>;
         let tree = Arc::new(Tree::new(root, self.vault.ids.clone(), source));
-        let mut walked = Walked {
+        let mut walked = WalkedDisk {
             tree: Arc::clone(&tree),
             harmed: BTreeMap::new(),
         };
@@ -221,7 +221,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Reads leaves and resolves their chunks.
-    async fn window(&mut self, point: PointId, walked: &mut Walked, leaves: Vec<(u64, Child)>) -> Result<()> {
+    async fn window(&mut self, point: PointId, walked: &mut WalkedDisk, leaves: Vec<(u64, Child)>) -> Result<()> {
         let mut references = Vec::new();
         for (segment, child) in &leaves {
             let at = self.place(child.hint).await?;
@@ -257,7 +257,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the references that do not resolve, each with its damaged spot.
-    async fn judge(&mut self, references: Vec<Reference>) -> Result<Vec<(Reference, Spot)>> {
+    async fn judge(&mut self, references: Vec<Reference>) -> Result<Vec<(Reference, DamageSite)>> {
         let mut doubtful: Vec<(Reference, Fault)> = Vec::new();
         let mut packs: BTreeMap<PackId, Vec<Reference>> = BTreeMap::new();
         for mut reference in references {
@@ -286,7 +286,7 @@ impl<'a> Walk<'a> {
                     doubtful.push((reference, fault));
                 }
             }
-            if let Footing::Frames(fault) = footing.as_ref()
+            if let FooterState::Frames(fault) = footing.as_ref()
                 && self.footless.insert(pack)
             {
                 self.found.faults.push(fault.clone());
@@ -310,12 +310,12 @@ impl<'a> Walk<'a> {
     }
 
     /// Checks that a reference leads to its chunk, and returns the fault if not.
-    async fn check(&self, footing: &Footing, reference: Reference) -> Result<Option<Fault>> {
+    async fn check(&self, footing: &FooterState, reference: Reference) -> Result<Option<Fault>> {
         let Reference { id, at, grains, .. } = reference;
         let rows = match footing {
-            Footing::Rows(rows) => rows,
-            Footing::Gone(fault) => return Ok(Some(fault.clone())),
-            Footing::Frames(_) => {
+            FooterState::Rows(rows) => rows,
+            FooterState::Gone(fault) => return Ok(Some(fault.clone())),
+            FooterState::Frames(_) => {
                 let read = async {
                     let chunk = self.reader.frame(FrameKind::Data, at).await?.at(at.place)?;
                     Ok::<_, Error>(check_chunk(&self.vault, id, &chunk)?)
@@ -343,7 +343,7 @@ impl<'a> Walk<'a> {
             _ => format!("chunk {id} is not at {}, where the recipe says", at.place),
         };
         Ok(Some(Fault::new(
-            Spot::Place(at.pack, at.frame_offset, at.place),
+            DamageSite::Place(at.pack, at.frame_offset, at.place),
             FindingKind::Dangling,
             what,
         )))
@@ -390,9 +390,9 @@ impl<'a> Walk<'a> {
     }
 
     /// The result of reading a pack's footer, cached.
-    async fn footing(&self, pack: PackId) -> Result<Arc<Footing>> {
-        let weigh = |footing: &Arc<Footing>| match footing.as_ref() {
-            Footing::Rows(rows) => rows.len() + 16,
+    async fn footing(&self, pack: PackId) -> Result<Arc<FooterState>> {
+        let weigh = |footing: &Arc<FooterState>| match footing.as_ref() {
+            FooterState::Rows(rows) => rows.len() + 16,
             _ => 16,
         };
         self.footings
@@ -400,7 +400,7 @@ impl<'a> Walk<'a> {
             .await
     }
 
-    async fn read_footing(&self, pack: PackId) -> Result<Footing> {
+    async fn read_footing(&self, pack: PackId) -> Result<FooterState> {
         let footer = self.vault.footer(pack, self.names.pack_length(pack));
         let error = match footer.await {
             Ok((_, footer, _)) => {
@@ -420,28 +420,28 @@ impl<'a> Walk<'a> {
                         place += length;
                     }
                 }
-                return Ok(Footing::Rows(rows));
+                return Ok(FooterState::Rows(rows));
             }
             Err(error) => error,
         };
-        let fault = Fault::of(Spot::Footer(pack), error)?;
+        let fault = Fault::of(DamageSite::Footer(pack), error)?;
         match self.reader.pack_keys(pack).await {
-            Ok(_) => Ok(Footing::Frames(fault)),
-            Err(error) => Fault::of(Spot::Pack(pack), error).map(Footing::Gone),
+            Ok(_) => Ok(FooterState::Frames(fault)),
+            Err(error) => Fault::of(DamageSite::Pack(pack), error).map(FooterState::Gone),
         }
     }
 
     /// Attributes a read error at a location to the whole pack or to the frame.
     async fn fault_at(&self, at: Location, error: Error) -> Result<Fault> {
-        let fault = Fault::of(Spot::Frame(at.pack, at.frame_offset), error)?;
+        let fault = Fault::of(DamageSite::Frame(at.pack, at.frame_offset), error)?;
         match self.reader.pack_keys(at.pack).await {
             Ok(_) => Ok(fault),
-            Err(error) => Fault::of(Spot::Pack(at.pack), error),
+            Err(error) => Fault::of(DamageSite::Pack(at.pack), error),
         }
     }
 
     /// Notes that a recipe node cannot be read.
-    async fn blame(&mut self, id: ChunkId, at: Location, error: Error) -> Result<Spot> {
+    async fn blame(&mut self, id: ChunkId, at: Location, error: Error) -> Result<DamageSite> {
         self.refer(id, at);
         if let Some(spot) = self.damaged.at(at) {
             return Ok(spot);
@@ -465,7 +465,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The damaged spot that contains a recipe node, unless the index has the node elsewhere.
-    async fn known_damage(&mut self, id: ChunkId, at: Location) -> Result<Option<Spot>> {
+    async fn known_damage(&mut self, id: ChunkId, at: Location) -> Result<Option<DamageSite>> {
         let Some(spot) = self.damaged.at(at) else {
             return Ok(None);
         };
@@ -493,7 +493,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn harm(&mut self, walked: &mut Walked, point: PointId, segment: u64, spots: &BTreeSet<Spot>) {
+    fn harm(&mut self, walked: &mut WalkedDisk, point: PointId, segment: u64, spots: &BTreeSet<DamageSite>) {
         walked.harmed.entry(segment).or_default().extend(spots.iter().cloned());
         for spot in spots {
             self.found.harms.entry(spot.clone()).or_default().insert(point);

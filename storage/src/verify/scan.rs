@@ -10,18 +10,18 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::level::Level;
 
 use super::examine::{Depth, Verdict, examine};
-use super::finding::{Drafts, Fault, FindingKind, Spot};
-use super::names::{LetGo, Names, SegmentsSay, cut_pack};
+use super::finding::{DamageSite, Fault, FindingCollector, FindingKind};
+use super::names::{CollectedPacks, IndexedPacks, Names, cut_pack};
 use super::progress::{Phase, Progress};
-use super::{Checked, Target, small};
-use crate::backend::{Backend, BackendError, Listed};
+use super::{Target, VerifyTotals, small};
+use crate::backend::{Backend, BackendError, ListedObject};
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::error::{Error, FormatError, Result};
 use crate::ids::{PackId, Writer};
 use crate::manifest::Manifest;
 use crate::pack::Footer;
 use crate::seal::{OBJECT_HEADER, ObjectHeader};
-use crate::sweep::Absences;
+use crate::sweep::ExpectedAbsences;
 use crate::tasks::finished;
 use crate::vault::{Vault, names};
 
@@ -39,11 +39,11 @@ const PATIENCE: u32 = 8;
 
 /// Distinguishes an unavailable store from single unreadable objects.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct UnreadableStreak {
     run: u32,
 }
 
-impl Patience {
+impl UnreadableStreak {
     /// Counts a fault. Fails after too many consecutive unreadable objects.
     pub(super) fn met(&mut self, fault: &Fault) -> Result<()> {
         if fault.kind != FindingKind::Unreadable {
@@ -70,17 +70,17 @@ pub(super) struct Scan<'a> {
     pub(super) progress: &'a Progress,
     pub(super) names: Names,
     /// The packs that index segments list, once those were read.
-    pub(super) segments: Option<SegmentsSay>,
+    pub(super) segments: Option<IndexedPacks>,
     /// The newest pack list's record of deleted packs, if there are keys for it.
-    absences: Option<Absences>,
+    absences: Option<ExpectedAbsences>,
     /// How often a newer list did not explain why a pack is missing.
     vain_looks: u32,
     /// Packs that were garbage collected during this verify.
     pub(super) packs_let_go: u64,
-    pub(super) drafts: Drafts,
+    pub(super) drafts: FindingCollector,
     pub(super) notes: Vec<String>,
-    pub(super) checked: Checked,
-    patience: Patience,
+    pub(super) checked: VerifyTotals,
+    patience: UnreadableStreak,
 }
 
 impl<'a> Scan<'a> {
@@ -94,10 +94,10 @@ impl<'a> Scan<'a> {
             absences: None,
             vain_looks: 0,
             packs_let_go: 0,
-            drafts: Drafts::default(),
+            drafts: FindingCollector::default(),
             notes: Vec::new(),
-            checked: Checked::default(),
-            patience: Patience::default(),
+            checked: VerifyTotals::default(),
+            patience: UnreadableStreak::default(),
         }
     }
 
@@ -113,12 +113,12 @@ impl<'a> Scan<'a> {
     }
 
     /// Records an error at a spot as a finding. Passes the error on if it says nothing about the object.
-    fn blame(&mut self, spot: Spot, error: Error) -> Result<()> {
+    fn blame(&mut self, spot: DamageSite, error: Error) -> Result<()> {
         let fault = Fault::of(spot, error)?;
         self.patience.met(&fault)?;
         // A damaged manifest affects its own point.
         let point = match &fault.spot {
-            Spot::Object(name) => names::parse_point(name),
+            DamageSite::Object(name) => names::parse_point(name),
             _ => None,
         };
         let spot = fault.spot.clone();
@@ -129,7 +129,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    pub(super) fn missing(&mut self, spot: Spot, what: &str) {
+    pub(super) fn missing(&mut self, spot: DamageSite, what: &str) {
         self.add(Fault::new(spot, FindingKind::Missing, what.to_owned()));
     }
 
@@ -148,10 +148,10 @@ impl<'a> Scan<'a> {
     }
 
     /// Looks up one object by name, and adds it to the listing.
-    pub(super) async fn find(&mut self, spot: Spot, what: &str) -> Result<()> {
+    pub(super) async fn find(&mut self, spot: DamageSite, what: &str) -> Result<()> {
         let name = spot.object();
         match self.backend().length(&name).await {
-            Ok(length) => self.names.add(Listed { name, length }),
+            Ok(length) => self.names.add(ListedObject { name, length }),
             Err(BackendError::NotFound(..)) => {
                 let was_let_go = match spot.pack() {
                     Some(pack) => self.was_let_go(pack).await,
@@ -180,21 +180,21 @@ impl<'a> Scan<'a> {
         let Some(vault) = &self.target.vault else { return Ok(()) };
         if !self.names.has_lists() {
             // The first pack list may be written during this verify.
-            self.absences = Some(Absences::default());
+            self.absences = Some(ExpectedAbsences::default());
             return Ok(());
         }
-        match Absences::read(vault).await {
+        match ExpectedAbsences::read(vault).await {
             Ok(absences) => self.absences = Some(absences),
-            Err(error) => self.blame(Spot::Object(names::LISTS.to_owned()), error)?,
+            Err(error) => self.blame(DamageSite::Object(names::LISTS.to_owned()), error)?,
         }
         Ok(())
     }
 
-    fn let_go(&self) -> LetGo<'_> {
+    fn let_go(&self) -> CollectedPacks<'_> {
         match &self.absences {
-            Some(absences) => LetGo::These(absences),
-            None if self.names.has_lists() => LetGo::Unknown,
-            None => LetGo::Nothing,
+            Some(absences) => CollectedPacks::These(absences),
+            None if self.names.has_lists() => CollectedPacks::Unknown,
+            None => CollectedPacks::Nothing,
         }
     }
 
@@ -215,7 +215,7 @@ impl<'a> Scan<'a> {
     /// Reads all index segments, if there are keys for it.
     pub(super) async fn read_segments(&mut self) -> Result<()> {
         let Some(vault) = &self.target.vault else { return Ok(()) };
-        let mut say = SegmentsSay::default();
+        let mut say = IndexedPacks::default();
         let wanted: Vec<PackId> = self.names.segments().map(|(id, _)| id).collect();
         let backend = self.backend();
         let read = |id: PackId| async move { (id, backend.read(&names::index_segment(id), small::LENGTH_MAX).await) };
@@ -244,7 +244,7 @@ impl<'a> Scan<'a> {
                     say.unread.insert(id.writer);
                     // Garbage collection deletes an index segment once all its packs are gone.
                     if !(error.is_missing() && self.names.has_lists()) {
-                        self.blame(Spot::Object(name), error)?;
+                        self.blame(DamageSite::Object(name), error)?;
                     }
                 }
             }
@@ -280,7 +280,7 @@ impl<'a> Scan<'a> {
             .any(|name| names::parse_key_revision(name).is_some())
         {
             self.missing(
-                Spot::Object(names::KEYS.to_owned()),
+                DamageSite::Object(names::KEYS.to_owned()),
                 "there is no key revision, so nobody can open the vault",
             );
         }
@@ -290,12 +290,12 @@ impl<'a> Scan<'a> {
     /// Looks for packs that the newest list calls good. If a pack vanished together with its index segment, no other name shows the gap.
     pub(super) async fn find_good_packs(&mut self) -> Result<()> {
         let absences = self.absences.iter().filter(|_| !self.names.is_copy);
-        let unlisted = absences.flat_map(Absences::good);
+        let unlisted = absences.flat_map(ExpectedAbsences::good);
         let unlisted: Vec<PackId> = unlisted
             .filter(|pack| self.names.pack_length(*pack).is_none())
             .collect();
         for pack in unlisted.into_iter().take(super::FINDINGS_MAX) {
-            self.find(Spot::Pack(pack), "the list of packs names it").await?;
+            self.find(DamageSite::Pack(pack), "the list of packs names it").await?;
         }
         Ok(())
     }
@@ -358,7 +358,7 @@ impl<'a> Scan<'a> {
                         self.patience.read();
                         self.checked.small += 1;
                     }
-                    Err(error) => self.blame(Spot::Object(name), error)?,
+                    Err(error) => self.blame(DamageSite::Object(name), error)?,
                 }
                 self.checked.bytes += length;
                 self.progress.add_done(1, length);
@@ -433,12 +433,16 @@ impl<'a> Scan<'a> {
                         && let Some(segment) = segment
                     {
                         let what = format!("lists another footer for pack {pack} than the pack has");
-                        self.add(Fault::new(Spot::Object(segment.to_owned()), FindingKind::Corrupt, what));
+                        self.add(Fault::new(
+                            DamageSite::Object(segment.to_owned()),
+                            FindingKind::Corrupt,
+                            what,
+                        ));
                     }
                     verdict.faults.into_iter().for_each(|fault| self.add(fault));
                 }
                 Err(error) if error.is_missing() => missing.push((pack, error)),
-                Err(error) => self.blame(Spot::Pack(pack), error)?,
+                Err(error) => self.blame(DamageSite::Pack(pack), error)?,
             }
             self.checked.bytes += length;
             self.progress.add_done(1, length);
@@ -450,7 +454,7 @@ impl<'a> Scan<'a> {
         for (pack, error) in missing {
             match self.was_let_go(pack).await {
                 true => self.packs_let_go += 1,
-                false => self.blame(Spot::Pack(pack), error)?,
+                false => self.blame(DamageSite::Pack(pack), error)?,
             }
         }
         Ok(())
@@ -478,7 +482,7 @@ impl<'a> Scan<'a> {
             };
             match opened {
                 Ok(manifest) => manifests.push(manifest),
-                Err(error) => self.blame(Spot::Object(name), error)?,
+                Err(error) => self.blame(DamageSite::Object(name), error)?,
             }
         }
         manifests.sort_by(|a, b| (&a.time, a.point).cmp(&(&b.time, b.point)));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 use tresor_vocabulary::ids::MachineId;
-use tresor_worker::live::hypervisor::{Pause, State};
+use tresor_worker::live::hypervisor::{PauseReason, VmRunState};
 use tresor_worker::live::xml::Element;
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 
@@ -41,7 +41,7 @@ pub(super) struct Machine {
     pub(super) agent: Agent,
     /// File systems that are frozen.
     pub(super) frozen: u32,
-    pub(super) paused: Option<Pause>,
+    pub(super) paused: Option<PauseReason>,
     pub(super) job: Option<Running>,
     /// The job of somebody else, by its name.
     pub(super) other_job: Option<String>,
@@ -136,11 +136,11 @@ impl Machine {
         }
     }
 
-    pub(super) fn state(&self) -> State {
+    pub(super) fn state(&self) -> VmRunState {
         match (&self.daemon, &self.paused) {
-            (None, _) => State::Off,
-            (_, Some(pause)) => State::Paused(pause.clone()),
-            _ => State::Running,
+            (None, _) => VmRunState::Off,
+            (_, Some(pause)) => VmRunState::Paused(pause.clone()),
+            _ => VmRunState::Running,
         }
     }
 
@@ -160,7 +160,7 @@ impl Machine {
                 // Some of it may be there.
                 let now = guest.read(offset as u64, BytesMut::zeroed(data.len())).await.unwrap();
                 place.copy_from_slice(&now);
-                self.paused = Some(Pause::IoError);
+                self.paused = Some(PauseReason::IoError);
                 false
             }
         }

@@ -15,7 +15,9 @@ use tresor_vocabulary::ids::MachineId;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::guard::client::Guards;
 use tresor_worker::live::guard::process;
-use tresor_worker::live::hypervisor::{Guest, Hypervisor, HypervisorError, Job, Pause, Pulled, State};
+use tresor_worker::live::hypervisor::{
+    Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmRunState,
+};
 use tresor_worker::live::xml::Element;
 
 use super::{Agent, Disk, Host, Machine, Trouble};
@@ -79,8 +81,11 @@ impl Hypervisor for Host {
         Ok(machine.disks.iter().map(size).collect())
     }
 
-    async fn state(&self, machine: MachineId) -> Result<State, HypervisorError> {
-        Ok(self.by_id(machine).await.map_or(State::Off, |machine| machine.state()))
+    async fn state(&self, machine: MachineId) -> Result<VmRunState, HypervisorError> {
+        Ok(self
+            .by_id(machine)
+            .await
+            .map_or(VmRunState::Off, |machine| machine.state()))
     }
 
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError> {
@@ -127,7 +132,7 @@ impl Hypervisor for Host {
     }
 
     async fn suspend(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.by_id(machine).await?.paused = Some(Pause::Other(String::from("user")));
+        self.by_id(machine).await?.paused = Some(PauseReason::Other(String::from("user")));
         Ok(())
     }
 
@@ -227,7 +232,7 @@ impl Hypervisor for Host {
         asked.await.map(drop).map_err(refused("move data into an image"))
     }
 
-    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError> {
+    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError> {
         let machine = self.by_id(machine).await?;
         let id = format!("pull-{}", machine.target_of(image));
         if machine.daemon.is_none() {
@@ -237,8 +242,8 @@ impl Hypervisor for Host {
         let jobs = jobs.await.unwrap();
         let job = jobs.as_array().unwrap().iter().find(|job| job["device"] == *id);
         Ok(job.map(|job| match job["status"] == "pending" {
-            true => Pulled::All,
-            false => Pulled::Bytes(job["offset"].as_u64().unwrap()),
+            true => StreamProgress::All,
+            false => StreamProgress::Bytes(job["offset"].as_u64().unwrap()),
         }))
     }
 

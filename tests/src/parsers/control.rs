@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
-use tresor_coordinator::node::driver::{Ask, Sender};
-use tresor_coordinator::node::{Driver, Membership as Change, Now};
-use tresor_coordinator::raft::{Config, Keep};
+use tresor_coordinator::node::driver::{DriverRequest, SenderInfo};
+use tresor_coordinator::node::{ClockReading, Driver, Membership as Change};
+use tresor_coordinator::raft::{Config, LogRetention};
 use tresor_coordinator::security::Authority;
 use tresor_coordinator::state::archive::{self, Archive};
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Completion, DiskSpec, Founding, ItemSpec, JobSpec, MachineAt, MachinePoint, MachineSpec,
-    MachinesDone, MemberSpec, Note, Outcome, PolicySpec, RuleSpec, VaultClaim, VaultOrigin, VaultSpec, Work,
-    WorkerFacts, WorkerSpec,
+    BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, GroupBackupResult, ItemSpec, JobSpec, MachinePoint,
+    MachineSpec, MemberSpec, Outcome, PointNote, PolicySpec, RuleSpec, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
+    Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, ENTRY_FORM, Entry, Time};
 use tresor_coordinator::state::work::{BackupJob, GroupBackupJob};
@@ -30,7 +30,7 @@ use super::Parser;
 use crate::random::Random;
 
 /// What members say of themselves here.
-const SENDER: Sender = Sender {
+const SENDER: SenderInfo = SenderInfo {
     clock_ms: 0,
     form: ENTRY_FORM,
 };
@@ -151,7 +151,7 @@ impl Story {
             index: 0,
             entries: Vec::new(),
         };
-        story.does(Command::Found(Founding {
+        story.does(Command::Found(BootstrapSpec {
             cluster: CLUSTER,
             name: String::from("test"),
             ca_certificate: AUTHORITY.certificate().der().to_vec(),
@@ -169,11 +169,11 @@ impl Story {
             token: None,
         }));
         let worker = WorkerId(story.index);
-        let facts = WorkerFacts {
+        let facts = WorkerCapabilities {
             host: String::from("w1"),
             labels: BTreeMap::from([(String::from("disk"), String::from("fast"))]),
             permits: 2,
-            ..WorkerFacts::default()
+            ..WorkerCapabilities::default()
         };
         story.does(Command::Register {
             worker,
@@ -259,7 +259,7 @@ impl Story {
                     disks: Vec::new(),
                     ..item()
                 },
-                machine: MachineSpec::new(MachineAt::Libvirt(MachineId([number; 16]))),
+                machine: MachineSpec::new(VmLocator::Libvirt(MachineId([number; 16]))),
                 also: false,
             });
         }
@@ -281,15 +281,15 @@ impl Story {
                 point: PointId([number; 16]),
                 ..point()
             },
-            note: Note {
+            note: PointNote {
                 less: "the guest agent does not answer".into(),
                 moment: 77,
-                ..Note::default()
+                ..PointNote::default()
             },
             read_all: true,
             lied: false,
         });
-        let done = MachinesDone {
+        let done = GroupBackupResult {
             made: made.to_vec(),
             failed: Vec::new(),
             retry_at: None,
@@ -443,7 +443,7 @@ fn certificate_sample(random: &mut Random) -> Vec<u8> {
     }
 }
 
-const NOW: Now = Now { ms: 0, wall: START };
+const NOW: ClockReading = ClockReading { ms: 0, wall: START };
 
 fn stamp(member: u64) -> Stamp {
     Stamp {
@@ -455,7 +455,7 @@ fn stamp(member: u64) -> Stamp {
 fn driver(member: u64, membership: Membership) -> Driver<Memory> {
     let store = Store::create(Memory::new(), stamp(member), membership).unwrap();
     let config = Config {
-        keep: Keep { entries: 1, bytes: 1 },
+        keep: LogRetention { entries: 1, bytes: 1 },
         ..Config::new(1)
     };
     Driver::open(config, store).unwrap()
@@ -485,7 +485,7 @@ static MESSAGES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
             let actor = Actor::Cluster;
             members[0].ask(
                 round,
-                Ask::Change {
+                DriverRequest::Change {
                     actor,
                     key: None,
                     command,
@@ -553,14 +553,14 @@ static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
             let (actor, command) = (entry.actor, entry.command);
             leader.ask(
                 0,
-                Ask::Change {
+                DriverRequest::Change {
                     actor,
                     key: None,
                     command,
                 },
                 NOW,
             );
-            leader.ask(round, Ask::Membership(change.clone()), NOW);
+            leader.ask(round, DriverRequest::Membership(change.clone()), NOW);
         }
         let did = leader.process(NOW).unwrap();
         for message in did.messages {

@@ -1,7 +1,7 @@
 //! What workers read of each other's slots of the index: checkpoints in the store, and lists of packs.
 
 use tresor_storage::ids::{ChunkId, PackId};
-use tresor_storage::index::Found;
+use tresor_storage::index::RebuiltEntry;
 use tresor_storage::index::checkpoint::{CheckpointPiece, Entries, Head, PackSet};
 use tresor_storage::index::rebuild::PackList;
 
@@ -32,7 +32,7 @@ pub(super) fn checkpoint_sample(random: &mut Random) -> Vec<u8> {
             CheckpointPiece::Packs(set)
         }
         _ => {
-            let found = |n: u8| Found {
+            let found = |n: u8| RebuiltEntry {
                 id: ChunkId([n; 32]),
                 location: location(random),
                 is_lost: n.is_multiple_of(3),

@@ -1,7 +1,7 @@
 //! What workers read of cycles that free space: lists of packs, where pieces were moved, and papers.
 
 use tresor_storage::ids::{ClusterId, ListId, Location, PackId};
-use tresor_storage::sweep::{List, Moved, PackNeeds, Paper, Standing};
+use tresor_storage::sweep::{List, Moved, PackNeeds, PackStatus, StepResult};
 use tresor_vocabulary::ids::{PointId, SessionId};
 
 use super::{PACK_ID, POINT, Parser, WRITER, location, slots};
@@ -35,7 +35,7 @@ fn list(bytes: &[u8]) {
     if let Ok(list) = List::decode(LIST, bytes) {
         assert_eq!(list.encode(), bytes);
         // A few bytes can name billions of packs, so nobody asks for all of them here.
-        assert_eq!(list.is_good(PACK_ID), list.standing(PACK_ID) == Standing::Good);
+        assert_eq!(list.is_good(PACK_ID), list.standing(PACK_ID) == PackStatus::Good);
         let _ = (list.explains_absence(PACK_ID), list.counts(POINT, WRITER));
     }
 }
@@ -51,7 +51,7 @@ fn list_sample(random: &mut Random) -> List {
         let at = random.below(3);
         list.add(
             pack,
-            *random.pick(&[Standing::Good, Standing::Gone, Standing::Struck { at }]),
+            *random.pick(&[PackStatus::Good, PackStatus::Gone, PackStatus::Struck { at }]),
         );
         if random.one_in(4) {
             list.add_forgotten(pack, random.below(3));
@@ -83,15 +83,15 @@ fn moved_sample(random: &mut Random) -> Moved {
 }
 
 fn paper(bytes: &[u8]) {
-    if let Ok(paper) = Paper::decode(bytes) {
+    if let Ok(paper) = StepResult::decode(bytes) {
         assert_eq!(paper.encode(), bytes);
     }
 }
 
-fn paper_sample(random: &mut Random) -> Paper {
+fn paper_sample(random: &mut Random) -> StepResult {
     let packs = |random: &mut Random| (0..random.below(5) as u32).map(|seq| PackId { seq, ..PACK_ID });
     match random.below(6) {
-        0 => Paper::Packs(slots::pack_list_sample(random)),
+        0 => StepResult::Packs(slots::pack_list_sample(random)),
         1 => {
             let needs = |pack| {
                 let mut needs = PackNeeds::new(pack);
@@ -106,14 +106,14 @@ fn paper_sample(random: &mut Random) -> Paper {
                 }
                 needs
             };
-            Paper::Needs {
+            StepResult::Needs {
                 forgotten: random.below(2),
                 packs: packs(random).map(needs).collect(),
             }
         }
-        2 => Paper::Order((0..random.below(9)).map(|_| location(random)).collect()),
-        3 => Paper::Kept(packs(random).collect()),
-        4 => Paper::Points((0..random.below(4) as u8).map(|n| PointId([n; 16])).collect()),
-        _ => Paper::Moved(vec![moved_sample(random)]),
+        2 => StepResult::Order((0..random.below(9)).map(|_| location(random)).collect()),
+        3 => StepResult::Kept(packs(random).collect()),
+        4 => StepResult::Points((0..random.below(4) as u8).map(|n| PointId([n; 16])).collect()),
+        _ => StepResult::Moved(vec![moved_sample(random)]),
     }
 }

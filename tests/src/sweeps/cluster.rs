@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Completion, DiskSpec, Examination, FIRST_STORE, ItemSpec, JobSpec, Outcome, VaultClaim,
-    VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
+    Command, CommittedPoint, Completion, DiskSpec, FIRST_STORE, ItemSpec, JobSpec, Outcome, VaultClaim, VaultOrigin,
+    VaultSpec, VerifyOutcome, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::{BackupJob, VerifyJob};
@@ -161,11 +161,11 @@ impl Cluster {
         log.does(Command::Register {
             worker,
             life: LIFE,
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 host: String::from("w1"),
                 version: String::from("0.1.0"),
                 permits: 64,
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
             kept_life: None,
         });
@@ -382,7 +382,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If the log refuses it.
-    pub fn verifies(&self, found: Examination) {
+    pub fn verifies(&self, found: VerifyOutcome) {
         let work = Work::Verify(VerifyJob {
             point: None,
             level: Level::All.word().to_owned(),

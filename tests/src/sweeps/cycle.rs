@@ -7,20 +7,20 @@ use async_trait::async_trait;
 use futures::TryStreamExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_coordinator::state::command::{
-    AdoptedPoint as LogPoint, Command, Failure, Freed, ListSaid, Outcome, Struck, SweepKind, SweepPart, SweepSpec,
-    Swept, Work,
+    AdoptedPoint as LogPoint, Command, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepKind,
+    SweepPart, SweepPartResult, SweepSpec, Work,
 };
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::SweepJob;
 use tresor_coordinator::state::{Reply, State};
-use tresor_storage::backend::Listed;
-use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, Hidden};
+use tresor_storage::backend::ListedObject;
+use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, SoftDeletion};
 use tresor_storage::ids::ListId;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_worker::WorkerError;
-use tresor_worker::agent::port::sweep::{ItemShare, Swept as Done};
+use tresor_worker::agent::port::sweep::{ItemShare, SweepJobResult as Done};
 use tresor_worker::agent::port::{self, AdoptedPoint, LoggedPoint};
 use tresor_worker::backup::Steering;
 use tresor_worker::control::ControlError;
@@ -115,15 +115,15 @@ pub(super) fn logged(state: &State, point: PointId) -> Option<LoggedPoint> {
 }
 
 /// What a worker says, for the log.
-fn said(done: Done) -> Swept {
-    let list = done.list.map(|said| ListSaid {
+fn said(done: Done) -> SweepPartResult {
+    let list = done.list.map(|said| PackListSummary {
         stored: said.numbers.stored,
         needed: said.numbers.needed,
         struck: said
             .numbers
             .struck
             .iter()
-            .map(|struck| Struck {
+            .map(|struck| CondemnedBatch {
                 at: struck.at,
                 packs: struck.packs,
                 bytes: struck.bytes,
@@ -134,13 +134,13 @@ fn said(done: Done) -> Swept {
         forgotten: said.numbers.forgotten,
         has_marks: said.has_marks,
     });
-    let freed = done.freed.map(|freed| Freed {
+    let freed = done.freed.map(|freed| FreedTotals {
         packs: freed.packs,
         bytes: freed.bytes,
         points: freed.points,
         damage: freed.damage,
     });
-    Swept {
+    SweepPartResult {
         counts: done.counts,
         list,
         freed,
@@ -509,7 +509,7 @@ impl Port {
     /// The newest ones of this cluster stay.
     async fn delete_old_catalogues(&self) -> Result<(), ControlError> {
         let main = main_of(&self.vault);
-        let listed: Result<Vec<Listed>, _> = main.list(names::CATALOGUE).try_collect().await;
+        let listed: Result<Vec<ListedObject>, _> = main.list(names::CATALOGUE).try_collect().await;
         let listed = listed.map_err(tresor_storage::Error::from)?;
         let is_ours = |name: &String| {
             let parsed = names::parse_catalogue(name);
@@ -560,7 +560,7 @@ impl SweepPort for Port {
             let hidden = state.points().iter().filter_map(|(point, row)| {
                 let removed_at = row.hidden?.to_string();
                 let item = row.item;
-                Some((*point, Hidden { item, removed_at }))
+                Some((*point, SoftDeletion { item, removed_at }))
             });
             hidden.collect::<BTreeMap<_, _>>()
         });

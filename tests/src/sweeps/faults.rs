@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tresor_coordinator::rpc::agent::lease::list_name;
 use tresor_coordinator::state::State;
-use tresor_coordinator::state::command::{Examination, Outcome, StoreTask, Work};
+use tresor_coordinator::state::command::{Outcome, StoreTask, VerifyOutcome, Work};
 use tresor_coordinator::state::work::StoreJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
-use tresor_storage::backend::faulty::{Fault, Faulty, On, Rule as When};
+use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule as When};
 use tresor_storage::backend::{Backend, Memory};
 use tresor_storage::ids::PackId;
 use tresor_storage::pack::PackShape;
@@ -59,15 +59,15 @@ impl Trouble {
         let rules = match self {
             Self::Away => vec![When::always(Fault::Unavailable)],
             Self::Slow(time) => vec![When::always(Fault::Slow(time))],
-            Self::Full => vec![When::always(Fault::Full).on(On::Put)],
+            Self::Full => vec![When::always(Fault::Full).on(CallKind::Put)],
             Self::ReadOnly => {
                 let refuses = |on| When::always(Fault::Denied).on(on);
-                vec![refuses(On::Put), refuses(On::Delete)]
+                vec![refuses(CallKind::Put), refuses(CallKind::Delete)]
             }
-            Self::Omits(folder) => vec![When::always(Fault::Short).on(On::List).below(folder)],
+            Self::Omits(folder) => vec![When::always(Fault::Short).on(CallKind::List).below(folder)],
             Self::Old(folder) => return Arc::new(OldListing::new(memory.clone(), folder)),
-            Self::Unlisted => vec![When::always(Fault::Refused).on(On::List).below(names::PACKS)],
-            Self::Unread => vec![When::always(Fault::Unavailable).on(On::Read).below(names::PACKS)],
+            Self::Unlisted => vec![When::always(Fault::Refused).on(CallKind::List).below(names::PACKS)],
+            Self::Unread => vec![When::always(Fault::Unavailable).on(CallKind::Read).below(names::PACKS)],
         };
         let store = Faulty::new(memory.clone(), 0);
         Arc::new(rules.into_iter().fold(store, Faulty::rule))
@@ -283,7 +283,7 @@ impl Cluster {
             // If no other store is whole, there is nothing to compare with.
             let _ = self.hears_of_doubt(store, "a verify misses more there than packs");
         }
-        let found = Examination {
+        let found = VerifyOutcome {
             counts: Counts::default(),
             harmed: report.harmed().into_iter().collect(),
             findings: wrong.len() as u64,

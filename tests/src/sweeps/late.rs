@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::watch;
-use tresor_storage::backend::{Backend, BackendError, Listed, Memory};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, Memory};
 
 /// Where something waits until the story goes on.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Backend for LateStore {
         self.inner.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         self.inner.list(prefix)
     }
 
@@ -150,7 +150,7 @@ impl Backend for OldListing {
         self.inner.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let listed = self.inner.list(prefix).filter(|listed| {
             let is_new = |name: &String| name.starts_with(self.folder) && !self.known.contains(name);
             let is_hidden = listed.as_ref().is_ok_and(|listed| is_new(&listed.name));

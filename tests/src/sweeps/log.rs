@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use tresor_coordinator::state::command::{Command, Founding, MemberSpec};
+use tresor_coordinator::state::command::{BootstrapSpec, Command, MemberSpec};
 use tresor_coordinator::state::entry::{Actor, Entry, Time};
 use tresor_coordinator::state::{Reply, State};
 use tresor_vocabulary::failure::Kind;
@@ -71,7 +71,7 @@ impl Log {
             }),
             repeats: AtomicBool::new(false),
         };
-        log.does(Command::Found(Founding {
+        log.does(Command::Found(BootstrapSpec {
             cluster: [7; 16],
             name: String::from("test"),
             ca_certificate: b"certificate".to_vec(),

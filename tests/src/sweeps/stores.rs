@@ -9,19 +9,22 @@ use async_trait::async_trait;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_coordinator::state::State;
 use tresor_coordinator::state::command::{
-    Command, Copied as LogCopied, FIRST_STORE, Outcome, PackName, PackRun, PartPut, Placed, StoreSpec, StoreTask, Work,
+    Command, CopyProgress as LogCopied, FIRST_STORE, ObjectPlacement, Outcome, PackName, PackRun, PartUpload,
+    StoreSpec, StoreTask, Work,
 };
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::StoreJob;
 use tresor_proto::damage::Damage;
-use tresor_storage::backend::{Backend, Copies, Member, Memory, PackRun as Run, PartPut as Put, Placed as Where};
+use tresor_storage::backend::{
+    AttemptPlacement as Where, Backend, Copies, Member, Memory, PackRun as Run, WriterOutput as Put,
+};
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_worker::WorkerError;
-use tresor_worker::agent::port::store::{Copied, OwedRow, StoreStanding, StoreWork};
+use tresor_worker::agent::port::store::{CopyJobResult, LeaseBacklogRow, LeaseStoreState, StoreWork};
 use tresor_worker::agent::port::sweep::ItemShare;
 use tresor_worker::agent::port::{self, AdoptedPoint, LeaseVault, LoggedPoint};
 use tresor_worker::backup::Steering;
@@ -58,7 +61,7 @@ pub(super) fn relying(vault: &Vault, index: Arc<dyn ChunkIndex>) -> Arc<dyn Chun
 pub(super) fn placed(vault: &Vault, outcome: Outcome) -> Outcome {
     let Some(copies) = vault.copies() else { return outcome };
     let placed = copies.placed();
-    let part = |put: &Put| PartPut {
+    let part = |put: &Put| PartUpload {
         part: put.writer.part.0,
         packs: put.packs,
         segments: put.segments,
@@ -69,7 +72,7 @@ pub(super) fn placed(vault: &Vault, outcome: Outcome) -> Outcome {
     };
     Outcome::Placed {
         outcome: Box::new(outcome),
-        placed: Placed {
+        placed: ObjectPlacement {
             whole_in: placed.whole_in.iter().copied().collect(),
             parts: placed.parts.iter().map(part).collect(),
             relies: placed.relies.iter().map(run).collect(),
@@ -92,10 +95,10 @@ pub(super) fn pack_id(name: PackName) -> PackId {
 }
 
 /// The next rows that a store lacks after an entry, `max` at most.
-fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -> Vec<OwedRow> {
+fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -> Vec<LeaseBacklogRow> {
     let rows = state.owed_to(vault, store, after).take(max);
     let rows = rows.map(|(index, row)| {
-        let part = |put: &PartPut| Put {
+        let part = |put: &PartUpload| Put {
             writer: Writer::new(ClusterId(row.cluster), row.session, PartId(put.part)),
             packs: put.packs,
             segments: put.segments,
@@ -104,7 +107,7 @@ fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -
             first: pack_id(run.first),
             count: run.count,
         };
-        OwedRow {
+        LeaseBacklogRow {
             index,
             points: row.points.iter().filter_map(|point| logged(state, *point)).collect(),
             placed: Where {
@@ -119,7 +122,7 @@ fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -
 }
 
 /// What the log hears of a copy.
-fn said(copied: &Copied) -> LogCopied {
+fn said(copied: &CopyJobResult) -> LogCopied {
     LogCopied {
         done: copied.reached.done,
         level: copied.reached.level,
@@ -148,7 +151,7 @@ impl Cluster {
         let staying = known
             .stores
             .iter()
-            .filter(|store| store.standing != StoreStanding::Going);
+            .filter(|store| store.standing != LeaseStoreState::Going);
         let members = staying.clone().map(|store| Member {
             number: store.number,
             backend: backend(store.number),
@@ -377,7 +380,7 @@ pub struct Copying {
     cluster: Arc<Cluster>,
     lease: Lease,
     gate: Arc<Gate>,
-    task: AbortOnDropHandle<Result<Copied, WorkerError>>,
+    task: AbortOnDropHandle<Result<CopyJobResult, WorkerError>>,
 }
 
 impl Copying {
@@ -438,7 +441,7 @@ impl Port {
 
 #[async_trait]
 impl CopyPort for Port {
-    async fn owed(&self, after: u64) -> Result<Vec<OwedRow>, ControlError> {
+    async fn owed(&self, after: u64) -> Result<Vec<LeaseBacklogRow>, ControlError> {
         self.gate.pass().await;
         let max = self.rows.load(Ordering::Relaxed);
         if max == 0 {
@@ -459,7 +462,7 @@ impl CopyPort for Port {
         Ok(self.cluster.log.read(|state| state.points().contains(&point)))
     }
 
-    async fn report(&self, copied: &Copied) -> Result<(), ControlError> {
+    async fn report(&self, copied: &CopyJobResult) -> Result<(), ControlError> {
         let Lease { job, epoch, .. } = self.lease;
         let copied = said(copied);
         self.cluster.leaves_out(self.lease, &copied)?;

@@ -10,7 +10,7 @@ use tresor_storage::ids::ClusterId;
 use tresor_storage::index::rebuild;
 use tresor_storage::vault::claim::{self, Claimant};
 use tresor_worker::control::catalogue::read_newest;
-use tresor_worker::sweep::{Found, list_of_former, points_of_former};
+use tresor_worker::sweep::{ManifestProbe, list_of_former, points_of_former};
 
 use super::cluster::Cluster;
 
@@ -35,7 +35,7 @@ impl Cluster {
         let mut points = Vec::new();
         let mut found = Box::pin(points_of_former(vault, &catalogue, list.as_ref()));
         while let Some(found) = found.try_next().await.unwrap() {
-            if let Found::Point(point, _) = found {
+            if let ManifestProbe::Point(point, _) = found {
                 points.push(*point);
             }
         }

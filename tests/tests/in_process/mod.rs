@@ -21,7 +21,7 @@ use tresor_tests::random::Random;
 use tresor_vocabulary::ids::random_bytes;
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::backup::Effort;
-use tresor_worker::detached::Apart;
+use tresor_worker::detached::DetachedLauncher;
 use tresor_worker::home::StoreConfigs;
 use tresor_worker::live::LiveConfig;
 
@@ -154,7 +154,7 @@ impl Cluster {
         folder: &Path,
         name: &str,
         membership: &Membership,
-        (machines, apart): (Option<LiveConfig>, Option<Apart>),
+        (machines, apart): (Option<LiveConfig>, Option<DetachedLauncher>),
     ) -> Worker {
         let config = AgentConfig {
             machines,
@@ -281,7 +281,7 @@ pub(crate) async fn serve(folder: Folder, address: &str) -> (CancellationToken, 
     let (ready_in, ready) = tokio::sync::oneshot::channel();
     let until = stop.clone();
     let serving = tokio::spawn(async move {
-        let ready = move |_: &process::Bound, _: &_| {
+        let ready = move |_: &process::BoundAddresses, _: &_| {
             let _ = ready_in.send(());
         };
         Box::pin(process::serve(&folder, settings, None, ready, until))

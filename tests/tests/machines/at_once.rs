@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tresor_testkit::wait::Wait;
 use tresor_testkit::wait::limit;
 use tresor_tests::machine::ByHand;
-use tresor_worker::live::hypervisor::Pulled;
+use tresor_worker::live::hypervisor::StreamProgress;
 
 use super::*;
 
@@ -86,7 +86,7 @@ impl Story {
         for disk in ["vda", "vdb"] {
             let image = self.image(name, disk);
             let pulled = || self.host.pulled(self.host.id(name), image.to_str().unwrap());
-            while pulled().await.unwrap() != Some(Pulled::All) {
+            while pulled().await.unwrap() != Some(StreamProgress::All) {
                 wait.tick(format!("{}", image.display())).await;
             }
         }

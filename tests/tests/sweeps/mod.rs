@@ -10,7 +10,7 @@ mod stories;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tresor_coordinator::state::command::{Command, Examination, SweepPart, SweepSpec};
+use tresor_coordinator::state::command::{Command, SweepPart, SweepSpec, VerifyOutcome};
 use tresor_coordinator::state::entry::Actor;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_storage::ids::PackId;
@@ -165,7 +165,7 @@ fn flip_bits(cluster: &Cluster, pack: PackId, frames: &[Range<usize>]) -> Damage
 
 /// A verify finds damage, and points that it harms.
 fn tell_damage(cluster: &Cluster, damage: Damage, harmed: Vec<PointId>) {
-    cluster.verifies(Examination {
+    cluster.verifies(VerifyOutcome {
         counts: Counts::default(),
         harmed,
         findings: damage.spans().len() as u64,

@@ -109,11 +109,11 @@ impl Entry {
 
 /// A worker's list of unfinished disks.
 #[derive(Debug, Clone)]
-pub struct Unfinished {
+pub struct UnfinishedDisks {
     folder: PathBuf,
 }
 
-impl Unfinished {
+impl UnfinishedDisks {
     pub fn of(worker: &Path) -> Self {
         Self {
             folder: worker.join("unfinished"),
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn an_entry_keeps_the_edges_of_a_disk_until_it_is_complete() {
         let folder = tempfile::tempdir().unwrap();
-        let list = Unfinished::of(folder.path());
+        let list = UnfinishedDisks::of(folder.path());
         assert!(list.all().is_empty());
         let [raw, other] = ["web.raw", "db.raw"].map(|name| entry(&folder.path().join(name), DiskFormat::Raw));
         for entry in [&raw, &other] {
@@ -245,7 +245,7 @@ mod tests {
     async fn a_disk_of_any_format_is_unfinished_as_long_as_it_has_a_mark() {
         const SIZE: u64 = 8 << 20;
         let folder = tempfile::tempdir().unwrap();
-        let list = Unfinished::of(folder.path());
+        let list = UnfinishedDisks::of(folder.path());
         let kinds = [
             (DiskFormat::Raw, "size=8M"),
             (DiskFormat::Qcow2, "size=8M"),

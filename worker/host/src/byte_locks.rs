@@ -10,7 +10,7 @@ use nix::libc;
 
 /// The mode of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beside {
+pub enum ByteLockMode {
     Shared,
     /// Exclusive. The file must be open for writing.
     Alone,
@@ -18,7 +18,7 @@ pub enum Beside {
 
 /// Whether another open file holds a lock on any of the bytes. False on a file system without locks.
 pub fn is_locked(file: &File, bytes: &RangeInclusive<i64>) -> io::Result<bool> {
-    let mut lock = description(bytes, Beside::Alone);
+    let mut lock = description(bytes, ByteLockMode::Alone);
     match fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)) {
         Ok(_) => Ok(lock.l_type != libc::F_UNLCK as libc::c_short),
         Err(Errno::EINVAL | Errno::ENOLCK | Errno::ENOTSUP) => Ok(false),
@@ -27,7 +27,7 @@ pub fn is_locked(file: &File, bytes: &RangeInclusive<i64>) -> io::Result<bool> {
 }
 
 /// Locks the bytes. Returns `false` on a conflicting lock. Fails on a file system without locks.
-pub fn lock(file: &File, bytes: &RangeInclusive<i64>, beside: Beside) -> io::Result<bool> {
+pub fn lock(file: &File, bytes: &RangeInclusive<i64>, beside: ByteLockMode) -> io::Result<bool> {
     match fcntl(file, FcntlArg::F_OFD_SETLK(&description(bytes, beside))) {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
@@ -35,10 +35,10 @@ pub fn lock(file: &File, bytes: &RangeInclusive<i64>, beside: Beside) -> io::Res
     }
 }
 
-fn description(bytes: &RangeInclusive<i64>, beside: Beside) -> libc::flock {
+fn description(bytes: &RangeInclusive<i64>, beside: ByteLockMode) -> libc::flock {
     let kind = match beside {
-        Beside::Shared => libc::F_RDLCK,
-        Beside::Alone => libc::F_WRLCK,
+        ByteLockMode::Shared => libc::F_RDLCK,
+        ByteLockMode::Alone => libc::F_WRLCK,
     };
     libc::flock {
         l_type: kind as libc::c_short,
@@ -64,13 +64,13 @@ mod tests {
             options.open(&path).unwrap()
         };
         let (one, other) = (open(), open());
-        assert!(lock(&one, &(100..=103), Beside::Shared).unwrap());
+        assert!(lock(&one, &(100..=103), ByteLockMode::Shared).unwrap());
         assert!(is_locked(&other, &(103..=103)).unwrap());
         assert!(!is_locked(&one, &(0..=1000)).unwrap(), "it is its own");
         assert!(!is_locked(&other, &(104..=203)).unwrap());
-        assert!(lock(&other, &(101..=101), Beside::Shared).unwrap());
-        assert!(!lock(&other, &(100..=100), Beside::Alone).unwrap());
+        assert!(lock(&other, &(101..=101), ByteLockMode::Shared).unwrap());
+        assert!(!lock(&other, &(100..=100), ByteLockMode::Alone).unwrap());
         drop(one);
-        assert!(lock(&other, &(100..=100), Beside::Alone).unwrap());
+        assert!(lock(&other, &(100..=100), ByteLockMode::Alone).unwrap());
     }
 }

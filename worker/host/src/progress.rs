@@ -112,13 +112,13 @@ impl ProgressSnapshot {
 
 /// A guard that adds its lifetime to the time of a stage.
 #[derive(Debug)]
-pub struct InStage<'p> {
+pub struct StageTimer<'p> {
     progress: &'p Progress,
     stage: Stage,
     began: Instant,
 }
 
-impl Drop for InStage<'_> {
+impl Drop for StageTimer<'_> {
     fn drop(&mut self) {
         self.progress.add_time(self.stage, self.began.elapsed());
     }
@@ -178,8 +178,8 @@ impl Progress {
     }
 
     /// Times a stage until the returned guard is dropped.
-    pub fn time(&self, stage: Stage) -> InStage<'_> {
-        InStage {
+    pub fn time(&self, stage: Stage) -> StageTimer<'_> {
+        StageTimer {
             progress: self,
             stage,
             began: Instant::now(),

@@ -27,7 +27,7 @@ use crate::detached::lines;
 use crate::failure::Failure;
 use crate::files;
 use crate::live::instant_restore::{has_machine, is_needed};
-use crate::port::{Beat, LeaseId};
+use crate::port::{HeartbeatReply, LeaseId};
 
 const NEED: &str = "need";
 /// Timeout for a process to exit.
@@ -38,7 +38,7 @@ pub type Process = (JobId, PointId);
 
 /// A command from any worker, on its own connection. The process replies whether it will exit, and closes the connection when it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum ProcessCommand {
     /// Its job has ended.
     End,
     /// The job is unknown. The process exits if no client is connected.
@@ -49,14 +49,14 @@ pub enum Word {
 
 /// Jobs whose processes must stop.
 #[derive(Debug)]
-pub struct Over {
+pub struct JobsToStop {
     ended: Vec<JobId>,
     unknown: Vec<JobId>,
 }
 
-impl Over {
+impl JobsToStop {
     /// Extracts them from a coordinator's heartbeat reply; `None` if there are none.
-    pub fn of(beat: &Beat) -> Option<Self> {
+    pub fn of(beat: &HeartbeatReply) -> Option<Self> {
         let is_any = !beat.ended.is_empty() || !beat.unknown.is_empty();
         is_any.then(|| Self {
             ended: beat.ended.clone(),
@@ -64,10 +64,10 @@ impl Over {
         })
     }
 
-    fn word(&self, (job, _): &Process) -> Option<Word> {
+    fn word(&self, (job, _): &Process) -> Option<ProcessCommand> {
         match self.ended.contains(job) {
-            true => Some(Word::End),
-            false => self.unknown.contains(job).then_some(Word::EndIfUnused),
+            true => Some(ProcessCommand::End),
+            false => self.unknown.contains(job).then_some(ProcessCommand::EndIfUnused),
         }
     }
 }
@@ -207,7 +207,7 @@ impl Processes {
     }
 
     /// Ends those whose jobs are over.
-    pub async fn end_all(self: Arc<Self>, over: Over) {
+    pub async fn end_all(self: Arc<Self>, over: JobsToStop) {
         for process in self.all() {
             if let Some(word) = over.word(&process) {
                 self.end(process, word).await;
@@ -216,7 +216,7 @@ impl Processes {
     }
 
     /// Asks a process to stop. If it does, and nothing needs its point, forgets it.
-    pub async fn end(&self, process: Process, word: Word) {
+    pub async fn end(&self, process: Process, word: ProcessCommand) {
         if !self.stop(&process, word).await {
             return;
         }
@@ -229,7 +229,7 @@ impl Processes {
     }
 
     /// Like [`Self::end`], but keeps the directory. Returns whether the process is gone.
-    pub async fn stop(&self, process: &Process, word: Word) -> bool {
+    pub async fn stop(&self, process: &Process, word: ProcessCommand) -> bool {
         match tokio::time::timeout(END_MAX, self.tell(process, word)).await {
             Ok(Ok(is_gone)) => return is_gone,
             Ok(Err(error)) => tracing::warn!(job = %process.0, %error, "could not end the process of a job"),
@@ -239,7 +239,7 @@ impl Processes {
     }
 
     /// Sends a command. Returns whether the process is gone.
-    async fn tell(&self, process: &Process, word: Word) -> io::Result<bool> {
+    async fn tell(&self, process: &Process, word: ProcessCommand) -> io::Result<bool> {
         let (reader, mut writer) = match UnixStream::connect(self.socket(process)).await {
             Ok(stream) => stream.into_split(),
             Err(error) if is_dead(&error) => return Ok(true),
@@ -282,17 +282,19 @@ mod tests {
         let next = Processes::open(folder.path()).unwrap();
         assert_eq!(next.all(), BTreeSet::from([PROCESS]));
         let works = async {
-            for (word, ends) in [(Word::EndIfUnused, false), (Word::End, true)] {
+            for (word, ends) in [(ProcessCommand::EndIfUnused, false), (ProcessCommand::End, true)] {
                 let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
-                let said = lines::read::<Word>(&mut BufReader::new(reader)).await.unwrap();
+                let said = lines::read::<ProcessCommand>(&mut BufReader::new(reader))
+                    .await
+                    .unwrap();
                 assert_eq!(said, Some(word));
                 lines::write(&mut writer, &ends).await.unwrap();
             }
         };
         let asks = async {
-            next.end(PROCESS, Word::EndIfUnused).await;
+            next.end(PROCESS, ProcessCommand::EndIfUnused).await;
             assert_eq!(next.all(), BTreeSet::from([PROCESS]), "somebody uses it");
-            next.end(PROCESS, Word::End).await;
+            next.end(PROCESS, ProcessCommand::End).await;
         };
         tokio::join!(works, asks);
         assert!(next.all().is_empty() && !room.exists());
@@ -314,12 +316,12 @@ mod tests {
         let processes = Processes::open(folder.path()).unwrap();
         let room = processes.begin(PROCESS).unwrap();
         drop(UnixListener::bind(room.join("s")).unwrap());
-        processes.end(PROCESS, Word::EndIfUnused).await;
+        processes.end(PROCESS, ProcessCommand::EndIfUnused).await;
         assert!(processes.all().is_empty() && !room.exists());
         // What needs the point outlasts the process.
         processes.begin(PROCESS).unwrap();
         processes.need(&PROCESS, "machine web").unwrap();
-        processes.end(PROCESS, Word::End).await;
+        processes.end(PROCESS, ProcessCommand::End).await;
         assert!(processes.has(PROCESS.0) && processes.need_of(&PROCESS).is_some());
         let other = (JobId(8), PROCESS.1);
         processes.begin(other).unwrap();

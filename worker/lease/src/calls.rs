@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use tresor_vocabulary::pauses::{Backoff, Pauses};
+use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
 use super::port::{CallError, Coordinator, LeaseId};
 
 /// Backoff between tries. The first pause covers an election. A cluster that comes back hears from every worker within half a minute.
-pub const PAUSES: Pauses = Pauses {
+pub const PAUSES: BackoffBounds = BackoffBounds {
     first: Duration::from_millis(500),
     longest: Duration::from_secs(30),
 };
@@ -22,12 +22,12 @@ const LOG_TRIES: u32 = 3;
 const LOG_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
+pub struct CallRetryPolicy {
     tries: u32,
-    pauses: Pauses,
+    pauses: BackoffBounds,
 }
 
-impl Patience {
+impl CallRetryPolicy {
     /// For the calls of a running job: about three minutes, longer than a coordinator takes to restart.
     pub const WORKING: Self = Self {
         tries: 10,
@@ -41,7 +41,7 @@ impl Patience {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer<T> {
+pub struct RetriedResult<T> {
     pub result: Result<T, CallError>,
     /// An earlier try got no answer, but the coordinator may have applied it.
     pub was_unclear: bool,
@@ -67,10 +67,10 @@ pub async fn send_log(coordinator: Arc<dyn Coordinator>, id: LeaseId, log: Vec<u
 /// Retries until an answer arrives, the tries are used up, or `give_up` is cancelled.
 pub async fn repeat<T, F>(
     what: &'static str,
-    patience: Patience,
+    patience: CallRetryPolicy,
     give_up: &CancellationToken,
     call: impl Fn() -> F,
-) -> Answer<T>
+) -> RetriedResult<T>
 where
     F: Future<Output = Result<T, CallError>>,
 {
@@ -84,7 +84,7 @@ where
             () = give_up.cancelled() => {
                 // The coordinator may have received the call that was dropped.
                 let why = unclear.unwrap_or_else(|| String::from("nobody waits for the answer any more"));
-                return Answer { result: Err(CallError::Unanswered(why)), was_unclear: true };
+                return RetriedResult { result: Err(CallError::Unanswered(why)), was_unclear: true };
             }
         };
         match result {
@@ -104,7 +104,7 @@ where
                 }
             }
             result => {
-                return Answer {
+                return RetriedResult {
                     result,
                     was_unclear: unclear.is_some(),
                 };
@@ -123,9 +123,9 @@ mod tests {
         CallError::Unanswered(String::from("away"))
     }
 
-    const QUICK: Patience = Patience {
+    const QUICK: CallRetryPolicy = CallRetryPolicy {
         tries: 10,
-        pauses: Pauses {
+        pauses: BackoffBounds {
             first: Duration::from_millis(2),
             longest: Duration::from_millis(4),
         },
@@ -141,7 +141,7 @@ mod tests {
             }
         })
         .await;
-        let known = Answer {
+        let known = RetriedResult {
             result: Ok(3),
             was_unclear: true,
         };
@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn who_gives_up_does_not_know_what_became_of_it() {
         let give_up = CancellationToken::new();
-        let endless = Patience {
+        let endless = CallRetryPolicy {
             tries: u32::MAX,
             ..QUICK
         };

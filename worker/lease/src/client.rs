@@ -18,17 +18,17 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, WorkerId};
 
 use super::failure::Failure;
-use super::port::machine::{Next, Reached, SeenMachine};
-use super::port::store::{Copied, OwedRow};
+use super::port::machine::{BarrierArrival, BarrierCommand, DiscoveredVm};
+use super::port::store::{CopyJobResult, LeaseBacklogRow};
 use super::port::sweep::ItemShare;
 use super::port::{
-    AdoptedPoint, Beat, CallError, CatalogueContent, Completion, Coordinator, Facts, IndexVaults, LeaseId,
-    LeaseProgress, Life, LoggedPoint, Offer, OthersLease, Registered, StoreRoom, WatchStream,
+    AdoptedPoint, CallError, CatalogueContent, Completion, Coordinator, Facts, HeartbeatReply, IndexVaults, LeaseId,
+    LeaseProgress, Life, LoggedPoint, Offer, PeerLease, Registered, StoreSpace, WatchStream,
 };
 use super::wire;
 use crate::blocking::lock;
 use crate::control::POINTS_MAX;
-use crate::limits::ShareSaid;
+use crate::limits::ShareReport;
 
 /// Deadline of a call that waits for a log entry. A newly elected leader needs some seconds.
 const CALL: Duration = Duration::from_secs(20);
@@ -255,11 +255,11 @@ impl<C: Channels> Coordinator for Client<C> {
         &self,
         life: Life,
         leases: Vec<LeaseProgress>,
-        shares: BTreeMap<String, ShareSaid>,
-        rooms: Vec<StoreRoom>,
+        shares: BTreeMap<String, ShareReport>,
+        rooms: Vec<StoreSpace>,
         apart: Vec<(JobId, PointId)>,
         unfinished: Vec<v1::UnfinishedDisk>,
-    ) -> Result<Beat, CallError> {
+    ) -> Result<HeartbeatReply, CallError> {
         let message = v1::BeatRequest {
             apart: apart.into_iter().map(wire::detached::process).collect(),
             unfinished,
@@ -345,7 +345,7 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, adopt_points(message)).map(drop)
     }
 
-    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<OwedRow>, CallError> {
+    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<LeaseBacklogRow>, CallError> {
         let message = v1::OwedRequest {
             id: wire::some_id(lease),
             after,
@@ -360,7 +360,7 @@ impl<C: Channels> Coordinator for Client<C> {
         }
     }
 
-    async fn report_copied(&self, lease: LeaseId, copied: &Copied) -> Result<(), CallError> {
+    async fn report_copied(&self, lease: LeaseId, copied: &CopyJobResult) -> Result<(), CallError> {
         let message = v1::ReportCopiedRequest {
             id: wire::some_id(lease),
             copied: Some(wire::store::copied(copied)),
@@ -394,7 +394,7 @@ impl<C: Channels> Coordinator for Client<C> {
             .boxed())
     }
 
-    async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<OthersLease, CallError> {
+    async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<PeerLease, CallError> {
         let message = v1::LeaseOfRequest {
             life: life.0.to_vec().into(),
             lease: wire::some_id(lease),
@@ -423,13 +423,18 @@ impl<C: Channels> Coordinator for Client<C> {
     async fn report_machines(
         &self,
         life: Life,
-        machines: &[SeenMachine],
+        machines: &[DiscoveredVm],
     ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
         let message = wire::machine::report_machines(life, machines);
         wire::machine::forget(one_try!(self, CALL, report_machines(message))?)
     }
 
-    async fn gather(&self, life: Life, lease: LeaseId, reached: Reached) -> Result<Option<Next>, CallError> {
+    async fn gather(
+        &self,
+        life: Life,
+        lease: LeaseId,
+        reached: BarrierArrival,
+    ) -> Result<Option<BarrierCommand>, CallError> {
         let message = wire::machine::gather(life, lease, reached);
         Ok(wire::machine::gathered(&one_try!(self, GATHER, gather(message))?))
     }

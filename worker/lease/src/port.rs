@@ -21,8 +21,8 @@ use tresor_proto::damage::Damage;
 use tresor_proto::trace::Traceparent;
 use tresor_proto::v1;
 pub use tresor_proto::v1::{Disk as WorkDisk, RegisterRequest as Facts};
-use tresor_storage::backend::Placed;
-use tresor_storage::catalogue::{Hidden, NamedStore};
+use tresor_storage::backend::AttemptPlacement;
+use tresor_storage::catalogue::{NamedStore, SoftDeletion};
 use tresor_storage::ids::ListId;
 use tresor_storage::keys::{Key, ObjectHash, PassphraseCost};
 use tresor_storage::throttle::Rates;
@@ -34,12 +34,12 @@ pub use tresor_vocabulary::ids::Life;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId, VaultId, WorkerId};
 
 use self::detached::{FilesWork, ServeWork};
-use self::machine::{MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine};
-use self::store::{Copied, OwedRow, StoreWork, VaultStore};
-use self::sweep::{ItemShare, SweepWork, Swept};
+use self::machine::{BarrierArrival, BarrierCommand, DiscoveredVm, MachineTarget, MachineWork, VmBackupResults};
+use self::store::{CopyJobResult, LeaseBacklogRow, StoreWork, VaultStore};
+use self::sweep::{ItemShare, SweepJobResult, SweepWork};
 use super::failure::Failure;
 use crate::control::lists::LogLists;
-use crate::limits::{LimitsTold, ShareSaid, SharesGiven};
+use crate::limits::{LimitsUpdate, ShareGrants, ShareReport};
 use crate::slot_map::{IndexUse, SlotMap};
 
 /// Identifies a lease: the job, and the fencing token of this attempt.
@@ -65,7 +65,7 @@ pub struct WatchUpdate {
     /// Workers that were removed from the cluster.
     pub removed: Vec<u64>,
     /// The limits now in effect.
-    pub limits: Option<LimitsTold>,
+    pub limits: Option<LimitsUpdate>,
 }
 
 /// The coordinator may end this stream at any time. The worker then subscribes again.
@@ -230,7 +230,7 @@ pub struct BackupWork {
 
 /// Another worker's lease, for a backup or a store task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OthersLease {
+pub struct PeerLease {
     pub session: SessionId,
     /// The number of the pack list in effect when the session opened.
     pub start_epoch: u64,
@@ -288,7 +288,7 @@ pub struct LeaseProgress {
 
 /// A store's capacity, if the store reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoreRoom {
+pub struct StoreSpace {
     /// The vault's URL.
     pub url: String,
     /// In bytes, like `size`.
@@ -298,7 +298,7 @@ pub struct StoreRoom {
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Beat {
+pub struct HeartbeatReply {
     /// The leases in the request that are still valid.
     pub held: Vec<LeaseId>,
     /// The held leases whose jobs were cancelled.
@@ -306,7 +306,7 @@ pub struct Beat {
     /// The worker gets no new leases.
     pub drained: bool,
     /// The worker's shares of the limits that it has in common with other workers.
-    pub limits: SharesGiven,
+    pub limits: ShareGrants,
     /// Jobs that have ended, but whose detached processes still run here.
     pub ended: Vec<JobId>,
     /// Jobs of detached processes that the log does not know, or no longer knows.
@@ -323,7 +323,7 @@ pub struct Completion {
     pub counts: Counts,
     pub outcome: Outcome,
     /// Where the attempt wrote, in a replicated vault.
-    pub placed: Option<Placed>,
+    pub placed: Option<AttemptPlacement>,
     /// The detailed result in wire form, for a user who waits for the job. No decision depends on it.
     pub report: Option<v1::Report>,
 }
@@ -338,11 +338,11 @@ pub enum Outcome {
     /// The attempt reports only its counts.
     Nothing,
     /// The points of VM backups.
-    Machines(MachinesMade),
+    Machines(VmBackupResults),
     /// The result of one part of a garbage collection run.
-    Swept(Swept),
+    Swept(SweepJobResult),
     /// A store's replication progress.
-    Copied(Copied),
+    Copied(CopyJobResult),
 }
 
 /// A point whose manifest and data are durable.
@@ -394,7 +394,7 @@ pub struct Claimed {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CatalogueContent {
     /// The vault's soft-deleted points.
-    pub hidden: BTreeMap<PointId, Hidden>,
+    pub hidden: BTreeMap<PointId, SoftDeletion>,
     /// The time of this snapshot, RFC 3339.
     pub written_at: String,
     /// The coordinator's encoded rows about the vault.
@@ -493,11 +493,11 @@ pub trait Coordinator: Send + Sync + 'static {
         &self,
         life: Life,
         leases: Vec<LeaseProgress>,
-        shares: BTreeMap<String, ShareSaid>,
-        rooms: Vec<StoreRoom>,
+        shares: BTreeMap<String, ShareReport>,
+        rooms: Vec<StoreSpace>,
         apart: Vec<(JobId, PointId)>,
         unfinished: Vec<v1::UnfinishedDisk>,
-    ) -> Result<Beat, CallError>;
+    ) -> Result<HeartbeatReply, CallError>;
 
     /// Reports a successful attempt. Its point is committed when this returns `Ok`.
     async fn complete(&self, completion: &Completion) -> Result<(), CallError>;
@@ -534,10 +534,10 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn drop_points(&self, lease: LeaseId, points: &[PointId]) -> Result<(), CallError>;
 
     /// The next page of the backlog of the lease's store after the entry `after`, in log order. An empty page ends the backlog.
-    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<OwedRow>, CallError>;
+    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<LeaseBacklogRow>, CallError>;
 
     /// Reports the progress of a running copy job.
-    async fn report_copied(&self, lease: LeaseId, copied: &Copied) -> Result<(), CallError>;
+    async fn report_copied(&self, lease: LeaseId, copied: &CopyJobResult) -> Result<(), CallError>;
 
     /// Reports that a store of the lease's vault may lack data that the log expects there, and any damage found in it.
     async fn doubt_store(&self, lease: LeaseId, store: u16, why: &str, damage: &Damage) -> Result<(), CallError>;
@@ -549,7 +549,7 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError>;
 
     /// Describes a lease that another worker holds.
-    async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<OthersLease, CallError>;
+    async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<PeerLease, CallError>;
 
     /// All claimed vaults with their keys, for a worker that owns index slots.
     async fn index_vaults(&self, life: Life) -> Result<IndexVaults, CallError>;
@@ -563,13 +563,18 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn report_machines(
         &self,
         life: Life,
-        machines: &[SeenMachine],
+        machines: &[DiscoveredVm],
     ) -> Result<Vec<(MachineId, ItemId)>, CallError>;
 
     /// Waits at the consistency group's barrier. None: other members have not arrived yet, and the caller must repeat the call.
     ///
-    /// Every error but [`CallError::Unanswered`] means [`Next::Alone`]. The call is fenced if the lease has ended.
-    async fn gather(&self, life: Life, lease: LeaseId, reached: Reached) -> Result<Option<Next>, CallError>;
+    /// Every error but [`CallError::Unanswered`] means [`BarrierCommand::Alone`]. The call is fenced if the lease has ended.
+    async fn gather(
+        &self,
+        life: Life,
+        lease: LeaseId,
+        reached: BarrierArrival,
+    ) -> Result<Option<BarrierCommand>, CallError>;
 
     /// Records in the audit trail who reads which files of the lease's point. No file is served before this returns `Ok`.
     /// The call is fenced if the lease has ended.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::{self, lease::Work as WorkMessage};
-use tresor_storage::catalogue::{HELD_MAX, HIDDEN_MAX, Hidden, STATE_MAX};
+use tresor_storage::catalogue::{HELD_MAX, HIDDEN_MAX, STATE_MAX, SoftDeletion};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Key, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
@@ -19,12 +19,12 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 
 use super::failure::Failure;
 use super::port::{
-    AdoptedPoint, BackupWork, Beat, CallError, CatalogueContent, Completion, FirstSlot, IndexVaults, Lease, LeaseId,
-    LeaseProgress, LeaseVault, Life, LoggedPoint, Offer, OthersLease, Outcome, PointMade, Registered, RestoreWork,
-    StoreRoom, VerifyWork, WatchUpdate, Work,
+    AdoptedPoint, BackupWork, CallError, CatalogueContent, Completion, FirstSlot, HeartbeatReply, IndexVaults, Lease,
+    LeaseId, LeaseProgress, LeaseVault, Life, LoggedPoint, Offer, Outcome, PeerLease, PointMade, Registered,
+    RestoreWork, StoreSpace, VerifyWork, WatchUpdate, Work,
 };
 use crate::control::POINTS_MAX;
-use crate::limits::{LimitsTold, ShareSaid, SharesGiven};
+use crate::limits::{LimitsUpdate, ShareGrants, ShareReport};
 use crate::slot_map::SlotMap;
 use tresor_storage::throttle::Rates;
 use tresor_vocabulary::counts::Counts;
@@ -98,8 +98,8 @@ pub fn index_vaults(message: v1::IndexVaultsResponse) -> Result<IndexVaults, Cal
     })
 }
 
-pub(crate) fn others_lease(message: v1::LeaseOfResponse) -> Result<OthersLease, CallError> {
-    Ok(OthersLease {
+pub(crate) fn others_lease(message: v1::LeaseOfResponse) -> Result<PeerLease, CallError> {
+    Ok(PeerLease {
         session: SessionId(message.session),
         start_epoch: message.start_epoch,
         vault: VaultId(array("vault id", &message.vault).map_err(unreadable)?),
@@ -318,8 +318,8 @@ pub fn beat(
     life: Life,
     wall_ms: i64,
     leases: Vec<LeaseProgress>,
-    shares: BTreeMap<String, ShareSaid>,
-    rooms: Vec<StoreRoom>,
+    shares: BTreeMap<String, ShareReport>,
+    rooms: Vec<StoreSpace>,
 ) -> v1::BeatRequest {
     let progress = |lease: LeaseProgress| v1::LeaseProgress {
         id: some_id(lease.id),
@@ -357,13 +357,13 @@ pub fn beat(
     }
 }
 
-pub(crate) fn beat_answer(message: v1::BeatResponse) -> Beat {
+pub(crate) fn beat_answer(message: v1::BeatResponse) -> HeartbeatReply {
     let ids = |ids: Vec<v1::LeaseId>| ids.into_iter().filter_map(|id| id_of(Some(id))).collect();
-    Beat {
+    HeartbeatReply {
         held: ids(message.held),
         cancelled: ids(message.cancelled),
         drained: message.drained,
-        limits: SharesGiven {
+        limits: ShareGrants {
             shares: message
                 .shares
                 .into_iter()
@@ -387,8 +387,8 @@ fn rates(limit: &v1::Limit) -> Rates {
     }
 }
 
-fn limits(message: v1::Limits) -> LimitsTold {
-    LimitsTold {
+fn limits(message: v1::Limits) -> LimitsUpdate {
+    LimitsUpdate {
         rates: message
             .limits
             .into_iter()
@@ -507,7 +507,7 @@ impl Catalogue {
             };
             let (point, item) = read().map_err(unreadable)?;
             let removed_at = hidden.hidden_at;
-            self.content.hidden.insert(point, Hidden { item, removed_at });
+            self.content.hidden.insert(point, SoftDeletion { item, removed_at });
         }
         if !piece.damage.is_empty() {
             let damage =

@@ -11,8 +11,8 @@ use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 
 use super::NbdError;
-use super::connection::{Answer, Connection, NbdStream, Want};
-use super::handshake::{Export, Wanted, handshake};
+use super::connection::{Answer, Connection, ExpectedReply, NbdStream};
+use super::handshake::{Export, HandshakeOptions, handshake};
 use super::wire::{self, Command, Request, broken};
 use crate::extent::{self, Extent};
 
@@ -169,7 +169,7 @@ impl NbdClient {
 
     async fn read_once(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, NbdError> {
         let extent = Extent::new(offset, buffer.len() as u64);
-        let want = Want::Data(buffer, offset);
+        let want = ExpectedReply::Data(buffer, offset);
         match self.request(Command::Read, extent, Vec::new(), want).await? {
             Answer::Data(buffer) => Ok(buffer),
             _ => Err(broken("it answered another request")),
@@ -212,7 +212,7 @@ impl NbdClient {
         let mut at = wide.offset;
         while at < wide.end() {
             let asked = Extent::new(at, (wide.end() - at).min(STATUS_SPAN));
-            let answer = self.request(Command::BlockStatus, asked, Vec::new(), Want::Status(context));
+            let answer = self.request(Command::BlockStatus, asked, Vec::new(), ExpectedReply::Status(context));
             let Answer::Status(extents) = answer.await? else {
                 return Err(broken("it answered another request"));
             };
@@ -239,7 +239,7 @@ impl NbdClient {
         let max = self.export.blocks.max as usize;
         let requests = cut(data, max).into_iter().scan(offset, |at, pieces| {
             let length = pieces.iter().map(|p| p.len() as u64).sum::<u64>();
-            let request = self.request(Command::Write, Extent::new(*at, length), pieces, Want::Done);
+            let request = self.request(Command::Write, Extent::new(*at, length), pieces, ExpectedReply::Done);
             *at += length;
             Some(request)
         });
@@ -260,7 +260,8 @@ impl NbdClient {
         while at < extent.end() {
             let span = Extent::new(at, (extent.end() - at).min(max));
             if is_known {
-                self.request(Command::WriteZeroes, span, Vec::new(), Want::Done).await?;
+                self.request(Command::WriteZeroes, span, Vec::new(), ExpectedReply::Done)
+                    .await?;
             } else {
                 let length = span.length as usize;
                 let starts = (0..length).step_by(zeros.len());
@@ -278,7 +279,7 @@ impl NbdClient {
             return Ok(());
         }
         // With several connections the server promised that one flush covers them all.
-        let flushed = self.request(Command::Flush, Extent::new(0, 0), Vec::new(), Want::Done);
+        let flushed = self.request(Command::Flush, Extent::new(0, 0), Vec::new(), ExpectedReply::Done);
         flushed.await.map(|_| ())
     }
 
@@ -298,7 +299,13 @@ impl NbdClient {
         }
     }
 
-    async fn request(&self, command: Command, at: Extent, data: Vec<Bytes>, want: Want) -> Result<Answer, NbdError> {
+    async fn request(
+        &self,
+        command: Command,
+        at: Extent,
+        data: Vec<Bytes>,
+        want: ExpectedReply,
+    ) -> Result<Answer, NbdError> {
         // Every request in flight has a timeout, so this wait is bounded.
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
         let connection = &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
@@ -336,7 +343,7 @@ async fn agree(mut stream: NbdStream, options: &NbdOptions) -> Result<(NbdStream
     let contexts: Vec<&str> = std::iter::once(wire::BASE_ALLOCATION)
         .chain(options.contexts.iter().map(String::as_str))
         .collect();
-    let wanted = Wanted {
+    let wanted = HandshakeOptions {
         export: &options.export,
         contexts: &contexts,
         block_sizes: options.block_sizes,

@@ -59,7 +59,7 @@ impl From<UnixStream> for NbdStream {
 
 /// What a request expects.
 #[derive(Debug)]
-pub(super) enum Want {
+pub(super) enum ExpectedReply {
     Done,
     /// Data for this buffer from this offset.
     Data(BytesMut, u64),
@@ -76,7 +76,7 @@ pub(super) enum Answer {
 
 struct Pending {
     command: Command,
-    want: Want,
+    want: ExpectedReply,
     progress: Progress,
     answer: oneshot::Sender<Result<Answer, NbdError>>,
     _permit: OwnedSemaphorePermit,
@@ -194,7 +194,7 @@ impl Connection {
         permit: OwnedSemaphorePermit,
         mut request: Request,
         data: Vec<Bytes>,
-        want: Want,
+        want: ExpectedReply,
     ) -> Result<Answer, NbdError> {
         request.cookie = self.cookie.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
@@ -315,9 +315,9 @@ async fn read_reply(shared: &Shared, reader: &mut Half, is_structured: bool) -> 
                 pending.finish(Err(NbdError::Failed { what, errno }));
                 return Ok(());
             }
-            let result = match std::mem::replace(&mut pending.want, Want::Done) {
-                Want::Done => Ok(Answer::Done),
-                Want::Data(mut buffer, _) if !is_structured => {
+            let result = match std::mem::replace(&mut pending.want, ExpectedReply::Done) {
+                ExpectedReply::Done => Ok(Answer::Done),
+                ExpectedReply::Data(mut buffer, _) if !is_structured => {
                     read_exact(reader, &mut buffer).await.map(|()| Answer::Data(buffer))
                 }
                 _ => Err(broken("it answers simply where chunks were agreed on")),
@@ -376,7 +376,7 @@ async fn read_chunk(reader: &mut Half, chunk: &wire::Chunk, pending: &mut Pendin
     match chunk.kind {
         ChunkKind::None => Ok(()),
         ChunkKind::Data => {
-            let Want::Data(buffer, offset) = &mut pending.want else {
+            let ExpectedReply::Data(buffer, offset) = &mut pending.want else {
                 return Err(broken("it sends data that was not asked for"));
             };
             let mut at = [0; 8];
@@ -390,7 +390,7 @@ async fn read_chunk(reader: &mut Half, chunk: &wire::Chunk, pending: &mut Pendin
             read_exact(reader, &mut buffer[range]).await
         }
         ChunkKind::Hole => {
-            let Want::Data(buffer, offset) = &mut pending.want else {
+            let ExpectedReply::Data(buffer, offset) = &mut pending.want else {
                 return Err(broken("it sends a hole that was not asked for"));
             };
             let mut payload = [0; 12];
@@ -401,7 +401,7 @@ async fn read_chunk(reader: &mut Half, chunk: &wire::Chunk, pending: &mut Pendin
             Ok(())
         }
         ChunkKind::Status => {
-            let Want::Status(wanted) = pending.want else {
+            let ExpectedReply::Status(wanted) = pending.want else {
                 return Err(broken("it sends a status that was not asked for"));
             };
             let mut payload = vec![0; chunk.length as usize];
@@ -432,11 +432,11 @@ impl Pending {
         if let Some(error) = self.progress.failed.take() {
             return Err(error);
         }
-        match std::mem::replace(&mut self.want, Want::Done) {
-            Want::Done => Ok(Answer::Done),
-            Want::Data(buffer, _) if self.progress.covered.bytes == buffer.len() => Ok(Answer::Data(buffer)),
-            Want::Data(..) => Err(broken("it sends less data than was asked for")),
-            Want::Status(_) => {
+        match std::mem::replace(&mut self.want, ExpectedReply::Done) {
+            ExpectedReply::Done => Ok(Answer::Done),
+            ExpectedReply::Data(buffer, _) if self.progress.covered.bytes == buffer.len() => Ok(Answer::Data(buffer)),
+            ExpectedReply::Data(..) => Err(broken("it sends less data than was asked for")),
+            ExpectedReply::Status(_) => {
                 let extents = self.progress.extents.take();
                 extents
                     .map(Answer::Status)

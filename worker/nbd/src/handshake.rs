@@ -19,7 +19,7 @@ pub(super) struct Export {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Wanted<'a> {
+pub(super) struct HandshakeOptions<'a> {
     pub(super) export: &'a str,
     pub(super) contexts: &'a [&'a str],
     /// Promises to honour the server's block sizes.
@@ -27,7 +27,7 @@ pub(super) struct Wanted<'a> {
 }
 
 /// Negotiates up to the transmission phase. Fails with `Refused` if the server denies the export. Has no timeout, so the caller must set one.
-pub(super) async fn handshake(stream: &mut NbdStream, wanted: Wanted<'_>) -> Result<Export, NbdError> {
+pub(super) async fn handshake(stream: &mut NbdStream, wanted: HandshakeOptions<'_>) -> Result<Export, NbdError> {
     if wanted.export.len() > wire::STRING_MAX {
         return Err(NbdError::unsupported("be named so", "the name is too long"));
     }
@@ -78,7 +78,11 @@ async fn structured_replies(stream: &mut NbdStream) -> Result<bool, NbdError> {
     Err(broken("it answers an option without end"))
 }
 
-async fn set_contexts(stream: &mut NbdStream, wanted: Wanted<'_>, ids: &mut [Option<u32>]) -> Result<(), NbdError> {
+async fn set_contexts(
+    stream: &mut NbdStream,
+    wanted: HandshakeOptions<'_>,
+    ids: &mut [Option<u32>],
+) -> Result<(), NbdError> {
     let data = wire::meta_contexts(wanted.export, wanted.contexts);
     send(stream, &wire::option(ClientOption::SetMetaContext, &data)).await?;
     for _ in 0..wire::OPTION_REPLIES_MAX {
@@ -103,7 +107,10 @@ async fn set_contexts(stream: &mut NbdStream, wanted: Wanted<'_>, ids: &mut [Opt
 }
 
 /// None if the server does not know `GO`.
-async fn go(stream: &mut NbdStream, wanted: Wanted<'_>) -> Result<Option<(u64, Flags, BlockSizes)>, NbdError> {
+async fn go(
+    stream: &mut NbdStream,
+    wanted: HandshakeOptions<'_>,
+) -> Result<Option<(u64, Flags, BlockSizes)>, NbdError> {
     send(
         stream,
         &wire::option(ClientOption::Go, &wire::go(wanted.export, wanted.block_sizes)),

@@ -17,7 +17,7 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod helpers;
-pub mod places;
+pub mod lease_stores;
 pub mod relay;
 pub mod slots;
 pub mod unfinished_disks;

@@ -11,7 +11,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::PointId;
 
 use crate::blocking::alone;
-use crate::unfinished::{Entry, Unfinished};
+use crate::unfinished::{Entry, UnfinishedDisks};
 
 /// How long a heartbeat waits for one probe. A lease lasts thirty times as long.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -20,14 +20,14 @@ const DISKS_MAX: usize = 64;
 
 /// Probes the worker's list of unfinished disks, and the disks themselves.
 #[derive(Debug, Default)]
-pub(crate) struct Looks {
-    notes: Caller,
-    disks: Caller,
+pub(crate) struct UnfinishedDiskProbe {
+    notes: ProbeRunner,
+    disks: ProbeRunner,
 }
 
-impl Looks {
+impl UnfinishedDiskProbe {
     /// The listed disks that are still unfinished. If a disk does not answer, the list is trusted.
-    pub(crate) async fn disks(&self, list: Unfinished) -> Vec<v1::UnfinishedDisk> {
+    pub(crate) async fn disks(&self, list: UnfinishedDisks) -> Vec<v1::UnfinishedDisk> {
         let notes = list.clone();
         let mut found = self.notes.call(move || notes.noted()).await.unwrap_or_default();
         if !found.is_empty() {
@@ -39,11 +39,11 @@ impl Looks {
 
 /// Makes calls that may hang, one at a time.
 #[derive(Debug, Default)]
-struct Caller {
+struct ProbeRunner {
     turn: Arc<Mutex<()>>,
 }
 
-impl Caller {
+impl ProbeRunner {
     /// Returns `None` if the call times out, or if an earlier one still hangs.
     async fn call<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let turn = Arc::clone(&self.turn).try_lock_owned().ok()?;
@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn a_disk_that_does_not_answer_is_told_by_its_note_and_only_one_look_hangs() {
         let home = tempfile::tempdir().unwrap();
-        let (looks, list) = (Looks::default(), Unfinished::of(home.path()));
+        let (looks, list) = (UnfinishedDiskProbe::default(), UnfinishedDisks::of(home.path()));
         assert_eq!(looks.disks(list.clone()).await, []);
         // Opening a pipe blocks until it has a writer, like opening a file on a dead server.
         let pipe = home.path().join("web.raw");

@@ -23,10 +23,10 @@ use tresor_storage::backend::{
     Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore, Traffic,
 };
 use tresor_storage::chunk::Profile;
-use tresor_storage::index::{ByList, ChunkIndex, IndexError, Stamp};
-use tresor_storage::keys::{ObjectHash, Opened, Unlock};
+use tresor_storage::index::{ActivePackList, ChunkIndex, IndexError, Stamp};
+use tresor_storage::keys::{ObjectHash, OpenedKeys, Unlock};
 use tresor_storage::tasks::finished;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
@@ -37,9 +37,9 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
 
 use super::job_error::JobError;
-use super::places::{Places, Reach};
-use super::port::{LeaseVault, StoreRoom};
-use super::unfinished_disks::Looks;
+use super::lease_stores::{LeaseStores, Reach};
+use super::port::{LeaseVault, StoreSpace};
+use super::unfinished_disks::UnfinishedDiskProbe;
 use crate::blocking::{alone, blocking, lock};
 use crate::control::ControlError;
 use crate::control::catalogue::is_damage;
@@ -50,7 +50,7 @@ use crate::home::Stores;
 use crate::index::{self, LocalIndex, OpenError, Relying};
 use crate::limits::Limits;
 use crate::slots::IndexNumbers;
-use crate::unfinished::Unfinished;
+use crate::unfinished::UnfinishedDisks;
 
 /// Timeout for the check that an open directory is still the one at its URL.
 const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
@@ -77,7 +77,7 @@ pub struct Vaults {
     pub limits: Arc<Limits>,
     entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
     metrics: Arc<dyn StoreMetrics>,
-    looks: Looks,
+    looks: UnfinishedDiskProbe,
 }
 
 #[derive(Default)]
@@ -104,7 +104,7 @@ pub struct JobVault {
     pub header: Header,
     /// The BLAKE3 of `vault.pb`.
     pub header_hash: [u8; 32],
-    pub keys: Opened,
+    pub keys: OpenedKeys,
     /// Stores of a vault with several whose key revisions were all known when the keys were opened.
     pub keyed_by: BTreeSet<u16>,
     pub vault: Arc<Vault>,
@@ -201,7 +201,7 @@ impl Vaults {
             limits,
             entries: Mutex::default(),
             metrics,
-            looks: Looks::default(),
+            looks: UnfinishedDiskProbe::default(),
         })
     }
 
@@ -218,13 +218,13 @@ impl Vaults {
     }
 
     /// The free space and size of the stores in use, where known.
-    pub fn rooms(&self) -> Vec<StoreRoom> {
+    pub fn rooms(&self) -> Vec<StoreSpace> {
         let mut rooms = Vec::new();
         for entry in lock(&self.entries).values() {
             for (url, store) in lock(&entry.stores).iter() {
                 if let Some((free, size)) = self.metrics.room(&store.url) {
                     let url = url.clone();
-                    rooms.push(StoreRoom { url, free, size });
+                    rooms.push(StoreSpace { url, free, size });
                 }
             }
         }
@@ -301,7 +301,7 @@ impl Vaults {
     }
 
     pub(crate) async fn open_for_slots(&self, lease: &LeaseVault) -> Result<SlotVault, JobError> {
-        let (pace, meter) = (|_: &str| Pace::default(), OnceLock::new());
+        let (pace, meter) = (|_: &str| ThrottleChain::default(), OnceLock::new());
         let (opened, places) = self.open_shared(lease, Vec::new(), &pace, &meter).await?;
         let vault = opened.vault;
         let (limits, url, same) = (Arc::clone(&self.limits), lease.url.clone(), Arc::clone(&vault));
@@ -313,7 +313,7 @@ impl Vaults {
     }
 
     /// The stores of a vault, which its jobs share.
-    async fn places(&self, entry: &Entry, lease: &LeaseVault) -> Result<Places, JobError> {
+    async fn places(&self, entry: &Entry, lease: &LeaseVault) -> Result<LeaseStores, JobError> {
         let is_meant = |url: &String| *url == lease.url || lease.stores.iter().any(|store| store.url == *url);
         lock(&entry.stores).retain(|url, _| is_meant(url));
         for store in &lease.stores {
@@ -323,8 +323,8 @@ impl Vaults {
             }
         }
         match lease.stores.is_empty() {
-            true => self.shared(entry, lease.url.clone()).await.map(Places::One),
-            false => Places::open(lease, &self.reach, &entry.known, |url| self.shared(entry, url)).await,
+            true => self.shared(entry, lease.url.clone()).await.map(LeaseStores::One),
+            false => LeaseStores::open(lease, &self.reach, &entry.known, |url| self.shared(entry, url)).await,
         }
     }
 
@@ -351,9 +351,9 @@ impl Vaults {
         &self,
         lease: &LeaseVault,
         relayed: Vec<(u16, OpenStore)>,
-        pace: &(dyn Fn(&str) -> Pace + Send + Sync),
+        pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         meter: &OnceLock<Meter>,
-    ) -> Result<(JobVault, Places), JobError> {
+    ) -> Result<(JobVault, LeaseStores), JobError> {
         let entry = Arc::clone(lock(&self.entries).entry(lease.id).or_default());
         let mut places = self.places(&entry, lease).await?;
         // If the job opens the vault again, the count goes on.
@@ -395,8 +395,8 @@ impl Vaults {
     async fn open_at(
         &self,
         lease: &LeaseVault,
-        places: &Places,
-        pace: &(dyn Fn(&str) -> Pace + Send + Sync),
+        places: &LeaseStores,
+        pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         entry: Arc<Entry>,
     ) -> Result<JobVault, JobError> {
         let meter = Meter::begin(places.counters());
@@ -472,8 +472,8 @@ impl Vaults {
     }
 
     /// The list of this worker's unfinished in-place restores.
-    pub fn unfinished(&self) -> Unfinished {
-        Unfinished::of(self.worker())
+    pub fn unfinished(&self) -> UnfinishedDisks {
+        UnfinishedDisks::of(self.worker())
     }
 
     /// Disks whose in-place restore is unfinished. Waits only briefly for disks that do not answer.
@@ -569,7 +569,7 @@ impl Vaults {
 }
 
 /// Whether the opened key revision is the newest. ◆ A newer one may be damaged in the store that was read, and other stores may need it.
-fn has_newest(keys: &Opened) -> bool {
+fn has_newest(keys: &OpenedKeys) -> bool {
     let number = |name: &str| names::parse_key_revision(name).map(|(number, _)| number);
     let opened = number(&keys.revision.object_name());
     keys.ignored.iter().all(|ignored| number(&ignored.name) < opened)
@@ -637,7 +637,10 @@ async fn open_index(
 }
 
 /// Reads the pack list for an index. If it is lost or unreachable, the index answers `new` to sessions that know of that list.
-pub(crate) async fn read_list(vault: &Vault, list: Option<KnownList>) -> tresor_storage::Result<Option<Arc<ByList>>> {
+pub(crate) async fn read_list(
+    vault: &Vault,
+    list: Option<KnownList>,
+) -> tresor_storage::Result<Option<Arc<ActivePackList>>> {
     let Some(list) = list else { return Ok(None) };
     match list.read(vault).await {
         Ok(list) => Ok(Some(list)),

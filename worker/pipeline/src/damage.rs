@@ -1,7 +1,7 @@
 //! Converts a vault's known damage between the types of the storage and those of coordinators and catalogues.
 
 use tresor_proto::damage::{Damage, FrameAt, Span};
-use tresor_storage::backend::Harm;
+use tresor_storage::backend::PackDamage;
 use tresor_storage::catalogue::{Catalogue, DAMAGE_MAX};
 use tresor_storage::ids::{ClusterId, Location, PackId, PartId, Writer};
 use tresor_storage::verify::Marks;
@@ -43,7 +43,7 @@ pub fn of_packs(all: impl IntoIterator<Item = PackId>) -> Damage {
 }
 
 /// The damage that a reader met in one of several stores.
-pub fn of_harm(harm: &Harm) -> Damage {
+pub fn of_harm(harm: &PackDamage) -> Damage {
     match harm.frame {
         Some(offset) => std::iter::once(Span::of_frame(frame_at(harm.pack, offset))).collect(),
         None => whole(harm.pack),

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use tresor_storage::backend::{Backend, BackendError, Copies, Listed, Member, OpenStore};
+use tresor_storage::backend::{Backend, BackendError, Copies, ListedObject, Member, OpenStore};
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
@@ -29,7 +29,7 @@ impl Objects {
             let backend: Arc<dyn Backend> = match open(url) {
                 Ok(store) => store.backend,
                 Err(error) => {
-                    let shut = Arc::new(Shut(chain(&error)));
+                    let shut = Arc::new(UnavailableStore(chain(&error)));
                     failed.push(error);
                     shut
                 }
@@ -67,16 +67,16 @@ impl Objects {
 }
 
 /// A stand-in for a store that could not be opened. Every call fails with the reason.
-pub struct Shut(pub String);
+pub struct UnavailableStore(pub String);
 
-impl Shut {
+impl UnavailableStore {
     fn error(&self, operation: &'static str, name: &str) -> BackendError {
         BackendError::Unavailable(operation, name.to_owned(), self.0.clone().into())
     }
 }
 
 #[async_trait]
-impl Backend for Shut {
+impl Backend for UnavailableStore {
     async fn create(&self, name: &str, _: &[Bytes]) -> Result<(), BackendError> {
         Err(self.error("put", name))
     }
@@ -93,7 +93,7 @@ impl Backend for Shut {
         Err(self.error("look at", name))
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         stream::iter([Err(self.error("list", prefix))]).boxed()
     }
 
@@ -123,7 +123,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_that_is_not_reached_takes_nothing_for_missing() {
-        let shut = Shut(String::from("no way there"));
+        let shut = UnavailableStore(String::from("no way there"));
         let error = shut.length("vault.pb").await.err();
         assert!(matches!(error, Some(BackendError::Unavailable(..))));
         assert!(matches!(

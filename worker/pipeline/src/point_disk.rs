@@ -12,7 +12,7 @@ use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::recipe::{Entry, Leaf, NodeSource, Root, Tree};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{Vault, VaultReader};
-use tresor_storage::{Doing as _, FormatError, Result};
+use tresor_storage::{ErrorContext as _, FormatError, Result};
 
 use crate::blocking::lock;
 use crate::nbd::server::{ExportError, Exported};

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::places::Reach;
+use super::lease_stores::Reach;
 use super::port::Facts;
 use crate::backup::Effort;
-use crate::detached::Apart;
+use crate::detached::DetachedLauncher;
 use crate::live::LiveConfig;
 use crate::metrics::Metrics;
 use crate::slots::{Slots, SlotsConfig};
@@ -46,7 +46,7 @@ pub struct AgentConfig {
     /// Settings for backups of this host's VMs. With `None` the worker sees no VMs.
     pub machines: Option<LiveConfig>,
     /// How to spawn processes that outlive the worker. With `None` the worker does no detached work that needs one.
-    pub apart: Option<Apart>,
+    pub apart: Option<DetachedLauncher>,
 }
 
 impl AgentConfig {

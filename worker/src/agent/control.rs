@@ -23,7 +23,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::calls::{Patience, repeat};
+use super::calls::{CallRetryPolicy, repeat};
 use super::port::{CallError, Completion, Coordinator, LeaseId, Outcome, PointMade};
 use super::progress::{Activity, Stage, Stop};
 use super::vaults::Meter;
@@ -116,7 +116,7 @@ impl LeaseControl {
             let (why, nowhere) = (error.to_string(), Damage::default());
             let told = repeat(
                 "report a store that was set back",
-                Patience::WORKING,
+                CallRetryPolicy::WORKING,
                 &self.give_up,
                 || self.coordinator.doubt_store(self.lease, store, &why, &nowhere),
             );
@@ -191,7 +191,7 @@ impl LeaseControl {
     }
 
     async fn complete(&self, completion: &Completion, point: PointId) -> Result<(), ControlError> {
-        let answer = repeat("complete", Patience::ENDLESS, &self.give_up, || {
+        let answer = repeat("complete", CallRetryPolicy::ENDLESS, &self.give_up, || {
             self.coordinator.complete(completion)
         })
         .await;
@@ -227,7 +227,7 @@ impl LeaseControl {
     }
 
     pub(super) async fn is_logged(&self, point: PointId) -> Result<bool, ControlError> {
-        let answer = repeat("look for a point", Patience::WORKING, &self.give_up, || {
+        let answer = repeat("look for a point", CallRetryPolicy::WORKING, &self.give_up, || {
             self.coordinator.points(self.lease, Some(point))
         })
         .await;

@@ -60,11 +60,11 @@ impl StoredCluster {
 #[derive(Debug, Clone)]
 pub struct Coordinators {
     connector: Connector,
-    kept: Arc<Kept>,
+    kept: Arc<CoordinatorAddresses>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CoordinatorAddresses {
     folder: PathBuf,
     name: String,
     /// The addresses from the start command. They are kept beside the cluster's, because only they may be reachable from this host.
@@ -77,7 +77,7 @@ struct Kept {
 
 impl Coordinators {
     pub(super) fn new(connector: Connector, folder: &Path, name: &str, heard: Vec<String>, given: Vec<String>) -> Self {
-        let kept = Kept {
+        let kept = CoordinatorAddresses {
             folder: folder.to_owned(),
             name: name.to_owned(),
             given,
@@ -91,7 +91,7 @@ impl Coordinators {
     }
 }
 
-impl Kept {
+impl CoordinatorAddresses {
     /// Orders the addresses: the connected one, then the newest ones, then those from the start command.
     fn all(&self, heard: &[String], connected: Option<&str>) -> Vec<String> {
         let first = connected.filter(|address| heard.iter().chain(&self.given).any(|other| other == address));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn what_was_given_stays_behind_what_is_heard_and_who_answers_comes_first() {
-        let kept = Kept {
+        let kept = CoordinatorAddresses {
             folder: PathBuf::new(),
             name: String::new(),
             given: texts(&["nat:1", "b:1"]),

@@ -17,18 +17,18 @@ use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use super::control::{LeaseControl, report};
 use super::failure::Failure;
 use super::port::Outcome;
-use super::port::machine::{MachineMade, MachinesMade};
+use super::port::machine::{VmBackupResult, VmBackupResults};
 use crate::blocking::lock;
 use crate::control::{Commit, Control, ControlError, OpenSession, Session};
 use crate::extent::Extent;
-use crate::live::plan::{LeftOut, Why, notes};
+use crate::live::plan::{FullReadReason, LeftOut, notes};
 use crate::live::trust::lies;
 use crate::metrics::{CHANGES, Metrics};
 use crate::slots::Routed;
 
 /// A point that waits for the group's commit.
-struct Waiting {
-    made: MachineMade,
+struct PendingPoint {
+    made: VmBackupResult,
     report: v1::Report,
 }
 
@@ -36,13 +36,13 @@ struct Waiting {
 struct State {
     /// VMs whose backups are still running.
     open: BTreeSet<ItemId>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingPoint>,
     failed: Vec<(ItemId, Failure)>,
 }
 
 /// The coordinator's reply to a report.
 #[derive(Debug, Clone)]
-enum Answer {
+enum GroupCommitReply {
     Taken,
     Moved(String),
     Refused {
@@ -58,7 +58,7 @@ enum Answer {
     Unclear(String),
 }
 
-impl Answer {
+impl GroupCommitReply {
     fn of(error: ControlError) -> Self {
         match error {
             ControlError::Moved(why) => Self::Moved(why),
@@ -80,14 +80,14 @@ impl Answer {
 }
 
 /// The commit state that the VMs of a lease share.
-pub(super) struct Together {
+pub(super) struct GroupCommit {
     control: Arc<LeaseControl>,
     state: Mutex<State>,
     /// The number of the newest report, and its answer.
-    answers: watch::Sender<(u64, Answer)>,
+    answers: watch::Sender<(u64, GroupCommitReply)>,
 }
 
-impl Together {
+impl GroupCommit {
     pub(super) fn new(control: Arc<LeaseControl>, items: BTreeSet<ItemId>, failed: Vec<(ItemId, Failure)>) -> Self {
         let state = State {
             open: items,
@@ -97,11 +97,11 @@ impl Together {
         Self {
             control,
             state: Mutex::new(state),
-            answers: watch::channel((0, Answer::Taken)).0,
+            answers: watch::channel((0, GroupCommitReply::Taken)).0,
         }
     }
 
-    async fn commit(&self, waiting: Waiting) -> Result<(), ControlError> {
+    async fn commit(&self, waiting: PendingPoint) -> Result<(), ControlError> {
         let mut answers = self.answers.subscribe();
         let before = answers.borrow_and_update().0;
         let item = waiting.made.item;
@@ -113,7 +113,9 @@ impl Together {
         self.report_if_all_are_there().await;
         let answered = answers.wait_for(|(number, _)| *number > before).await;
         // `self` owns the sender, so the channel cannot close.
-        let (_, answer) = answered.map(|answer| answer.clone()).unwrap_or((0, Answer::Taken));
+        let (_, answer) = answered
+            .map(|answer| answer.clone())
+            .unwrap_or((0, GroupCommitReply::Taken));
         answer.result()
     }
 
@@ -149,12 +151,12 @@ impl Together {
             report.live |= waiting.report.live;
             made.push(waiting.made);
         }
-        let outcome = Outcome::Machines(MachinesMade { made, failed });
+        let outcome = Outcome::Machines(VmBackupResults { made, failed });
         let answer = match self.control.tell(outcome, (counts, report), point).await {
-            Ok(()) => Answer::Taken,
-            Err(error) => Answer::of(error),
+            Ok(()) => GroupCommitReply::Taken,
+            Err(error) => GroupCommitReply::of(error),
         };
-        if matches!(answer, Answer::Moved(_)) {
+        if matches!(answer, GroupCommitReply::Moved(_)) {
             // Each of these VMs will commit again.
             lock(&self.state).open = items;
         }
@@ -166,7 +168,7 @@ impl Together {
 }
 
 /// A disk whose dirty bitmap is checked against a full read.
-pub(super) struct Checked {
+pub(super) struct BitmapCheck {
     pub(super) disk: String,
     pub(super) parent: Arc<Tree>,
     /// The extents that the bitmap marks as dirty.
@@ -174,13 +176,13 @@ pub(super) struct Checked {
 }
 
 /// Describes how a disk was read: incrementally, or the reason for a full read.
-pub(super) fn how_read(why: Option<Why>) -> String {
+pub(super) fn how_read(why: Option<FullReadReason>) -> String {
     why.map_or_else(|| CHANGES.to_owned(), |why| why.to_string())
 }
 
 /// The `Control` port of one VM's pipeline.
 pub(super) struct MachineControl {
-    pub(super) together: Arc<Together>,
+    pub(super) together: Arc<GroupCommit>,
     pub(super) item: ItemId,
     /// The item's name as a prefix for disk names, if the lease has several VMs.
     pub(super) prefix: String,
@@ -190,14 +192,14 @@ pub(super) struct MachineControl {
     pub(super) moment: Option<u64>,
     pub(super) read_all: bool,
     /// Each disk, with the reason if it was read in full.
-    pub(super) read: Vec<(String, Option<Why>)>,
+    pub(super) read: Vec<(String, Option<FullReadReason>)>,
     pub(super) left_out: Vec<(String, LeftOut)>,
     pub(super) warnings: Vec<String>,
     /// Anything other than disks that the point lacks, one sentence each.
     pub(super) lacks: Vec<String>,
     /// Bytes read to check the dirty bitmap.
     pub(super) bytes_sampled: u64,
-    pub(super) checked: Vec<Checked>,
+    pub(super) checked: Vec<BitmapCheck>,
     pub(super) nodes: Arc<dyn NodeSource>,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -263,8 +265,8 @@ impl Control for MachineControl {
             disk.name.insert_str(0, &self.prefix);
         }
         report.warnings.extend(self.warnings.iter().chain(&self.lacks).cloned());
-        let waiting = Waiting {
-            made: MachineMade {
+        let waiting = PendingPoint {
+            made: VmBackupResult {
                 item: self.item,
                 made,
                 less: self.less.clone(),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
-use tresor_storage::backend::{Copies, OpenStore, Placed};
+use tresor_storage::backend::{AttemptPlacement, Copies, OpenStore};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::vault::Vault;
@@ -21,8 +21,8 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 
-use super::asking::Asking;
-use super::calls::{Patience, repeat};
+use super::attempt_client::AttemptClient;
+use super::calls::{CallRetryPolicy, repeat};
 use super::control::LeaseControl;
 use super::failure::Failure;
 use super::hints::failure_of;
@@ -34,11 +34,11 @@ use super::progress::{Activity, Stage, Stop, StopCause};
 use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
-use super::work::{self, Done};
+use super::work::{self, AttemptSuccess};
 use crate::backup::Effort;
 use crate::control::Session;
 use crate::damage::of_harm;
-use crate::detached::Apart;
+use crate::detached::DetachedLauncher;
 use crate::error::WorkerError;
 use crate::live::LiveConfig;
 use crate::metrics::{DONE, LOST, Metrics, STOPPED};
@@ -63,11 +63,11 @@ pub(crate) struct Job {
     /// Settings for backups of this host's VMs; `None` disables them.
     pub(crate) machines: Option<LiveConfig>,
     /// How to spawn processes that outlive this one.
-    pub(crate) apart: Option<Apart>,
+    pub(crate) apart: Option<DetachedLauncher>,
     /// The existing detached processes.
     pub(crate) processes: Arc<Processes>,
     /// Points that jobs have opened for file-level restores.
-    pub(crate) open_points: crate::guest_files::Desk,
+    pub(crate) open_points: crate::guest_files::PointRegistry,
     pub(crate) life: Life,
     pub(crate) begun: Instant,
     pub(crate) activity: Arc<Activity>,
@@ -101,8 +101,8 @@ impl Job {
         })
     }
 
-    pub(crate) fn asking(&self) -> Asking {
-        Asking {
+    pub(crate) fn asking(&self) -> AttemptClient {
+        AttemptClient {
             coordinator: Arc::clone(&self.coordinator),
             lease: self.lease.id,
             stop: self.stop.clone(),
@@ -148,15 +148,15 @@ impl Job {
     }
 
     /// For a sweep, which writes packs without a point: the stores that have all of them. For a copy job: the stores that had all key revisions.
-    fn placed(&self) -> Option<Placed> {
+    fn placed(&self) -> Option<AttemptPlacement> {
         match &self.lease.work {
             Work::Sweep(_) => self.copies.get().map(|copies| copies.placed()),
             Work::Store(StoreWork {
                 task: StoreTask::Copy { .. },
                 ..
-            }) => self.keyed_by.get().map(|keyed_by| Placed {
+            }) => self.keyed_by.get().map(|keyed_by| AttemptPlacement {
                 whole_in: keyed_by.clone(),
-                ..Placed::default()
+                ..AttemptPlacement::default()
             }),
             _ => None,
         }
@@ -170,10 +170,15 @@ impl Job {
             *known = known.with(&of_harm(&harm));
         }
         for (store, damage) in harms {
-            let told = repeat("report damage in a store", Patience::WORKING, &self.give_up, || {
-                self.coordinator
-                    .doubt_store(self.lease.id, store, "a job met damage there", &damage)
-            });
+            let told = repeat(
+                "report damage in a store",
+                CallRetryPolicy::WORKING,
+                &self.give_up,
+                || {
+                    self.coordinator
+                        .doubt_store(self.lease.id, store, "a job met damage there", &damage)
+                },
+            );
             if let Err(error) = told.await.result {
                 // The next verify of this store finds it, too.
                 tracing::warn!(store, %error, "could not report damage in a store");
@@ -337,11 +342,11 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
         job.reports().offer(&job.lease.vault.url, suspicion).await;
     }
     let ended = match result {
-        Ok(Done::Committed) => {
+        Ok(AttemptSuccess::Committed) => {
             tracing::info!("the attempt succeeded");
             DONE
         }
-        Ok(Done::Report {
+        Ok(AttemptSuccess::Report {
             outcome,
             counts,
             report,
@@ -359,7 +364,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
             };
             complete(&job, completion).await
         }
-        Ok(Done::Keyed(whole_in)) => {
+        Ok(AttemptSuccess::Keyed(whole_in)) => {
             let completion = Completion {
                 id: job.lease.id,
                 session: job.lease.session,
@@ -369,9 +374,9 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
                 },
                 report: None,
                 outcome: Outcome::Nothing,
-                placed: Some(Placed {
+                placed: Some(AttemptPlacement {
                     whole_in,
-                    ..Placed::default()
+                    ..AttemptPlacement::default()
                 }),
             };
             complete(&job, completion).await
@@ -387,7 +392,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
 async fn complete(job: &Job, completion: Completion) -> &'static str {
     job.enter(Stage::Reporting);
     job.stop.begin_deciding();
-    let answer = repeat("complete", Patience::ENDLESS, &job.give_up, || {
+    let answer = repeat("complete", CallRetryPolicy::ENDLESS, &job.give_up, || {
         job.coordinator.complete(&completion)
     })
     .await;
@@ -470,7 +475,7 @@ pub(super) async fn report_failure(
     failure: &Failure,
     give_up: &CancellationToken,
 ) {
-    let answer = repeat("report a failure", Patience::ENDLESS, give_up, || {
+    let answer = repeat("report a failure", CallRetryPolicy::ENDLESS, give_up, || {
         coordinator.fail(*lease, failure)
     })
     .await;

@@ -29,7 +29,7 @@ use tresor_vocabulary::ids::{hex, random_bytes, unhex};
 use tresor_vocabulary::pauses::Backoff;
 use zeroize::Zeroizing;
 
-use super::calls::{PAUSES, Patience, repeat};
+use super::calls::{CallRetryPolicy, PAUSES, repeat};
 use super::client::{Client, answered};
 use super::coordinators::{Coordinators, StoredCluster};
 use super::port::CallError;
@@ -121,7 +121,7 @@ pub struct Membership {
 }
 
 /// The state that is saved before the join request is sent.
-struct Joining {
+struct JoinProgress {
     /// The token's id. A different token starts a new join.
     token: String,
     number: [u8; 16],
@@ -209,7 +209,7 @@ impl Membership {
             });
         }
         files::make_folder(folder)?;
-        let joining = Joining::begin(&folder.join(JOINING), token)?;
+        let joining = JoinProgress::begin(&folder.join(JOINING), token)?;
         let contact = first_contact(&addresses, token.ca).await?;
         let connector = Connector::new(addresses.clone(), contact.trust())?;
         let request = JoinRequest {
@@ -340,7 +340,7 @@ async fn call<T, F>(connector: &Connector, doing: &'static str, ask: impl Fn() -
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    let answer = repeat(doing, Patience::WORKING, &CancellationToken::new(), || async {
+    let answer = repeat(doing, CallRetryPolicy::WORKING, &CancellationToken::new(), || async {
         let answer = answered(CALL, ask()).await;
         if answer.is_err() {
             connector.skip();
@@ -379,7 +379,7 @@ fn identity_of(
     Ok(identity)
 }
 
-impl Joining {
+impl JoinProgress {
     /// Resumes the join that was begun with this token, or begins and saves a new one.
     fn begin(path: &Path, token: &JoinToken) -> Result<Self, JoinError> {
         let of = token.id.to_string();
@@ -440,13 +440,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("joining");
         let token = JoinToken::random(Fingerprint([1; 32])).unwrap();
-        let first = Joining::begin(&path, &token).unwrap();
+        let first = JoinProgress::begin(&path, &token).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let again = Joining::begin(&path, &token).unwrap();
+        let again = JoinProgress::begin(&path, &token).unwrap();
         assert_eq!(again.number, first.number);
         assert_eq!(again.key.public_key().unwrap(), first.key.public_key().unwrap());
         let other = JoinToken::random(Fingerprint([1; 32])).unwrap();
-        let other = Joining::begin(&path, &other).unwrap();
+        let other = JoinProgress::begin(&path, &other).unwrap();
         assert_ne!(other.number, first.number);
         let secret = hex(&token.secret.expose()[..8]);
         assert!(
@@ -460,7 +460,7 @@ mod tests {
         ] {
             std::fs::write(&path, damaged).unwrap();
             assert!(
-                matches!(Joining::begin(&path, &token), Err(JoinError::Files(_))),
+                matches!(JoinProgress::begin(&path, &token), Err(JoinError::Files(_))),
                 "{damaged:?}"
             );
         }

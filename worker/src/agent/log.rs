@@ -52,7 +52,7 @@ pub(crate) struct Log {
 }
 
 /// Stored in the extensions of an attempt's span.
-struct Attached(Arc<Log>);
+struct SpanLog(Arc<Log>);
 
 impl Log {
     /// Routes the events inside `span` to this log. Does nothing in a process without [`JobLogs`].
@@ -61,7 +61,7 @@ impl Log {
             if let Some(registry) = subscriber.downcast_ref::<Registry>()
                 && let Some(span) = registry.span(id)
             {
-                span.extensions_mut().replace(Attached(Arc::clone(self)));
+                span.extensions_mut().replace(SpanLog(Arc::clone(self)));
             }
         });
     }
@@ -197,7 +197,7 @@ where
         for span in scope {
             let log = span
                 .extensions()
-                .get::<Attached>()
+                .get::<SpanLog>()
                 .map(|attached| Arc::clone(&attached.0));
             if let Some(log) = log {
                 let mut text = Text::default();
@@ -249,9 +249,9 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
-    use crate::live::consistency::{Held, How};
+    use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
     use crate::live::guard::client;
-    use crate::live::guard::steps::Told;
+    use crate::live::guard::steps::GuardMessage;
 
     fn within<T>(run: impl FnOnce() -> T) -> T {
         tracing::subscriber::with_default(Registry::default().with(JobLogs::layer()), run)
@@ -295,8 +295,8 @@ mod tests {
     #[test]
     fn the_log_of_the_attempt_has_freeze_and_thaw() {
         let released = |thaw: Result<u32, &str>| {
-            Told::Released(Held {
-                how: How::Frozen {
+            GuardMessage::Released(QuiesceOutcome {
+                how: QuiesceMethod::Frozen {
                     freeze: Ok(2),
                     thaw: thaw.map_err(str::to_owned),
                 },
@@ -309,7 +309,7 @@ mod tests {
             let span = tracing::info_span!("job");
             log.attach(&span);
             span.in_scope(|| {
-                client::log(&Told::Held(Ok(())));
+                client::log(&GuardMessage::Held(Ok(())));
                 client::log(&released(Ok(2)));
                 client::log(&released(Err("the agent is silent")));
             });

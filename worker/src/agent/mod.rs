@@ -10,18 +10,18 @@
 //! still write objects, but none of them commits. [`join`] makes a process a worker. Then read [`port`] (calls to the coordinator),
 //! `lease` (when a lease expires, and what must stop), `runner`, `job`, `control`, `vaults` and `work`.
 
-mod asking;
+mod attempt_client;
 mod config;
 mod control;
 mod coordinators;
 pub mod error;
 mod group_backup;
 mod hints;
+mod host_prober;
 mod job;
 pub mod join;
 mod lease;
 mod log;
-mod look;
 mod progress;
 mod runner;
 mod running;
@@ -36,7 +36,7 @@ pub(crate) use tresor_worker_lease::job_error;
 pub(crate) use tresor_worker_lease::paths;
 pub use tresor_worker_lease::port;
 pub(crate) use tresor_worker_lease::wire;
-use tresor_worker_peers::places;
+use tresor_worker_peers::lease_stores;
 pub(crate) use tresor_worker_peers::vaults;
 
 pub use client::{Channels, Client};

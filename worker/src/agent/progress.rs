@@ -59,7 +59,7 @@ impl Stage {
 }
 
 #[derive(Debug)]
-enum Counted {
+enum ProgressSource {
     Pipeline(Arc<Progress>),
     Verify(Arc<verify::Progress>),
 }
@@ -83,7 +83,7 @@ impl Totals {
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     stage: Mutex<Stage>,
-    counted: Mutex<Vec<Counted>>,
+    counted: Mutex<Vec<ProgressSource>>,
     served: Mutex<Vec<ServedDisk>>,
     pub(super) log: Arc<Log>,
 }
@@ -97,13 +97,13 @@ impl Activity {
     /// Returns a new progress counter for all disks of a backup or restore.
     pub(crate) fn count(&self) -> Arc<Progress> {
         let progress = Arc::new(Progress::default());
-        lock(&self.counted).push(Counted::Pipeline(Arc::clone(&progress)));
+        lock(&self.counted).push(ProgressSource::Pipeline(Arc::clone(&progress)));
         progress
     }
 
     pub(crate) fn count_verify(&self) -> Arc<verify::Progress> {
         let progress = Arc::new(verify::Progress::default());
-        lock(&self.counted).push(Counted::Verify(Arc::clone(&progress)));
+        lock(&self.counted).push(ProgressSource::Verify(Arc::clone(&progress)));
         progress
     }
 
@@ -120,8 +120,8 @@ impl Activity {
         let mut totals = Totals::default();
         for one in lock(&self.counted).iter() {
             match one {
-                Counted::Pipeline(progress) => totals.pipeline.add(&progress.snapshot()),
-                Counted::Verify(progress) => {
+                ProgressSource::Pipeline(progress) => totals.pipeline.add(&progress.snapshot()),
+                ProgressSource::Verify(progress) => {
                     totals.bytes_verified += progress.bytes_all();
                     totals.findings += progress.snapshot().findings;
                 }
@@ -141,11 +141,11 @@ impl Activity {
         };
         for one in lock(&self.counted).iter() {
             let (done, total, stored) = match one {
-                Counted::Pipeline(progress) => {
+                ProgressSource::Pipeline(progress) => {
                     let now = progress.snapshot();
                     (now.bytes_done, now.bytes_total, now.bytes_stored)
                 }
-                Counted::Verify(progress) => {
+                ProgressSource::Verify(progress) => {
                     let now = progress.snapshot();
                     (now.bytes_done, now.bytes_total, 0)
                 }

@@ -4,7 +4,7 @@
 //! 1. A lease is renewed from its arrival until its attempt was reported. The first renewal goes out at once.
 //! 2. Attempts and reports together never exceed the number of permits, and no job has two of them.
 //! 3. An attempt that needs its lease stops when the lease expires by our own clock. Every attempt stops if the coordinator says that its
-//!   lease has ended or its job is cancelled.
+//!    lease has ended or its job is cancelled.
 //! 4. If a coordinator is unreachable, refuses calls or sends invalid replies, only new work has to wait. The loop ends only on shutdown.
 
 use std::collections::BTreeMap;
@@ -26,18 +26,18 @@ use tresor_vocabulary::pauses::Backoff;
 use super::calls::{self, PAUSES};
 use super::config::AgentConfig;
 use super::failure::Failure;
+use super::host_prober::HostProber;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
-use super::look::Looker;
-use super::port::{Beat, CallError, Coordinator, Lease, LeaseId, Life, Offer, Registered};
+use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, Offer, Registered};
 use super::progress::StopCause;
-use super::running::{Ended, Leaving, Running};
+use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
 use crate::guest_files;
-use crate::helpers::Desk;
+use crate::helpers::PermitPool;
 use crate::limits::{Limits, PENDING_PAUSE};
 use crate::live::discover;
-use crate::processes::{Over, Processes};
+use crate::processes::{JobsToStop, Processes};
 use crate::slots::Slots;
 use crate::slots::watch::follow;
 
@@ -65,7 +65,7 @@ enum Event {
     Beaten {
         sent: Instant,
         named: Vec<LeaseId>,
-        answer: Result<Beat, CallError>,
+        answer: Result<HeartbeatReply, CallError>,
     },
     Ended,
     /// The users of limits shared with other workers have changed.
@@ -91,14 +91,14 @@ pub(super) struct Agent {
     watching: Option<AbortOnDropHandle<()>>,
     /// Reports this host's VMs for the current incarnation.
     seeing: Option<AbortOnDropHandle<()>>,
-    desk: Desk,
+    desk: PermitPool,
     /// The detached processes of jobs on this host, including those without a lease.
     processes: Arc<Processes>,
-    open_points: guest_files::Desk,
+    open_points: guest_files::PointRegistry,
     life: Life,
     terms: Option<Registered>,
     is_drained: bool,
-    running: BTreeMap<LeaseId, Running>,
+    running: BTreeMap<LeaseId, RunningAttempt>,
     /// Running attempts. Each returns its log.
     jobs: JoinSet<Option<(LeaseId, Vec<u8>)>>,
     /// Running log uploads and host probes. They belong to no attempt and no incarnation.
@@ -117,7 +117,7 @@ pub(super) struct Agent {
     registering: Backoff,
     polling: Backoff,
     beating: Backoff,
-    leaving: Option<Leaving>,
+    leaving: Option<ShutdownDeadlines>,
 }
 
 impl Agent {
@@ -127,7 +127,7 @@ impl Agent {
         vaults: Arc<Vaults>,
         limits: Arc<Limits>,
         slots: Option<Arc<Slots>>,
-        (desk, open_points): (Desk, guest_files::Desk),
+        (desk, open_points): (PermitPool, guest_files::PointRegistry),
         processes: Arc<Processes>,
     ) -> Self {
         let (backoff, now) = (Backoff::new(PAUSES), Instant::now());
@@ -309,7 +309,7 @@ impl Agent {
         let ends = self.running.values().filter(|running| running.is_bound());
         next = ends.map(|running| running.clock.end()).fold(next, Instant::min);
         match &self.leaving {
-            Some(Leaving { stop_jobs, leave }) => next.min(*leave).min(*stop_jobs),
+            Some(ShutdownDeadlines { stop_jobs, leave }) => next.min(*leave).min(*stop_jobs),
             None => next,
         }
     }
@@ -415,7 +415,7 @@ impl Agent {
                     Some(Offer::Look(look)) => {
                         self.due.poll = now;
                         let machines = self.config.machines.as_ref();
-                        let looker = Looker::new((&self.coordinator, self.life), &self.vaults, machines);
+                        let looker = HostProber::new((&self.coordinator, self.life), &self.vaults, machines);
                         self.logs.spawn(looker.run(*look));
                     }
                     Some(Offer::Lease(lease)) if self.leaving.is_some() => {
@@ -454,7 +454,7 @@ impl Agent {
             running.stop.stop(StopCause::Superseded);
             before.get_or_insert_with(|| running.ended.clone());
         }
-        let running = Running::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
+        let running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
         let span = tracing::info_span!(
             "job",
             job = id.job.0,
@@ -493,7 +493,7 @@ impl Agent {
             keyed_by: OnceLock::new(),
             lease,
         };
-        let ended = Ended(running.ended.clone());
+        let ended = TaskEndGuard(running.ended.clone());
         self.running.insert(id, running);
         self.jobs.spawn(
             async move {
@@ -510,9 +510,9 @@ impl Agent {
     fn decline(&mut self, id: LeaseId, failure: Failure, asked: Instant) {
         let failure = self.processes.keep_open(id.job, failure);
         let term = self.terms.as_ref().map_or(Duration::ZERO, |terms| terms.lease);
-        let running = Running::new(LeaseClock::granted(asked, term), None);
+        let running = RunningAttempt::new(LeaseClock::granted(asked, term), None);
         let (coordinator, give_up) = (Arc::clone(&self.coordinator), running.give_up.clone());
-        let ended = Ended(running.ended.clone());
+        let ended = TaskEndGuard(running.ended.clone());
         self.running.insert(id, running);
         self.jobs.spawn(async move {
             let _ended = ended;
@@ -531,7 +531,7 @@ impl Agent {
         self.logs.spawn(calls::send_log(coordinator, id, log));
     }
 
-    fn beaten(&mut self, sent: Instant, named: &[LeaseId], answer: Result<Beat, CallError>, now: Instant) {
+    fn beaten(&mut self, sent: Instant, named: &[LeaseId], answer: Result<HeartbeatReply, CallError>, now: Instant) {
         let beat = self.terms.as_ref().map_or(POLL_PAUSE, |terms| terms.beat);
         let mut answer = match answer {
             Ok(answer) => answer,
@@ -551,7 +551,7 @@ impl Agent {
                 return;
             }
         };
-        if let Some(over) = Over::of(&answer) {
+        if let Some(over) = JobsToStop::of(&answer) {
             self.logs.spawn(Arc::clone(&self.processes).end_all(over));
         }
         for check in std::mem::take(&mut answer.claim_checks) {
@@ -609,7 +609,7 @@ impl Agent {
         for running in self.running.values().filter(|running| running.outlives_worker) {
             running.stop.stop(StopCause::Stopping);
         }
-        self.leaving = Some(Leaving {
+        self.leaving = Some(ShutdownDeadlines {
             stop_jobs,
             leave: stop_jobs + LEAVING,
         });

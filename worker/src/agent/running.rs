@@ -10,7 +10,7 @@ use super::port::Work;
 use super::progress::{Activity, Stop};
 use super::work::{JobProfile, Mode};
 
-pub(super) struct Running {
+pub(super) struct RunningAttempt {
     pub(super) clock: LeaseClock,
     /// Whether the attempt must stop when its lease expires by our clock.
     pub(super) needs_lease: bool,
@@ -25,7 +25,7 @@ pub(super) struct Running {
 }
 
 /// The deadlines of a shutdown.
-pub(super) struct Leaving {
+pub(super) struct ShutdownDeadlines {
     /// When attempts that still run are stopped.
     pub(super) stop_jobs: Instant,
     /// When unacknowledged reports are abandoned.
@@ -33,15 +33,15 @@ pub(super) struct Leaving {
 }
 
 /// Cancels a token on drop, so that a task also signals its end when it panics or is aborted.
-pub(super) struct Ended(pub(super) CancellationToken);
+pub(super) struct TaskEndGuard(pub(super) CancellationToken);
 
-impl Drop for Ended {
+impl Drop for TaskEndGuard {
     fn drop(&mut self) {
         self.0.cancel();
     }
 }
 
-impl Running {
+impl RunningAttempt {
     /// `work` is `None` for a lease that is declined.
     pub(super) fn new(clock: LeaseClock, work: Option<&Work>) -> Self {
         let stop = Stop::default();

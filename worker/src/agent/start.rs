@@ -16,13 +16,13 @@ use super::runner::Agent;
 use super::vaults::Vaults;
 use crate::files;
 use crate::guest_files::{self, FilesService};
-use crate::helpers::Desk;
+use crate::helpers::PermitPool;
 use crate::home::Stores;
 use crate::home::lock::{Holder, Lock};
 use crate::limits::Limits;
 use crate::metrics::{Metrics, Sources};
 use crate::processes::Processes;
-use crate::slots::{Slots, Works};
+use crate::slots::{SharedResources, Slots};
 
 /// Works for a cluster until `shutdown`. Then it starts no new job, and stops the running ones after [`AgentConfig::finish_time`].
 /// It reports them, so that other workers get them at once. It fails only at startup; no behaviour of a coordinator ends it.
@@ -61,13 +61,13 @@ pub async fn run(
     );
     let vaults = Arc::new(vaults.map_err(unusable)?);
     let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
-    let desk = Desk::new(if config.jobs { config.permits } else { 0 });
+    let desk = PermitPool::new(if config.jobs { config.permits } else { 0 });
     let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
-    let open_points = guest_files::Desk::default();
+    let open_points = guest_files::PointRegistry::default();
     let slots = match &config.slots {
         None => None,
         Some(slots) => {
-            let works = Works {
+            let works = SharedResources {
                 coordinator: Arc::clone(&coordinator),
                 vaults: Arc::clone(&vaults),
                 desk: desk.clone(),

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::{self, report_store_request::Finding};
-use tresor_storage::backend::{Lifecycle, Reason};
+use tresor_storage::backend::{Lifecycle, RefusalCause};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::survey;
 use tresor_storage::vault::claim::{ListedClaim, check_standing};
@@ -16,7 +16,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
-use super::calls::{Patience, repeat};
+use super::calls::{CallRetryPolicy, repeat};
 use super::job_error::JobError;
 use super::port::{CallError, Coordinator};
 use super::vaults::{Meter, Vaults};
@@ -43,7 +43,7 @@ impl StoreReports {
     pub(super) async fn send(&self, url: &str, finding: Finding) -> Result<(), CallError> {
         let report = request(self.vault, url, finding);
         let call = || self.coordinator.report_store(&report);
-        repeat("report on a store", Patience::WORKING, &self.give_up, call)
+        repeat("report on a store", CallRetryPolicy::WORKING, &self.give_up, call)
             .await
             .result
     }
@@ -107,7 +107,7 @@ impl StoreReports {
             why: format!(
                 "{count} packs of the vault are archived, and the backup may rely on them; the next backup stores their data again"
             ),
-            hint: Reason::Archived.hint().to_owned(),
+            hint: RefusalCause::Archived.hint().to_owned(),
         })
     }
 }

@@ -49,7 +49,7 @@ impl Default for Attempts {
 }
 
 /// Tracks a running attempt. If it is dropped without `end`, the attempt counts as aborted.
-pub(crate) struct Counted {
+pub(crate) struct AttemptMetricsGuard {
     metrics: Arc<Metrics>,
     work: &'static str,
     activity: Arc<Activity>,
@@ -57,7 +57,7 @@ pub(crate) struct Counted {
     outcome: &'static str,
 }
 
-impl Counted {
+impl AttemptMetricsGuard {
     pub(super) fn begin(metrics: Arc<Metrics>, work: &'static str, activity: Arc<Activity>) -> Self {
         lock(&metrics.attempts.inner)
             .running
@@ -76,7 +76,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for AttemptMetricsGuard {
     fn drop(&mut self) {
         let attempts = &self.metrics.attempts;
         let took = self.began.elapsed().as_secs_f64();
@@ -210,7 +210,7 @@ mod tests {
     fn what_an_attempt_did_is_counted_while_it_runs_and_stays_when_it_has_ended() {
         let metrics = Arc::new(Metrics::default());
         let activity = Arc::new(Activity::default());
-        let counted = Counted::begin(Arc::clone(&metrics), "backup", Arc::clone(&activity));
+        let counted = AttemptMetricsGuard::begin(Arc::clone(&metrics), "backup", Arc::clone(&activity));
         let disk = activity.count();
         disk.add_read(10);
         disk.frame_begins();
@@ -229,7 +229,7 @@ mod tests {
         // A second attempt of the same kind adds to the sum.
         let activity = Arc::new(Activity::default());
         activity.count().add_read(5);
-        drop(Counted::begin(Arc::clone(&metrics), "backup", activity));
+        drop(AttemptMetricsGuard::begin(Arc::clone(&metrics), "backup", activity));
         let both = text(&metrics);
         assert!(
             both.contains(r#"tresor_worker_backup_bytes_total{what="read"} 15"#),

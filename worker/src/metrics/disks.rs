@@ -11,14 +11,14 @@ use crate::blocking::lock;
 
 /// Free and total bytes of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct FileSystemSpace {
     pub(crate) free: u64,
     pub(crate) size: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Disks {
-    seen: Mutex<BTreeMap<String, Room>>,
+    seen: Mutex<BTreeMap<String, FileSystemSpace>>,
 }
 
 /// The label of the worker's own directory. Stores are labelled with their URLs.
@@ -28,7 +28,7 @@ const FOLDER: &str = "worker";
 /// Otherwise a test machine whose disk is 90 % full would get warnings and garbage collection that no test asked for.
 const AMPLE_IN_TESTS: u64 = 4 << 30;
 
-fn room(path: &Path) -> Option<Room> {
+fn room(path: &Path) -> Option<FileSystemSpace> {
     let seen = rustix::fs::statvfs(path).ok()?;
     // Space available to unprivileged users.
     let free = seen.f_bavail.saturating_mul(seen.f_frsize);
@@ -38,11 +38,11 @@ fn room(path: &Path) -> Option<Room> {
     } else {
         seen.f_blocks.saturating_mul(seen.f_frsize)
     };
-    Some(Room { free, size })
+    Some(FileSystemSpace { free, size })
 }
 
 /// The current free space of a store, if it is a directory. May block on the disk.
-pub(crate) fn room_of(url: &str) -> Option<Room> {
+pub(crate) fn room_of(url: &str) -> Option<FileSystemSpace> {
     room(&folder_of(url)?)
 }
 
@@ -62,13 +62,13 @@ impl Disks {
     }
 
     /// The last measured space of the store with this URL, if it is a directory.
-    pub(super) fn room(&self, store: &str) -> Option<Room> {
+    pub(super) fn room(&self, store: &str) -> Option<FileSystemSpace> {
         lock(&self.seen).get(store).copied()
     }
 
     pub(super) fn show(&self, page: &Page) {
         let seen = lock(&self.seen);
-        let rows = |of: fn(&Room) -> u64| {
+        let rows = |of: fn(&FileSystemSpace) -> u64| {
             seen.iter()
                 .map(move |(place, room)| ([place.as_str()], float(of(room))))
         };

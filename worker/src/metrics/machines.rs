@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use super::page::{Page, float, seconds};
 use crate::live::consistency::HOLDS;
-use crate::live::plan::Why;
-use crate::live::room::End;
+use crate::live::plan::FullReadReason;
+use crate::live::scratch_space::EarlyEndReason;
 
 /// The label for a disk that was read incrementally.
 pub(crate) const CHANGES: &str = "changes";
 
 /// Counters for a fixed set of label values.
 #[derive(Debug)]
-pub(crate) struct ByWord(BTreeMap<&'static str, AtomicU64>);
+pub(crate) struct LabelCounters(BTreeMap<&'static str, AtomicU64>);
 
-impl ByWord {
+impl LabelCounters {
     fn of(words: impl IntoIterator<Item = &'static str>) -> Self {
         Self(words.into_iter().map(|word| (word, AtomicU64::new(0))).collect())
     }
@@ -43,28 +43,33 @@ impl ByWord {
 #[derive(Debug)]
 pub(crate) struct Machines {
     /// The hypervisor's VMs, by state.
-    pub(crate) seen: ByWord,
+    pub(crate) seen: LabelCounters,
     /// Disks read: incrementally, or by the reason for a full read.
-    pub(crate) disks: ByWord,
+    pub(crate) disks: LabelCounters,
     /// Backups begun, by the outcome of quiescing.
-    pub(crate) holds: ByWord,
+    pub(crate) holds: LabelCounters,
     held_micros: AtomicU64,
     /// Jobs that ended before everything was read.
-    pub(crate) early: ByWord,
+    pub(crate) early: LabelCounters,
     /// VMs that paused because of a failed write.
-    pub(crate) paused: ByWord,
+    pub(crate) paused: LabelCounters,
     wrong_records: AtomicU64,
 }
 
 impl Default for Machines {
     fn default() -> Self {
         Self {
-            seen: ByWord::of(["running", "paused", "off"]),
-            disks: ByWord::of(Why::ALL.map(Why::word).into_iter().chain([CHANGES])),
-            holds: ByWord::of(HOLDS),
+            seen: LabelCounters::of(["running", "paused", "off"]),
+            disks: LabelCounters::of(
+                FullReadReason::ALL
+                    .map(FullReadReason::word)
+                    .into_iter()
+                    .chain([CHANGES]),
+            ),
+            holds: LabelCounters::of(HOLDS),
             held_micros: AtomicU64::default(),
-            early: ByWord::of(End::WORDS),
-            paused: ByWord::of(["resumed", "left"]),
+            early: LabelCounters::of(EarlyEndReason::WORDS),
+            paused: LabelCounters::of(["resumed", "left"]),
             wrong_records: AtomicU64::default(),
         }
     }
@@ -131,7 +136,7 @@ mod tests {
     #[test]
     fn every_word_is_shown_before_it_is_counted() {
         let machines = Machines::default();
-        machines.disks.add(Why::First.word());
+        machines.disks.add(FullReadReason::First.word());
         machines.seen.set(["running", "off", "running"].into_iter());
         let page = Page::default();
         machines.show(&page);

@@ -20,9 +20,9 @@ use tresor_proto::tls::SharedIdentity;
 use tresor_storage::backend::Counters;
 
 use attempts::Attempts;
-pub(crate) use attempts::{Counted, DONE, LOST, STOPPED};
+pub(crate) use attempts::{AttemptMetricsGuard, DONE, LOST, STOPPED};
 use disks::Disks;
-pub(crate) use disks::{Room, room_of};
+pub(crate) use disks::{FileSystemSpace, room_of};
 pub(crate) use machines::CHANGES;
 use machines::Machines;
 use page::{Page, float};
@@ -79,9 +79,9 @@ fn get<T: Clone>(place: &Mutex<Option<T>>) -> Option<T> {
 }
 
 /// While this guard lives, scrapes read the worker's vaults and slots.
-pub(crate) struct Attached(Arc<Metrics>);
+pub(crate) struct SourcesGuard(Arc<Metrics>);
 
-impl Drop for Attached {
+impl Drop for SourcesGuard {
     fn drop(&mut self) {
         set(&self.0.sources, None);
     }
@@ -99,14 +99,14 @@ impl StoreMetrics for Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn begin(self: &Arc<Self>, work: &'static str, activity: &Arc<Activity>) -> Counted {
-        Counted::begin(Arc::clone(self), work, Arc::clone(activity))
+    pub(crate) fn begin(self: &Arc<Self>, work: &'static str, activity: &Arc<Activity>) -> AttemptMetricsGuard {
+        AttemptMetricsGuard::begin(Arc::clone(self), work, Arc::clone(activity))
     }
 
     /// Lets scrapes read `sources` until the guard is dropped, even by an aborted task. The sources stay open until then.
-    pub(crate) fn attached(self: &Arc<Self>, sources: Sources) -> Attached {
+    pub(crate) fn attached(self: &Arc<Self>, sources: Sources) -> SourcesGuard {
         set(&self.sources, Some(sources));
-        Attached(Arc::clone(self))
+        SourcesGuard(Arc::clone(self))
     }
 
     pub(crate) fn turn(&self) {

@@ -7,7 +7,7 @@ use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::{draft_change, open_keys};
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
-use tresor_worker::agent::port::store::{StoreStanding, StoreTask, StoreWork};
+use tresor_worker::agent::port::store::{LeaseStoreState, StoreTask, StoreWork};
 
 use super::*;
 
@@ -38,7 +38,7 @@ async fn change_keys(cluster: &Cluster, proof: &Unlock, change: impl FnOnce(Stri
 async fn a_key_that_was_replaced_opens_none_of_the_stores() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let second = format!("file://{}", cluster.path("second").display());
-    let number = cluster.fake.add_store(&second, StoreStanding::New, false);
+    let number = cluster.fake.add_store(&second, LeaseStoreState::New, false);
     cluster.run(cluster.fake.copying_to(number)).await;
 
     let vault = cluster.fake.vault();
@@ -63,7 +63,7 @@ async fn a_key_that_was_replaced_opens_none_of_the_stores() {
 async fn old_keys_that_an_interrupted_change_left_in_a_store_go_with_the_next_copy() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let second = format!("file://{}", cluster.path("second").display());
-    let number = cluster.fake.add_store(&second, StoreStanding::New, false);
+    let number = cluster.fake.add_store(&second, LeaseStoreState::New, false);
     cluster.run(cluster.fake.copying_to(number)).await;
     let old = cluster.names("../second/keys").remove(0);
     let bytes = std::fs::read(&old).unwrap();
@@ -86,7 +86,7 @@ async fn a_flipped_bit_in_a_store_is_found_without_the_key() {
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.run(cluster.backup(ITEM, &disk)).await;
     let second = format!("file://{}", cluster.path("second").display());
-    let store = cluster.fake.add_store(&second, StoreStanding::New, false);
+    let store = cluster.fake.add_store(&second, LeaseStoreState::New, false);
     cluster.run(cluster.fake.copying_to(store)).await;
 
     // This is what a worker hears while nobody lends the key.
@@ -115,7 +115,7 @@ async fn no_store_gets_old_keys_back_because_the_new_ones_are_damaged_in_another
     let mut numbers = Vec::new();
     for name in ["second", "third"] {
         let url = format!("file://{}", cluster.path(name).display());
-        let number = cluster.fake.add_store(&url, StoreStanding::New, false);
+        let number = cluster.fake.add_store(&url, LeaseStoreState::New, false);
         cluster.run(cluster.fake.copying_to(number)).await;
         // Within a region, readers begin with the store that has answered fastest. They have to begin with the first one here.
         cluster

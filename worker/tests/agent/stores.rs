@@ -1,7 +1,7 @@
 //! Vaults that lie in several stores.
 
 use tresor_vocabulary::level::Level;
-use tresor_worker::agent::port::store::{StoreStanding, StoreTask, StoreWork};
+use tresor_worker::agent::port::store::{LeaseStoreState, StoreTask, StoreWork};
 
 use super::sweeps::{Cycle, SAME, SIZE};
 use super::*;
@@ -13,7 +13,7 @@ impl Cluster {
 
     /// Adds a store and fills it; its number.
     async fn with_copy(&self, name: &str, is_direct: bool) -> u16 {
-        let number = self.fake.add_store(&self.url(name), StoreStanding::New, is_direct);
+        let number = self.fake.add_store(&self.url(name), LeaseStoreState::New, is_direct);
         self.run(self.fake.copying_to(number)).await;
         assert!(self.fake.copied(number).is_compared);
         number
@@ -108,7 +108,7 @@ async fn a_store_that_was_set_back_is_found_before_anything_relies_on_it() {
     assert_eq!(cluster.fake.doubts()[0].0, second);
     cluster
         .fake
-        .change_store(second, |store| store.standing = StoreStanding::Doubted);
+        .change_store(second, |store| store.standing = LeaseStoreState::Doubted);
     cluster.fake.done(job).await;
     assert_eq!(cluster.fake.whole_in(cluster.fake.point_of(job).unwrap()), [0]);
     worker.stop().await;
@@ -232,7 +232,7 @@ async fn what_was_moved_comes_back_with_the_only_store_that_has_it() {
     cluster.fake.change_vault(|vault| vault.url = url);
     cluster
         .fake
-        .change_store(0, |store| store.standing = StoreStanding::Doubted);
+        .change_store(0, |store| store.standing = LeaseStoreState::Doubted);
     let from = cluster.fake.copied(second).reached;
     let task = StoreTask::Copy { from, keeps: true };
     cluster.run(Work::Store(StoreWork { store: 0, task })).await;
@@ -277,7 +277,7 @@ async fn a_store_that_is_taken_out_is_emptied() {
     let second = cluster.with_copy("second", false).await;
     cluster
         .fake
-        .change_store(second, |store| store.standing = StoreStanding::Going);
+        .change_store(second, |store| store.standing = LeaseStoreState::Going);
     let task = StoreTask::Empty;
     cluster.run(Work::Store(StoreWork { store: second, task })).await;
     assert!(!cluster.path("second/vault.pb").exists());
@@ -291,7 +291,9 @@ async fn another_url_of_a_store_never_counts_and_nothing_is_deleted_there() {
     let disk = cluster.disk("web.img", 1, SIZE);
     let point = cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     std::os::unix::fs::symlink(cluster.path("store"), cluster.path("alias")).unwrap();
-    let alias = cluster.fake.add_store(&cluster.url("alias"), StoreStanding::New, false);
+    let alias = cluster
+        .fake
+        .add_store(&cluster.url("alias"), LeaseStoreState::New, false);
     let job = cluster.fake.enqueue(cluster.fake.copying_to(alias));
     let failure = cluster.fake.failed(job).await;
     assert!(
@@ -303,7 +305,7 @@ async fn another_url_of_a_store_never_counts_and_nothing_is_deleted_there() {
     let before = cluster.names("packs");
     cluster
         .fake
-        .change_store(alias, |store| store.standing = StoreStanding::Going);
+        .change_store(alias, |store| store.standing = LeaseStoreState::Going);
     let task = StoreTask::Empty;
     let job = cluster.fake.enqueue(Work::Store(StoreWork { store: alias, task }));
     let failure = cluster.fake.failed(job).await;

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use tresor_vocabulary::ids::SessionId;
-use tresor_worker::agent::port::sweep::{Freed, ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+use tresor_worker::agent::port::sweep::{
+    DeletionTotals, ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork,
+};
 
 use super::*;
 
@@ -37,7 +39,7 @@ impl<'a> Cycle<'a> {
         Self { cluster, work }
     }
 
-    async fn part(&mut self, step: SweepStep, number: u32, parts: u32) -> Swept {
+    async fn part(&mut self, step: SweepStep, number: u32, parts: u32) -> SweepJobResult {
         let share = ItemShare { number, parts };
         let work = self.work.clone();
         let job = self
@@ -46,7 +48,7 @@ impl<'a> Cycle<'a> {
             .enqueue(Work::Sweep(SweepWork { step, share, ..work }));
         self.cluster.fake.done(job).await;
         let row = self.cluster.fake.job(job);
-        self.work.papers.push(PaperOf {
+        self.work.papers.push(StepResultRef {
             step,
             begin: self.work.begin,
             session: SessionId(row.done.unwrap().0),
@@ -55,7 +57,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// Goes from the names to the last delete.
-    pub(super) async fn run(mut self, is_shared: bool) -> Freed {
+    pub(super) async fn run(mut self, is_shared: bool) -> DeletionTotals {
         let steps = match is_shared {
             false => vec![(SweepStep::Alone, 1)],
             true => vec![

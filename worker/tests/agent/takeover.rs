@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_storage::backend::{StoreConfig, open};
-use tresor_storage::catalogue::{Catalogue, CatalogueId, Hidden};
+use tresor_storage::catalogue::{Catalogue, CatalogueId, SoftDeletion};
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::ListId;
 use tresor_storage::index::MemoryIndex;
@@ -15,7 +15,7 @@ use tresor_storage::keys::Unlock;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::sweep::{List, put_list};
 use tresor_storage::vault::claim::{ListedClaim, check_standing};
-use tresor_storage::vault::create::{NewVault, Prepared};
+use tresor_storage::vault::create::{NewVault, PreparedVault};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_storage::verify::{self, Options, Progress, Target};
@@ -93,7 +93,7 @@ impl OldHome {
             settle: Duration::ZERO,
         };
         let (id, key) = (VaultId::random(), Key::random());
-        let mut prepared = Prepared::new(new, id);
+        let mut prepared = PreparedVault::new(new, id);
         prepared.add_slot("home", Unlock::File(key.clone()));
         let made = Box::pin(prepared.publish(store.backend.as_ref())).await.unwrap();
         cluster.fake.change_vault(|vault| {
@@ -166,7 +166,7 @@ async fn a_vault_is_taken_over_from_a_home_with_its_points() {
     let shown = home.back_up(ITEM, &disk).await.unwrap();
     let hidden = home.back_up(ItemId([6; 16]), &disk).await.unwrap();
     let removed_at = now();
-    let removed = Hidden {
+    let removed = SoftDeletion {
         item: hidden.item,
         removed_at: removed_at.clone(),
     };

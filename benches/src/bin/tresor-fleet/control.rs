@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use tresor_coordinator::lead::pass::due_backups;
 use tresor_coordinator::lead::plans::Plans;
-use tresor_coordinator::lead::{Moves, Presence, choose};
+use tresor_coordinator::lead::{Presence, SlotBalancer, choose};
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Completion, DiskSpec, Founding, ItemSpec, MemberSpec, Outcome, PolicySpec, VaultClaim,
-    VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
+    BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, ItemSpec, MemberSpec, Outcome, PolicySpec,
+    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, Time};
 use tresor_coordinator::state::work::BackupJob;
@@ -65,7 +65,7 @@ impl Control {
             disks: BTreeMap::new(),
             points: 0,
         };
-        control.does(Command::Found(Founding {
+        control.does(Command::Found(BootstrapSpec {
             cluster: [9; 16],
             name: String::from("fleet"),
             ca_certificate: Vec::new(),
@@ -122,11 +122,11 @@ impl Control {
         self.does(Command::Register {
             worker,
             life: LIFE,
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 host: name.clone(),
                 permits,
                 serves: format!("{name}:7422"),
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
             kept_life: None,
         });
@@ -179,7 +179,7 @@ impl Control {
     /// As the leader does when all have joined.
     fn grants_slots(&mut self) {
         self.now = BEFORE.plus(60_000);
-        let mut moves = Moves::default();
+        let mut moves = SlotBalancer::default();
         moves.begin(0);
         let grants = moves.due(&self.state, &self.presence, self.now, 1);
         self.does(grants.expect("nobody has the slots, and the workers are here"));

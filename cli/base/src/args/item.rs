@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use super::common::{CountArgs, parse_label};
 use super::formats::FormatArgs;
 use super::machine::{ItemDiscoverArgs, MachineArgs, RuleVerb};
-use super::needs::{Founds, Needs, Vaults};
+use super::needs::{Needs, NodeCreation, VaultScope};
 
 /// What can be done with items.
 #[derive(Debug, Subcommand)]
@@ -120,7 +120,7 @@ pub struct ItemUnprotectArgs {
 impl ItemVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Protect(_) => Needs::STATE.founds(Founds::Needed).vaults(Vaults::Meant),
+            Self::Protect(_) => Needs::STATE.founds(NodeCreation::Needed).vaults(VaultScope::Meant),
             // The worker discovers the VMs.
             Self::Discover(_) => Needs::WORKER,
             _ => Needs::STATE,

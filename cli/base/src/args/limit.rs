@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::word_of;
-use super::needs::{Founds, Needs};
+use super::needs::{Needs, NodeCreation};
 
 /// What can be done with limits.
 #[derive(Debug, Subcommand)]
@@ -164,7 +164,7 @@ fn parse_requests(text: &str) -> Result<u32, String> {
 impl LimitVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Set(_) => Needs::STATE.founds(Founds::ByTheWay),
+            Self::Set(_) => Needs::STATE.founds(NodeCreation::ByTheWay),
             _ => Needs::STATE,
         }
     }

@@ -50,7 +50,7 @@ pub use job::*;
 pub use limit::*;
 pub use login::*;
 pub use machine::*;
-use needs::{Founds, Needs, Vaults};
+use needs::{Needs, NodeCreation, VaultScope};
 pub use notify::*;
 pub use point::*;
 pub use policy::*;
@@ -287,20 +287,23 @@ impl Verb {
         match self {
             Self::Backup(_) => Needs::WORKER
                 .named("backup")
-                .founds(Founds::ByTheWay)
-                .vaults(Vaults::Meant),
-            Self::Restore(_) => Needs::WORKER.named("restore").vaults(Vaults::There(None)).or_reads(),
+                .founds(NodeCreation::ByTheWay)
+                .vaults(VaultScope::Meant),
+            Self::Restore(_) => Needs::WORKER
+                .named("restore")
+                .vaults(VaultScope::There(None))
+                .or_reads(),
             // The command runs for long, and other commands need a worker meanwhile.
-            Self::Serve(_) => Needs::WORKER.named("serve").vaults(Vaults::There(None)).or_reads(),
+            Self::Serve(_) => Needs::WORKER.named("serve").vaults(VaultScope::There(None)).or_reads(),
             // The console serves all vaults of the home, and creates the first one itself.
-            Self::Console(_) => Needs::WORKER.named("console").founds(Founds::ByTheWay),
-            Self::Status { .. } => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Console(_) => Needs::WORKER.named("console").founds(NodeCreation::ByTheWay),
+            Self::Status { .. } => Needs::STATE.vaults(VaultScope::All).or_reads(),
             Self::Item(verb) => verb.needs(),
             Self::Policy(verb) => verb.needs(),
             Self::Vault(verb) => verb.needs(),
             Self::Point(verb) => verb.needs(),
             // These commands read many points or much data. Without a worker, backups would fail meanwhile.
-            Self::Files(_) => Needs::WORKER.named("files").vaults(Vaults::There(None)).or_reads(),
+            Self::Files(_) => Needs::WORKER.named("files").vaults(VaultScope::There(None)).or_reads(),
             Self::Job(verb) => verb.needs(),
             Self::Explain(_) => Needs::STATE,
             Self::Cluster(verb) => verb.needs(),
@@ -309,7 +312,7 @@ impl Verb {
             Self::Limit(verb) => verb.needs(),
             Self::Notify(verb) => verb.needs(),
             Self::Report(verb) => verb.needs(),
-            Self::SupportBundle(_) => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::SupportBundle(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
             Self::Audit(_) => Needs::STATE,
             Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
             Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,

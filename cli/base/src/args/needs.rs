@@ -2,7 +2,7 @@
 
 /// Which part of the node a verb needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wants {
+pub enum NodeRequirement {
     /// The verb works on files, on vaults directly, or on another cluster.
     Nothing,
     State,
@@ -12,7 +12,7 @@ pub enum Wants {
 
 /// Whether a verb creates the node, if the home has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Founds {
+pub enum NodeCreation {
     /// The verb only reads.
     No,
     /// The verb writes something, so the home needs a node.
@@ -23,7 +23,7 @@ pub enum Founds {
 
 /// Which vaults of the home a verb uses. Before a verb writes to a vault, the node takes it over and gets its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Vaults<'a> {
+pub enum VaultScope<'a> {
     /// None, or one that the node finds itself.
     Unnamed,
     /// All vaults. There must be one.
@@ -38,7 +38,7 @@ pub enum Vaults<'a> {
 
 /// What a verb does if it cannot use the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Without {
+pub enum NodeFallback {
     Fails,
     /// The verb reads the vault directly, which needs only the store and a key.
     Reads,
@@ -48,28 +48,28 @@ pub enum Without {
 pub struct Needs<'a> {
     /// The command's name in the node's lock file, which other processes read.
     pub name: &'static str,
-    pub wants: Wants,
-    pub founds: Founds,
-    pub vaults: Vaults<'a>,
-    pub without: Without,
+    pub wants: NodeRequirement,
+    pub founds: NodeCreation,
+    pub vaults: VaultScope<'a>,
+    pub without: NodeFallback,
 }
 
 impl<'a> Needs<'a> {
     /// The verb does not use the node.
     pub(super) const NOTHING: Self = Self {
         name: "a command",
-        wants: Wants::Nothing,
-        founds: Founds::No,
-        vaults: Vaults::Unnamed,
-        without: Without::Fails,
+        wants: NodeRequirement::Nothing,
+        founds: NodeCreation::No,
+        vaults: VaultScope::Unnamed,
+        without: NodeFallback::Fails,
     };
     /// The verb only reads or changes the node's state.
     pub(super) const STATE: Self = Self {
-        wants: Wants::State,
+        wants: NodeRequirement::State,
         ..Self::NOTHING
     };
     pub(super) const WORKER: Self = Self {
-        wants: Wants::Worker,
+        wants: NodeRequirement::Worker,
         ..Self::NOTHING
     };
 
@@ -77,17 +77,17 @@ impl<'a> Needs<'a> {
         Self { name, ..self }
     }
 
-    pub(super) fn founds(self, founds: Founds) -> Self {
+    pub(super) fn founds(self, founds: NodeCreation) -> Self {
         Self { founds, ..self }
     }
 
-    pub(super) fn vaults(self, vaults: Vaults<'a>) -> Self {
+    pub(super) fn vaults(self, vaults: VaultScope<'a>) -> Self {
         Self { vaults, ..self }
     }
 
     pub(super) fn or_reads(self) -> Self {
         Self {
-            without: Without::Reads,
+            without: NodeFallback::Reads,
             ..self
         }
     }
@@ -97,7 +97,7 @@ impl<'a> Needs<'a> {
 mod tests {
     use clap::Parser as _;
 
-    use super::{Founds::*, Vaults::*, Wants::*, Without::*};
+    use super::{NodeCreation::*, NodeFallback::*, NodeRequirement::*, VaultScope::*};
     use crate::args::{Cli, Verb};
 
     fn verb(line: &str) -> Verb {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
 
-use super::needs::{Founds, Needs};
+use super::needs::{Needs, NodeCreation};
 
 /// What can be done with channels of notifications.
 #[derive(Debug, Subcommand)]
@@ -87,7 +87,7 @@ pub struct NotifyAddArgs {
 impl NotifyVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Add(_) => Needs::STATE.founds(Founds::ByTheWay),
+            Self::Add(_) => Needs::STATE.founds(NodeCreation::ByTheWay),
             _ => Needs::STATE,
         }
     }

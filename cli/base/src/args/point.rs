@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::CountArgs;
-use super::needs::{Founds, Needs, Vaults};
+use super::needs::{Needs, NodeCreation, VaultScope};
 
 /// What can be done with recovery points.
 #[derive(Debug, Subcommand)]
@@ -93,10 +93,10 @@ pub struct PointDiffArgs {
 impl PointVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::List(_) | Self::Show { .. } => Needs::STATE.vaults(Vaults::There(None)).or_reads(),
-            Self::Hold { .. } | Self::Release(_) | Self::Remove(_) | Self::Undelete(_) => {
-                Needs::STATE.founds(Founds::ByTheWay).vaults(Vaults::There(None))
-            }
+            Self::List(_) | Self::Show { .. } => Needs::STATE.vaults(VaultScope::There(None)).or_reads(),
+            Self::Hold { .. } | Self::Release(_) | Self::Remove(_) | Self::Undelete(_) => Needs::STATE
+                .founds(NodeCreation::ByTheWay)
+                .vaults(VaultScope::There(None)),
             Self::Diff(_) => Needs::NOTHING,
         }
     }

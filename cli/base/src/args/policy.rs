@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::needs::{Founds, Needs};
+use super::needs::{Needs, NodeCreation};
 
 /// What can be done with policies.
 #[derive(Debug, Subcommand)]
@@ -133,7 +133,7 @@ pub struct PolicyPreviewArgs {
 impl PolicyVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Create(_) => Needs::STATE.founds(Founds::Needed),
+            Self::Create(_) => Needs::STATE.founds(NodeCreation::Needed),
             _ => Needs::STATE,
         }
     }

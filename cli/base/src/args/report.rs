@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::common::parse_label;
 use super::limit::parse_memory;
-use super::needs::{Needs, Vaults};
+use super::needs::{Needs, VaultScope};
 
 /// What can be reported.
 #[derive(Debug, Subcommand)]
@@ -129,7 +129,7 @@ pub struct AuditReportArgs {
 impl ReportVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Protection(_) | Self::Capacity(_) => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Protection(_) | Self::Capacity(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
             Self::Audit(_) => Needs::STATE,
         }
     }

@@ -8,7 +8,7 @@ use tresor_storage::keys::Grant;
 use tresor_vocabulary::level::Level;
 
 use super::common::{DetachArgs, one_of};
-use super::needs::{Founds, Needs, Vaults};
+use super::needs::{Needs, NodeCreation, VaultScope};
 use super::stores::{FailOverArgs, StoreVerb, VaultSeedArgs};
 
 /// What can be done with vaults.
@@ -303,33 +303,38 @@ pub struct KeyRemoveArgs {
 
 impl VaultVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
-        let writes = |vaults| Needs::WORKER.named("vault").founds(Founds::ByTheWay).vaults(vaults);
+        let writes = |vaults| {
+            Needs::WORKER
+                .named("vault")
+                .founds(NodeCreation::ByTheWay)
+                .vaults(vaults)
+        };
         match self {
-            Self::Create(_) | Self::TakeOver { .. } => writes(Vaults::Given),
-            Self::Verify(args) => writes(Vaults::There(args.name.as_deref())).or_reads(),
+            Self::Create(_) | Self::TakeOver { .. } => writes(VaultScope::Given),
+            Self::Verify(args) => writes(VaultScope::There(args.name.as_deref())).or_reads(),
             // Stopping a deletion needs no key.
             Self::Sweep(args) if args.only_sets() => Needs::STATE,
-            Self::Sweep(args) => writes(Vaults::There(args.name.as_deref())),
+            Self::Sweep(args) => writes(VaultScope::There(args.name.as_deref())),
             Self::Store(verb) => match verb {
                 StoreVerb::List { .. } | StoreVerb::Drain(_) | StoreVerb::Fill(_) | StoreVerb::Set(_) => Needs::STATE,
                 StoreVerb::Add(_) | StoreVerb::Remove(_) | StoreVerb::Replace(_) | StoreVerb::Verify(_) => {
-                    writes(Vaults::There(verb.vault()))
+                    writes(VaultScope::There(verb.vault()))
                 }
             },
-            Self::FailOver(args) => writes(Vaults::There(Some(args.name.as_str()))),
+            Self::FailOver(args) => writes(VaultScope::There(Some(args.name.as_str()))),
             Self::Seed(_) => Needs::NOTHING,
             // The worker must not run, because this process needs its index.
             Self::Rebuild { name } => Needs::STATE
                 .named("vault")
-                .founds(Founds::ByTheWay)
-                .vaults(Vaults::There(name.as_deref())),
-            Self::Remove(args) if args.delete_data => writes(Vaults::Given),
+                .founds(NodeCreation::ByTheWay)
+                .vaults(VaultScope::There(name.as_deref())),
+            Self::Remove(args) if args.delete_data => writes(VaultScope::Given),
             Self::Remove(_) => Needs::STATE.named("vault"),
-            Self::RecoveryKit(args) => writes(Vaults::There(args.name.as_deref())),
+            Self::RecoveryKit(args) => writes(VaultScope::There(args.name.as_deref())),
             // Most facts come from the vault; the garbage collection state comes from the node.
-            Self::Show { name } => Needs::STATE.vaults(Vaults::There(name.as_deref())).or_reads(),
+            Self::Show { name } => Needs::STATE.vaults(VaultScope::There(name.as_deref())).or_reads(),
             Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
-            Self::Key(_) => writes(Vaults::There(None)),
+            Self::Key(_) => writes(VaultScope::There(None)),
         }
     }
 }

@@ -16,8 +16,8 @@ use tresor_vocabulary::address::Address;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{hex, unhex};
 
-use super::patience::Patience;
-use super::{Cluster, ClusterError, Kept};
+use super::retry_budget::RetryBudget;
+use super::{Cluster, ClusterError, SavedLogin};
 use crate::config::address::list;
 use crate::error::CliError;
 use crate::screen::Screen;
@@ -33,7 +33,7 @@ pub trait HomeNode: Send + Sync {
     async fn look_again(&self) -> Result<bool, CliError>;
 }
 
-pub(super) enum Way {
+pub(super) enum ClusterTransport {
     /// The Unix socket of a local node. File permissions control access, so no token is needed.
     Socket(PathBuf),
     Home(Arc<dyn HomeNode>),
@@ -66,7 +66,7 @@ impl Interceptor for Bearer {
     }
 }
 
-impl Way {
+impl ClusterTransport {
     /// A channel that connects lazily, and reconnects if the connection breaks.
     pub(super) fn channel(&self) -> Channel {
         match self {
@@ -123,7 +123,7 @@ impl Way {
     }
 }
 
-pub struct Meeting {
+pub struct ClusterIdentity {
     /// The CA certificate, PEM.
     pub ca: String,
     /// The cluster id, 32 hexadecimal digits.
@@ -137,15 +137,15 @@ pub async fn meet(
     pinned: Fingerprint,
     patience: Duration,
     screen: &Screen,
-) -> Result<Meeting, ClusterError> {
+) -> Result<ClusterIdentity, ClusterError> {
     let texts: Vec<String> = addresses.iter().map(Address::to_string).collect();
     let name = list(addresses);
-    let mut patience = Patience::new(patience, &name, screen);
+    let mut patience = RetryBudget::new(patience, &name, screen);
     loop {
         let contact = timeout(patience.of_one_try(), tls::first_contact(&texts, pinned)).await;
         let error = match contact {
             Ok(Ok(contact)) => {
-                return Ok(Meeting {
+                return Ok(ClusterIdentity {
                     ca: contact.ca.to_pem(),
                     cluster: hex(&contact.server.name.cluster),
                 });
@@ -181,15 +181,20 @@ fn of_connect(error: &ConnectError, address: &str) -> ClusterError {
 impl Cluster {
     pub(crate) fn at_socket(path: &Path, patience: Duration, screen: &Screen) -> Self {
         let name = format!("unix:{}", path.display());
-        Self::new(name, Way::Socket(path.to_owned()), patience, screen)
+        Self::new(name, ClusterTransport::Socket(path.to_owned()), patience, screen)
     }
 
     pub fn of_home(node: Arc<dyn HomeNode>, patience: Duration, screen: &Screen) -> Self {
-        Self::new(String::from("of this home"), Way::Home(node), patience, screen)
+        Self::new(
+            String::from("of this home"),
+            ClusterTransport::Home(node),
+            patience,
+            screen,
+        )
     }
 
-    pub fn kept(kept: &Kept, patience: Duration, screen: &Screen) -> Result<Self, ClusterError> {
-        let met = Meeting {
+    pub fn kept(kept: &SavedLogin, patience: Duration, screen: &Screen) -> Result<Self, ClusterError> {
+        let met = ClusterIdentity {
             ca: kept.ca.clone(),
             cluster: kept.cluster.clone(),
         };
@@ -199,7 +204,7 @@ impl Cluster {
     /// A client for a cluster whose CA and id are known. Only a console can use it without a token.
     pub fn members(
         name: &str,
-        met: &Meeting,
+        met: &ClusterIdentity,
         addresses: &[Address],
         token: Option<&ApiToken>,
         patience: Duration,
@@ -214,7 +219,7 @@ impl Cluster {
         let addresses: Vec<String> = addresses.iter().map(Address::to_string).collect();
         let connector = Connector::new(addresses.clone(), Trust::any_coordinator(ca, cluster))
             .map_err(|error| damaged(format!("cannot be used: {}", chain(&error))))?;
-        let way = Way::Members {
+        let way = ClusterTransport::Members {
             connector,
             addresses,
             token: token.cloned(),

@@ -7,9 +7,9 @@
 
 mod calls;
 mod connect;
-mod kept;
 mod pages;
-mod patience;
+mod retry_budget;
+mod saved_login;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,13 +27,13 @@ use tresor_proto::v1::admin_client::AdminClient;
 use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
 
 use crate::screen::Screen;
-use connect::{Bearer, Way};
-use patience::Patience;
+use connect::{Bearer, ClusterTransport};
+use retry_budget::RetryBudget;
 
 pub use crate::error::cluster::{ClusterError, Refusal};
 pub use connect::{HomeNode, meet};
-pub use kept::{Kept, parse_token};
-pub use pages::{Go, Listed};
+pub use pages::{ListedRows, WalkControl};
+pub use saved_login::{SavedLogin, parse_token};
 
 /// The timeout of the optional refresh of coordinator addresses.
 const LOOK_TIME: Duration = Duration::from_secs(3);
@@ -44,23 +44,23 @@ pub(crate) type Client = AdminClient<InterceptedService<Channel, Bearer>>;
 
 pub struct Cluster {
     name: String,
-    way: Way,
+    way: ClusterTransport,
     channel: Mutex<Channel>,
     patience: Duration,
     screen: Screen,
-    keeper: Option<Keeper>,
+    keeper: Option<AddressUpdater>,
 }
 
 /// Keeps the addresses of a login up to date.
-struct Keeper {
+struct AddressUpdater {
     home: PathBuf,
-    login: Kept,
+    login: SavedLogin,
     /// The saved addresses are more than a day old.
     is_old: bool,
     has_looked: AtomicBool,
 }
 
-impl Keeper {
+impl AddressUpdater {
     fn take(&self, coordinators: &[String], connected: Option<Address>) {
         self.has_looked.store(true, Ordering::Relaxed);
         let Some(addresses) = nearest_first(coordinators, connected) else {
@@ -97,7 +97,7 @@ fn nearest_first(coordinators: &[String], connected: Option<Address>) -> Option<
 const CHECKING: &str = "checks";
 
 impl Cluster {
-    fn new(name: String, way: Way, patience: Duration, screen: &Screen) -> Self {
+    fn new(name: String, way: ClusterTransport, patience: Duration, screen: &Screen) -> Self {
         Self {
             name,
             channel: Mutex::new(way.channel()),
@@ -109,8 +109,8 @@ impl Cluster {
     }
 
     /// Makes this client update the login in `home` whenever the cluster reports its coordinators' addresses.
-    pub(crate) fn keeping(self, home: &Path, login: Kept, now: Timestamp) -> Self {
-        let keeper = Keeper {
+    pub(crate) fn keeping(self, home: &Path, login: SavedLogin, now: Timestamp) -> Self {
+        let keeper = AddressUpdater {
             is_old: login.is_old(home, now),
             home: home.to_owned(),
             login,
@@ -153,11 +153,11 @@ impl Cluster {
 
     /// Whether clients authenticate with API tokens.
     pub fn has_tokens(&self) -> bool {
-        matches!(self.way, Way::Members { .. })
+        matches!(self.way, ClusterTransport::Members { .. })
     }
 
     pub fn is_of_home(&self) -> bool {
-        matches!(self.way, Way::Home(_))
+        matches!(self.way, ClusterTransport::Home(_))
     }
 
     pub fn name(&self) -> &str {
@@ -188,14 +188,14 @@ impl Cluster {
         AdminClient::with_interceptor(self.channel().clone(), self.way.bearer()).max_decoding_message_size(ANSWER_MAX)
     }
 
-    fn patience(&self) -> Patience<'_> {
-        Patience::new(self.patience, &self.name, &self.screen)
+    fn patience(&self) -> RetryBudget<'_> {
+        RetryBudget::new(self.patience, &self.name, &self.screen)
     }
 
     /// Retries a call until the cluster answers or rejects it, or until the timeout.
     async fn repeat<T>(
         &self,
-        mut patience: Patience<'_>,
+        mut patience: RetryBudget<'_>,
         mut call: impl AsyncFnMut(Client) -> Result<Response<T>, Status>,
     ) -> Result<T, ClusterError> {
         let mut is_checking = false;
@@ -244,7 +244,7 @@ impl Cluster {
 
     /// Whether this process has taken over the home's node, because the process that ran it has exited.
     async fn is_node_now(&self, refusal: &Refusal) -> Result<bool, ClusterError> {
-        let Way::Home(node) = &self.way else {
+        let ClusterTransport::Home(node) = &self.way else {
             return Ok(false);
         };
         if refusal.said {

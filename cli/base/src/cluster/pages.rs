@@ -8,19 +8,19 @@ use super::{Cluster, ClusterError};
 const PAGE: usize = 1000;
 
 #[derive(Debug)]
-pub struct Listed<T> {
+pub struct ListedRows<T> {
     /// In the cluster's order.
     pub rows: Vec<T>,
     pub more: bool,
 }
 
-impl<T> Default for Listed<T> {
+impl<T> Default for ListedRows<T> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<T> Listed<T> {
+impl<T> ListedRows<T> {
     pub const fn new() -> Self {
         Self {
             rows: Vec::new(),
@@ -71,8 +71,8 @@ macro_rules! lists {
                 &self,
                 mut request: v1::$request,
                 most: Option<usize>,
-            ) -> Result<Listed<v1::$row>, ClusterError> {
-                let mut listed = Listed::new();
+            ) -> Result<ListedRows<v1::$row>, ClusterError> {
+                let mut listed = ListedRows::new();
                 loop {
                     request.page_size = listed.page_size(most);
                     let page = self.$call(request.clone()).await?;
@@ -86,12 +86,12 @@ macro_rules! lists {
     };
 }
 
-pub enum Go {
+pub enum WalkControl {
     On,
     Enough,
 }
 
-impl From<()> for Go {
+impl From<()> for WalkControl {
     fn from((): ()) -> Self {
         Self::On
     }
@@ -101,18 +101,18 @@ macro_rules! walks {
     ($($(#[$doc:meta])* $name:ident: $call:ident($request:ident) -> $field:ident: $row:ident;)*) => {
         impl Cluster {
             $($(#[$doc])*
-            pub async fn $name<G: Into<Go>>(
+            pub async fn $name<G: Into<WalkControl>>(
                 &self,
                 mut request: v1::$request,
                 mut take: impl FnMut(v1::$row) -> G,
             ) -> Result<(), ClusterError> {
-                let mut listed = Listed::new();
+                let mut listed = ListedRows::new();
                 request.page_size = listed.page_size(None);
                 loop {
                     let page = self.$call(request.clone()).await?;
                     let next = listed.take(page.$field, &request.page_token, page.next_page_token, None)?;
                     for row in listed.rows.drain(..) {
-                        if matches!(take(row).into(), Go::Enough) {
+                        if matches!(take(row).into(), WalkControl::Enough) {
                             return Ok(());
                         }
                     }
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn one_row_more_than_wanted_is_asked_for_and_not_shown() {
-        let mut listed = Listed::new();
+        let mut listed = ListedRows::new();
         assert_eq!(listed.page_size(Some(2)), 3);
         assert_eq!(
             listed.take(vec![1, 2, 3], "", String::from("a"), Some(2)).unwrap(),
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn pages_are_read_on_until_the_last() {
-        let mut listed = Listed::new();
+        let mut listed = ListedRows::new();
         assert_eq!(listed.page_size(None), 1000);
         let next = listed.take(vec![1, 2], "", String::from("a"), None).unwrap();
         assert_eq!(next.as_deref(), Some("a"));
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_page_that_leads_to_itself_is_refused() {
-        let mut listed = Listed::new();
+        let mut listed = ListedRows::new();
         assert!(listed.take(vec![1], "a", String::from("a"), None).is_err());
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tresor_worker::detached::Apart;
+use tresor_worker::detached::DetachedLauncher;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::live::virsh::Virsh;
 use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
 
-use super::{Picker, Setting, Shown};
+use super::{Picker, Setting, SettingRow};
 
 /// The socket at which the guard service of a host starts a guard for each connection.
 const GUARD_SOCKET: &str = "/run/tresor-guard/socket";
@@ -144,7 +144,7 @@ impl Machines {
         }
     }
 
-    pub(super) fn shown(&self) -> [Shown; 7] {
+    pub(super) fn shown(&self) -> [SettingRow; 7] {
         let path = |path: &PathBuf| path.display().to_string();
         [
             self.uri.shown("machines.uri", Clone::clone),
@@ -210,18 +210,18 @@ impl Machines {
 }
 
 /// The launcher of detached processes that serve recovery points.
-pub fn servers(home: &Path) -> Apart {
+pub fn servers(home: &Path) -> DetachedLauncher {
     apart(SERVE_SOCKET, "serve", home)
 }
 
 /// A launcher of detached processes. It uses the host's service at `socket`, or else runs this subcommand of `tresor worker`.
-fn apart(socket: &str, verb: &str, home: &Path) -> Apart {
+fn apart(socket: &str, verb: &str, home: &Path) -> DetachedLauncher {
     let words = ["worker", verb, "--home"].map(Into::into);
     let command = std::env::current_exe().ok().map(|program| {
         let program = std::iter::once(program.into_os_string());
         program.chain(words).chain([home.as_os_str().to_owned()]).collect()
     });
-    Apart {
+    DetachedLauncher {
         socket: socket.into(),
         command: command.unwrap_or_default(),
     }

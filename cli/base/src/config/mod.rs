@@ -62,7 +62,7 @@ pub struct Settings {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Shown {
+pub struct SettingRow {
     pub setting: &'static str,
     pub value: Option<String>,
     #[serde(flatten)]
@@ -74,9 +74,9 @@ impl<T> Setting<T> {
         Self { value, origin }
     }
 
-    fn shown(&self, setting: &'static str, value: impl FnOnce(&T) -> Option<String>) -> Shown {
+    fn shown(&self, setting: &'static str, value: impl FnOnce(&T) -> Option<String>) -> SettingRow {
         let (value, origin) = (value(&self.value), self.origin);
-        Shown { setting, value, origin }
+        SettingRow { setting, value, origin }
     }
 }
 
@@ -288,7 +288,7 @@ impl Settings {
         }
     }
 
-    pub fn shown(&self) -> Vec<Shown> {
+    pub fn shown(&self) -> Vec<SettingRow> {
         fn path(path: &Path) -> String {
             path.display().to_string()
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tresor_storage::backend::{BackendError, OpenStore, Renewal, Secret, StoreConfig, open};
 use tresor_storage::text::decode_whole;
-use tresor_storage::throttle::{Pace, Rates, Throttle};
+use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::durable;
 use tresor_worker::home::Stores;
 use zeroize::Zeroizing;
@@ -240,7 +240,7 @@ impl Stores for StoreTables {
         config.renewal = Some(renewal);
         config.create_root |= create;
         let store = open(url, &config)?;
-        Ok(store.throttled(Pace::new(Arc::clone(&self.throttle), [])))
+        Ok(store.throttled(ThrottleChain::new(Arc::clone(&self.throttle), [])))
     }
 }
 

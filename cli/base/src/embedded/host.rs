@@ -13,10 +13,10 @@ use tonic::transport::Channel;
 use tresor_coordinator::lead::timing::Timing;
 use tresor_coordinator::node::Handle;
 use tresor_coordinator::node::driver::Upkeep;
-use tresor_coordinator::process::embedded::UnderWay;
+use tresor_coordinator::process::embedded::JobsInProgress;
 use tresor_coordinator::process::{self, Embedding, Founding, ServeSettings, StartError, clock, embedded};
-use tresor_coordinator::rpc::agent::KeysHere;
-use tresor_proto::tls::inside::{Doorway, doorway};
+use tresor_coordinator::rpc::agent::LocalVaultKeys;
+use tresor_proto::tls::inside::{InProcessConnector, doorway};
 use tresor_proto::tls::local::{self, LocalError};
 use tresor_storage::keys::{KeyFile, Unlock};
 use tresor_vocabulary::ids::{JobId, VaultId};
@@ -27,8 +27,8 @@ use tresor_worker::metrics::Metrics;
 
 use zeroize::Zeroizing;
 
+use super::node_directory::NodeDirectory;
 use super::node_handle::Access;
-use super::place::Place;
 use super::{failed, reserve_file};
 use crate::config::{Settings, StoreTables, servers};
 use crate::error::CliError;
@@ -48,7 +48,7 @@ const SILENT: Duration = Duration::from_secs(3);
 const CATALOGUES_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
-pub struct Serving {
+pub struct NodeOptions {
     /// The maintenance that the node starts automatically.
     pub upkeep: Upkeep,
     pub works: bool,
@@ -57,7 +57,7 @@ pub struct Serving {
     pub item_metrics: bool,
 }
 
-impl Serving {
+impl NodeOptions {
     /// Settings of a node that runs for one command.
     pub const fn once(works: bool) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl Serving {
 
 /// The node, while this process runs it.
 pub struct Host {
-    doorway: Doorway,
+    doorway: InProcessConnector,
     began: u64,
     upkeep: Upkeep,
     handle: Handle,
@@ -87,7 +87,7 @@ pub struct Host {
 
 struct KeyFiles(PathBuf);
 
-impl KeysHere for KeyFiles {
+impl LocalVaultKeys for KeyFiles {
     fn vault_key(&self, vault: VaultId) -> Option<Zeroizing<[u8; 32]>> {
         let path = self.0.join(vault.to_string());
         if !path.exists() {
@@ -104,12 +104,12 @@ impl KeysHere for KeyFiles {
     }
 }
 
-struct Inside {
-    doorway: Doorway,
+struct InProcessChannels {
+    doorway: InProcessConnector,
     worker: u64,
 }
 
-impl Channels for Inside {
+impl Channels for InProcessChannels {
     fn channel(&self) -> Channel {
         self.doorway.worker(self.worker)
     }
@@ -119,7 +119,7 @@ impl Channels for Inside {
 }
 
 /// Bootstraps the node's coordinator, if there is none. Returns whether it did.
-pub async fn found(place: &Place) -> Result<bool, CliError> {
+pub async fn found(place: &NodeDirectory) -> Result<bool, CliError> {
     let folder = place.coordinator();
     let wrong = |error| failed("could not open the node of this home", error);
     if folder.is_made().map_err(wrong)? {
@@ -148,9 +148,9 @@ impl Host {
     /// It spares the jobs in `awaited`, and those that a detached process still serves.
     pub async fn start(
         settings: &Settings,
-        place: &Place,
+        place: &NodeDirectory,
         lock: Lock,
-        how: Serving,
+        how: NodeOptions,
         awaited: &BTreeSet<JobId>,
     ) -> Result<Self, CliError> {
         let home = &settings.home.value;
@@ -190,7 +190,7 @@ impl Host {
         let (tell, told) = oneshot::channel();
         let (folder, stop) = (place.coordinator(), stop_serving.clone());
         let mut serving = tokio::spawn(async move {
-            let ready = move |_: &process::Bound, handle: &Handle| {
+            let ready = move |_: &process::BoundAddresses, handle: &Handle| {
                 // The receiver is gone if the start was cancelled.
                 let _ = tell.send(handle.clone());
             };
@@ -238,7 +238,7 @@ impl Host {
     pub(super) async fn work(
         &mut self,
         settings: &Settings,
-        place: &Place,
+        place: &NodeDirectory,
         awaited: &BTreeSet<JobId>,
     ) -> Result<(), CliError> {
         if self.working.is_some() {
@@ -262,7 +262,7 @@ impl Host {
             apart: Some(servers(&settings.home.value)),
             ..AgentConfig::new(place.worker())
         };
-        let channels = Inside {
+        let channels = InProcessChannels {
             doorway: self.doorway.clone(),
             worker: worker.0,
         };
@@ -348,8 +348,8 @@ impl Host {
             }
             match waits_for(under_way, began.elapsed(), since.elapsed()) {
                 _ if self.serving.is_finished() => return,
-                WaitsFor::Nothing => return,
-                WaitsFor::Catalogues(count) if began.elapsed() >= CATALOGUES_MAX => {
+                ShutdownWait::Nothing => return,
+                ShutdownWait::Catalogues(count) if began.elapsed() >= CATALOGUES_MAX => {
                     let what = human::many(count, "catalogue");
                     screen.note(&format!(
                         "could not write {what} yet; the next command that writes will try again"
@@ -375,7 +375,7 @@ impl Host {
 
 /// What the node still waits for after the command of its process has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WaitsFor {
+enum ShutdownWait {
     Nothing,
     /// Jobs that may end at any moment.
     Moment,
@@ -385,8 +385,8 @@ enum WaitsFor {
 }
 
 /// `waited` is the total wait so far. `idle` is the time since a job last ran.
-fn waits_for(under_way: UnderWay, waited: Duration, idle: Duration) -> WaitsFor {
-    let UnderWay {
+fn waits_for(under_way: JobsInProgress, waited: Duration, idle: Duration) -> ShutdownWait {
+    let JobsInProgress {
         running,
         due,
         catalogues,
@@ -394,17 +394,17 @@ fn waits_for(under_way: UnderWay, waited: Duration, idle: Duration) -> WaitsFor 
     let asked = (running + due).saturating_sub(catalogues);
     // The local worker leases a job within moments if it can run it. So a job that is still queued is one that it cannot run.
     if running == 0 && (due == 0 || idle > TURN) {
-        WaitsFor::Nothing
+        ShutdownWait::Nothing
     } else if asked > 0 {
-        WaitsFor::Guests(asked)
+        ShutdownWait::Guests(asked)
     } else if waited < SILENT {
-        WaitsFor::Moment
+        ShutdownWait::Moment
     } else {
-        WaitsFor::Catalogues(catalogues)
+        ShutdownWait::Catalogues(catalogues)
     }
 }
 
-impl WaitsFor {
+impl ShutdownWait {
     fn text(self) -> Option<String> {
         let (what, of) = match self {
             Self::Nothing | Self::Moment => return None,
@@ -434,23 +434,23 @@ mod tests {
 
     #[test]
     fn guests_are_waited_for_with_a_word_and_catalogues_alone_not_for_ever() {
-        let jobs = |running, due, catalogues| UnderWay {
+        let jobs = |running, due, catalogues| JobsInProgress {
             running,
             due,
             catalogues,
         };
         let (moment, long) = (Duration::from_millis(10), Duration::from_secs(600));
-        assert_eq!(waits_for(jobs(0, 0, 0), moment, moment), WaitsFor::Nothing);
-        assert_eq!(waits_for(jobs(1, 1, 1), moment, moment), WaitsFor::Guests(1));
-        assert_eq!(waits_for(jobs(1, 0, 0), long, moment), WaitsFor::Guests(1));
+        assert_eq!(waits_for(jobs(0, 0, 0), moment, moment), ShutdownWait::Nothing);
+        assert_eq!(waits_for(jobs(1, 1, 1), moment, moment), ShutdownWait::Guests(1));
+        assert_eq!(waits_for(jobs(1, 0, 0), long, moment), ShutdownWait::Guests(1));
         // A job that stays queued is one that the local worker cannot run.
-        assert_eq!(waits_for(jobs(0, 1, 0), moment, moment), WaitsFor::Guests(1));
-        assert_eq!(waits_for(jobs(0, 1, 0), long, long), WaitsFor::Nothing);
-        assert_eq!(waits_for(jobs(1, 0, 1), moment, moment), WaitsFor::Moment);
-        assert_eq!(waits_for(jobs(1, 0, 1), long, moment), WaitsFor::Catalogues(1));
-        for told in [WaitsFor::Guests(2), WaitsFor::Catalogues(1)] {
+        assert_eq!(waits_for(jobs(0, 1, 0), moment, moment), ShutdownWait::Guests(1));
+        assert_eq!(waits_for(jobs(0, 1, 0), long, long), ShutdownWait::Nothing);
+        assert_eq!(waits_for(jobs(1, 0, 1), moment, moment), ShutdownWait::Moment);
+        assert_eq!(waits_for(jobs(1, 0, 1), long, moment), ShutdownWait::Catalogues(1));
+        for told in [ShutdownWait::Guests(2), ShutdownWait::Catalogues(1)] {
             assert!(told.text().is_some_and(|text| text.contains("Ctrl-C")));
         }
-        assert!(WaitsFor::Moment.text().is_none());
+        assert!(ShutdownWait::Moment.text().is_none());
     }
 }

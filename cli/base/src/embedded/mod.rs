@@ -13,8 +13,8 @@
 //! ```
 
 mod host;
+mod node_directory;
 mod node_handle;
-mod place;
 mod reserve_file;
 
 use std::time::Duration;
@@ -24,14 +24,14 @@ use tresor_proto::tls::local;
 use tresor_worker::control::ControlError;
 use tresor_worker::home::lock::Lock;
 
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::screen::Screen;
 
-use place::{START, serves_on};
+use node_directory::{START, serves_on};
 
-pub use host::{Host, Serving, found};
-pub use node_handle::{Access, Seat, ToLend};
-pub use place::Place;
+pub use host::{Host, NodeOptions, found};
+pub use node_directory::NodeDirectory;
+pub use node_handle::{Access, KeyLoan, NodeHandle};
 
 /// Printed when a home gets a node.
 pub const MADE: &str =
@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(30);
 const SILENT: Duration = Duration::from_secs(5);
 
 /// Which process runs the node.
-pub enum Found {
+pub enum NodeOwner {
     /// This process holds the lock, and may run the node.
     Host(Lock),
     /// Another process runs the node. With `is_brief`, it does so for one command only.
@@ -49,14 +49,14 @@ pub enum Found {
 }
 
 /// Takes the node's lock, or finds its holder. Fails with [`ControlError::Busy`] if the holder opens no socket within `patience`.
-pub async fn find(place: &Place, verb: &str, patience: Duration) -> Result<Found, CliError> {
+pub async fn find(place: &NodeDirectory, verb: &str, patience: Duration) -> Result<NodeOwner, CliError> {
     place.prepare()?;
     let began = Instant::now();
     loop {
         match place.take(verb) {
-            Ok(lock) => return Ok(Found::Host(lock)),
+            Ok(lock) => return Ok(NodeOwner::Host(lock)),
             Err(ControlError::Busy { holder }) if local::is_served(&place.socket()) => {
-                return Ok(Found::Guest {
+                return Ok(NodeOwner::Guest {
                     is_brief: !serves_on(&holder),
                 });
             }
@@ -68,7 +68,7 @@ pub async fn find(place: &Place, verb: &str, patience: Duration) -> Result<Found
 
 /// Takes the node's lock for `tresor node start`. Waits for commands that run the node themselves, with a notice if one takes long.
 /// Fails with [`ControlError::Busy`] if another `tresor node start` holds the lock.
-pub async fn become_node(place: &Place, screen: &Screen) -> Result<Lock, CliError> {
+pub async fn become_node(place: &NodeDirectory, screen: &Screen) -> Result<Lock, CliError> {
     place.prepare()?;
     let (began, mut is_told) = (Instant::now(), false);
     loop {

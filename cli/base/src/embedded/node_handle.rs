@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::transport::Channel;
-use tresor_proto::tls::inside::Doorway;
+use tresor_proto::tls::inside::InProcessConnector;
 use tresor_proto::tls::local;
 use tresor_proto::v1::admin_client::AdminClient;
 use tresor_proto::v1::{LendKeyRequest, PassphraseSlot};
@@ -20,11 +20,11 @@ use tresor_storage::keys::Key;
 use tresor_vocabulary::ids::{JobId, VaultId};
 use tresor_worker::control::ControlError;
 
-use super::host::{Host, Serving};
-use super::place::{Place, serves_on};
+use super::host::{Host, NodeOptions};
+use super::node_directory::{NodeDirectory, serves_on};
 use crate::cluster::{Cluster, HomeNode};
 use crate::config::Settings;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::screen::Screen;
 
 /// How this process reaches the node of its home.
@@ -38,15 +38,15 @@ pub enum Access {
     },
     /// This process runs the node.
     Host {
-        doorway: Doorway,
+        doorway: InProcessConnector,
         /// The last log index when this process started the node. Jobs up to this number belong to earlier processes.
         began: u64,
     },
 }
 
 /// This process's handle to the node of its home.
-pub struct Seat {
-    place: Place,
+pub struct NodeHandle {
+    place: NodeDirectory,
     settings: Settings,
     screen: Screen,
     verb: &'static str,
@@ -58,22 +58,22 @@ pub struct Seat {
     /// Jobs that this process waits for.
     awaited: Mutex<BTreeSet<JobId>>,
     /// Vaults whose keys this process lends the node.
-    lent: Mutex<BTreeMap<VaultId, Lending>>,
+    lent: Mutex<BTreeMap<VaultId, KeyLoanTask>>,
 }
 
 /// How long to wait before lending a key again, after the process that ran the node has ended.
 const PAUSE: Duration = Duration::from_millis(30);
 
 /// Lends the node a key until this value is dropped.
-struct Lending(JoinHandle<()>);
+struct KeyLoanTask(JoinHandle<()>);
 
-impl Drop for Lending {
+impl Drop for KeyLoanTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-pub struct ToLend {
+pub struct KeyLoan {
     pub vault: VaultId,
     pub key: Key,
     /// The key derivation parameters, for a passphrase vault that the node is about to create.
@@ -82,7 +82,7 @@ pub struct ToLend {
     pub replaces: Option<Key>,
 }
 
-impl ToLend {
+impl KeyLoan {
     /// The key of an existing vault.
     pub fn new(vault: VaultId, key: Key) -> Self {
         Self {
@@ -109,12 +109,12 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Seat {
+impl NodeHandle {
     /// `works` says whether the command needs the worker.
     pub fn new(
         settings: &Settings,
         screen: &Screen,
-        place: &Place,
+        place: &NodeDirectory,
         verb: &'static str,
         works: bool,
         access: Access,
@@ -150,7 +150,7 @@ impl Seat {
     }
 
     /// Lends the node a vault key while this handle lives. If another process takes over the node, that process gets the key, too.
-    pub async fn lend(self: &Arc<Self>, node: &Cluster, key: ToLend) -> Result<(), CliError> {
+    pub async fn lend(self: &Arc<Self>, node: &Cluster, key: KeyLoan) -> Result<(), CliError> {
         let vault = key.vault;
         let mut lent = node.lend_key(key.request()).await?;
         let seat = Arc::downgrade(self);
@@ -169,7 +169,7 @@ impl Seat {
                 };
             }
         });
-        locked(&self.lent).insert(vault, Lending(lending));
+        locked(&self.lent).insert(vault, KeyLoanTask(lending));
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl Seat {
 }
 
 #[async_trait(?Send)]
-impl HomeNode for Seat {
+impl HomeNode for NodeHandle {
     fn channel(&self) -> Channel {
         match &*locked(&self.access) {
             Access::Guest { socket, .. } => local::channel(socket),
@@ -244,7 +244,7 @@ impl HomeNode for Seat {
         };
         self.place.check()?;
         let awaited = locked(&self.awaited).clone();
-        let serving = Serving::once(self.works);
+        let serving = NodeOptions::once(self.works);
         let made = Box::pin(Host::start(&self.settings, &self.place, lock, serving, &awaited)).await?;
         tracing::info!("the process that ran the node has ended; this one runs it now");
         *locked(&self.access) = made.access();

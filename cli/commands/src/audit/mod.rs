@@ -7,14 +7,14 @@ use tresor_vocabulary::ids::hex;
 use super::shown::{note_more, some};
 use crate::app::App;
 use crate::args::{AuditListArgs, AuditVerb};
-use crate::cluster::Listed;
-use crate::error::{CliError, Doing as _};
+use crate::cluster::ListedRows;
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human::{self, Table};
 use crate::screen::Answer;
 
 #[derive(Debug, Serialize)]
-struct EntryShown {
+struct AuditEntryOutput {
     seq: u64,
     time: String,
     actor: String,
@@ -26,12 +26,12 @@ struct EntryShown {
 
 #[derive(Serialize)]
 struct Entries {
-    entries: Vec<EntryShown>,
+    entries: Vec<AuditEntryOutput>,
     more: bool,
 }
 
 #[derive(Serialize)]
-struct Verified {
+struct AuditVerifyOutput {
     whole: bool,
     first: u64,
     last: u64,
@@ -39,7 +39,7 @@ struct Verified {
     broken: Option<String>,
 }
 
-impl From<v1::AuditEntry> for EntryShown {
+impl From<v1::AuditEntry> for AuditEntryOutput {
     fn from(entry: v1::AuditEntry) -> Self {
         Self {
             seq: entry.seq,
@@ -69,11 +69,11 @@ async fn list(app: &App, args: AuditListArgs) -> Result<Answer, CliError> {
     let most = args.limit.most(app.screen.is_for_person());
     let listed = match cluster {
         Some(cluster) => cluster.audit(request, most).await,
-        None => Ok(Listed::new()),
+        None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list the audit trail"))?;
     let shown = Entries {
-        entries: listed.rows.into_iter().map(EntryShown::from).collect(),
+        entries: listed.rows.into_iter().map(AuditEntryOutput::from).collect(),
         more: listed.more,
     };
     note_more(app, shown.more, shown.entries.len());
@@ -86,7 +86,7 @@ async fn verify(app: &App) -> Result<Answer, CliError> {
         .verify_audit(VerifyAuditRequest {})
         .await;
     let verified = verified.doing(|| String::from("could not verify the audit trail"))?;
-    let shown = Verified {
+    let shown = AuditVerifyOutput {
         whole: verified.whole,
         first: verified.first,
         last: verified.last,
@@ -97,7 +97,7 @@ async fn verify(app: &App) -> Result<Answer, CliError> {
     Ok(answer.with_code_if(!shown.whole, Code::Damage))
 }
 
-fn verified_text(shown: &Verified) -> String {
+fn verified_text(shown: &AuditVerifyOutput) -> String {
     let range = format!("entries {} to {}", shown.first, shown.last);
     if shown.whole {
         return format!(
@@ -109,7 +109,7 @@ fn verified_text(shown: &Verified) -> String {
     format!("THE AUDIT TRAIL IS BROKEN ({range}): {}", broken.unwrap_or_default())
 }
 
-fn table(entries: &[EntryShown]) -> String {
+fn table(entries: &[AuditEntryOutput]) -> String {
     if entries.is_empty() {
         return String::from("no entries");
     }
@@ -148,7 +148,7 @@ mod tests {
             outcome: String::from("denied: read-only"),
             ..entry.clone()
         };
-        insta::assert_snapshot!(table(&[entry, refused].map(EntryShown::from)), @"
+        insta::assert_snapshot!(table(&[entry, refused].map(AuditEntryOutput::from)), @"
          SEQ  TIME                  ACTOR  ACTION        OBJECT                       OUTCOME
         4711  2026-03-10T12:00:00Z  alice  restore       web-03@2026-03-09T02:30:00Z  done
         4710  2026-03-10T12:00:00Z  alice  remove point  web-03@2026-03-09T02:30:00Z  denied: read-only
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_broken_trail_is_told_loudly() {
-        let broken = Verified {
+        let broken = AuditVerifyOutput {
             whole: false,
             first: 1,
             last: 4711,
@@ -165,7 +165,7 @@ mod tests {
             broken: Some(String::from("entry 4000 has another hash than entry 4001 says")),
         };
         insta::assert_snapshot!(verified_text(&broken), @"THE AUDIT TRAIL IS BROKEN (entries 1 to 4711): entry 4000 has another hash than entry 4001 says");
-        let whole = Verified {
+        let whole = AuditVerifyOutput {
             whole: true,
             broken: None,
             ..broken

@@ -10,11 +10,11 @@ use tresor_coordinator::view::fields::parse_moment;
 use tresor_vocabulary::failure::Kind;
 
 use super::shown::FileShown;
-use super::source::{Open, Point, Source, passphrases};
+use super::source::{BrowsablePoint, Point, Source, passphrases};
 use super::{note_locked, unless_interrupted};
 use crate::app::App;
 use crate::args::FilesFindArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::{Code, Failure};
 use crate::human;
 use crate::screen::Answer;
@@ -31,7 +31,7 @@ struct Hit {
 }
 
 #[derive(Serialize)]
-struct Found {
+struct FindOutput {
     files: Vec<Hit>,
     /// How many points could not be searched completely.
     incomplete: usize,
@@ -121,7 +121,7 @@ pub(super) async fn run(app: &App, args: &FilesFindArgs) -> Result<Answer, CliEr
     let looked = Box::pin(unless_interrupted(looking)).await;
     looked.doing(|| format!("could not look through the points of {}", human::plain(&args.item)))?;
     let none = hits.count == 0 && has_reader;
-    let shown = Found {
+    let shown = FindOutput {
         files: hits.kept,
         incomplete,
     };
@@ -136,7 +136,12 @@ pub(super) async fn run(app: &App, args: &FilesFindArgs) -> Result<Answer, CliEr
 }
 
 /// Searches one point. Returns false if the reader has closed standard output.
-async fn look(app: &App, (point, open): (&Point, &Open), name: &[u8], hits: &mut Hits) -> Result<bool, CliError> {
+async fn look(
+    app: &App,
+    (point, open): (&Point, &BrowsablePoint),
+    name: &[u8],
+    hits: &mut Hits,
+) -> Result<bool, CliError> {
     let mut entries = open.reader.find(name).await?;
     while let Some(some) = entries.try_next().await? {
         for entry in &some {

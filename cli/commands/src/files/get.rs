@@ -15,12 +15,12 @@ use tresor_worker::home::host_name;
 use super::{guest_path, note_locked, open, tree, unless_interrupted};
 use crate::app::App;
 use crate::args::{FilesGetArgs, FilesTarArgs};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::{Answer, Screen};
 
 #[derive(Serialize)]
-struct Got {
+struct FileRestoreOutput {
     point: String,
     item: String,
     time: String,
@@ -72,7 +72,7 @@ pub(super) async fn get(app: &App, args: &FilesGetArgs) -> Result<Answer, CliErr
     };
     let got = Box::pin(unless_interrupted(getting)).await;
     let got = got.doing(|| format!("could not restore all of {path} of {}", point.name()))?;
-    let shown = Got {
+    let shown = FileRestoreOutput {
         path: path.to_string(),
         to: to.display().to_string(),
         files: got.files,
@@ -92,7 +92,7 @@ pub(super) async fn get(app: &App, args: &FilesGetArgs) -> Result<Answer, CliErr
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-fn text(shown: &Got) -> String {
+fn text(shown: &FileRestoreOutput) -> String {
     human::plain(&format!(
         "{} of {}, {}: {} with {} to {} in {}",
         shown.path,
@@ -107,7 +107,7 @@ fn text(shown: &Got) -> String {
 
 /// The output of `--dry-run`.
 #[derive(Serialize)]
-struct Planned {
+struct FileRestorePreview {
     point: String,
     item: String,
     time: String,
@@ -149,7 +149,7 @@ async fn plan(app: &App, args: &FilesGetArgs, path: &GuestPath, to: &Path) -> Re
         () if exists => Some(FilesError::Exists(place.clone())),
         () => check_room(to, bytes).await.err(),
     };
-    let shown = Planned {
+    let shown = FileRestorePreview {
         point: point.id,
         item: point.item,
         time: point.time,
@@ -164,7 +164,7 @@ async fn plan(app: &App, args: &FilesGetArgs, path: &GuestPath, to: &Path) -> Re
     Ok(app.screen.answer(&shown, || planned_text(&shown)))
 }
 
-fn planned_text(shown: &Planned) -> String {
+fn planned_text(shown: &FileRestorePreview) -> String {
     let replaces = match shown.exists && shown.refused.is_none() {
         true => ", and replace what has the same names there",
         false => "",
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_dry_run() {
-        let planned = Planned {
+        let planned = FileRestorePreview {
             point: "ab".repeat(16),
             item: String::from("web"),
             time: String::from("2026-03-10T12:00:00Z"),
@@ -257,7 +257,7 @@ mod tests {
             hint: None,
         };
         insta::assert_snapshot!(planned_text(&planned), @"would restore /etc/nginx of web, 2026-03-10T12:00:00Z: 3.0 MiB to /tmp/old/nginx, and replace what has the same names there");
-        let refused = Planned {
+        let refused = FileRestorePreview {
             refused: Some(String::from("/tmp/old/nginx exists")),
             hint: Some(String::from("use --overwrite, or another directory")),
             ..planned

@@ -17,13 +17,13 @@ use tresor_worker::guest_files::{Entry, GuestPath, Tree, Volume};
 
 use crate::app::App;
 use crate::args::{FilesLsArgs, FilesVerb, OpenFilesArgs};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
 use crate::signals::Interrupts;
 use shown::{FileShown, VolumeShown, files_table, volumes_table};
-use source::{Open, Point, Source, passphrases};
+use source::{BrowsablePoint, Point, Source, passphrases};
 
 pub async fn run(app: &App, verb: FilesVerb) -> Result<Answer, CliError> {
     match verb {
@@ -53,7 +53,7 @@ fn tree(disk: Option<&str>) -> Tree {
 }
 
 /// Opens a point, and warns if some of its files may be missing.
-async fn open(app: &App, point: &str, args: &OpenFilesArgs) -> Result<(Point, Open), CliError> {
+async fn open(app: &App, point: &str, args: &OpenFilesArgs) -> Result<(Point, BrowsablePoint), CliError> {
     let passphrases = passphrases(&args.passphrase_files)?;
     let source = Source::new(app, args).await?;
     let point = source.point(app, point).await?;
@@ -90,7 +90,7 @@ fn note_locked(app: &App, volumes: &[Volume]) {
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct FileListOutput {
     point: String,
     item: String,
     time: String,
@@ -126,7 +126,7 @@ async fn ls(app: &App, args: &FilesLsArgs) -> Result<Answer, CliError> {
         Ok(()) => true,
     };
     files.sort_by(|one, other| one.path.cmp(&other.path));
-    let shown = Listed {
+    let shown = FileListOutput {
         point: point.id,
         item: point.item,
         time: point.time,

@@ -74,18 +74,18 @@ impl From<v1::Point> for Point {
 /// Where files are read.
 pub(super) enum Source {
     /// In this process.
-    Here(Box<Here>),
+    Here(Box<LocalFileSource>),
     /// On a cluster worker. The string is the requested worker's name, or empty.
     There(Box<Cluster>, String),
 }
 
-pub(super) struct Here {
+pub(super) struct LocalFileSource {
     vault: OpenVault,
     points: Points,
     image: Image,
 }
 
-pub(super) struct Open {
+pub(super) struct BrowsablePoint {
     pub(super) reader: Reader,
     pub(super) volumes: Vec<Volume>,
     /// Why some files may be missing.
@@ -138,7 +138,7 @@ impl Source {
         let image = image()?;
         let vault = app.open_for_reading("files", None).await?;
         let points = app.points(&vault).await?;
-        Ok(Self::Here(Box::new(Here { vault, points, image })))
+        Ok(Self::Here(Box::new(LocalFileSource { vault, points, image })))
     }
 
     pub(super) async fn point(&self, app: &App, text: &str) -> Result<Point, CliError> {
@@ -178,7 +178,12 @@ impl Source {
     }
 
     /// Opens a point. This takes some seconds, or half a minute on a host without KVM.
-    pub(super) async fn open(&self, app: &App, point: &Point, passphrases: &Passphrases) -> Result<Open, CliError> {
+    pub(super) async fn open(
+        &self,
+        app: &App,
+        point: &Point,
+        passphrases: &Passphrases,
+    ) -> Result<BrowsablePoint, CliError> {
         match self {
             Self::Here(here) => {
                 let mut known = here.points.points.iter();
@@ -187,7 +192,7 @@ impl Source {
                 let _bar = app.screen.follow(&point.item);
                 let opening = OpenPoint::open(&here.vault.reader, manifest, &here.image, passphrases);
                 let opened = Box::pin(opening).await?;
-                Ok(Open {
+                Ok(BrowsablePoint {
                     volumes: opened.volumes().to_vec(),
                     complaint: opened.complaint().map(human::plain),
                     reader: Reader::Here(opened),
@@ -196,7 +201,7 @@ impl Source {
             Self::There(cluster, worker) => {
                 let opening = cluster::open(app, cluster, point, worker, passphrases);
                 let (opened, volumes, complaint) = Box::pin(opening).await?;
-                Ok(Open {
+                Ok(BrowsablePoint {
                     reader: Reader::There(Box::new(opened)),
                     volumes,
                     complaint: complaint.as_deref().map(human::plain),

@@ -10,9 +10,9 @@ use super::machine;
 use super::shown::note_more;
 use crate::app::App;
 use crate::args::{ItemListArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
-use crate::cluster::Listed;
+use crate::cluster::ListedRows;
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use shown::{ItemShown, table};
@@ -50,7 +50,7 @@ async fn list(app: &App, args: ItemListArgs) -> Result<Answer, CliError> {
     let most = args.limit.most(app.screen.is_for_person());
     let listed = match cluster {
         Some(cluster) => cluster.items(request, most).await,
-        None => Ok(Listed::new()),
+        None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list items"))?;
     let shown = Items {

@@ -12,12 +12,12 @@ use super::ItemShown;
 use crate::app::App;
 use crate::args::ItemProtectArgs;
 use crate::cluster::{Cluster, ClusterError, Refusal};
+use crate::disk_location::{check_absolute, name_formats, parse_place, parse_placed_disks, wire_disks};
 use crate::disks::{NamedDisk, why_no_disk};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::hosts::{settle_disks, settle_path};
 use crate::human;
 use crate::machine;
-use crate::places::{check_absolute, name_formats, parse_place, parse_placed_disks, wire_disks};
 use crate::screen::Answer;
 
 /// Validates the arguments for a new home, which has no items yet.

@@ -13,8 +13,8 @@ use self::log::LogShown;
 use super::shown::note_more;
 use crate::app::App;
 use crate::args::{JobListArgs, JobVerb};
-use crate::cluster::{Cluster, Listed};
-use crate::error::{CliError, Doing as _};
+use crate::cluster::{Cluster, ListedRows};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::screen::Answer;
 
@@ -82,7 +82,7 @@ async fn list(app: &App, args: JobListArgs) -> Result<Answer, CliError> {
     let most = args.limit.most(app.screen.is_for_person());
     let listed = match cluster {
         Some(cluster) => cluster.jobs(request, most).await,
-        None => Ok(Listed::new()),
+        None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list jobs"))?;
     let shown = Jobs {

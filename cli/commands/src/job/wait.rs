@@ -14,9 +14,9 @@ use crate::cluster::{Cluster, ClusterError, HomeNode as _};
 use crate::confirm::ask;
 use crate::error::CliError;
 use crate::human;
-use crate::restore::at_once::options;
+use crate::restore::qemu_options::options;
 use crate::screen::Watch;
-use crate::signals::{Came, Interrupts, STOPPING, end_at_next};
+use crate::signals::{Interrupts, ReceivedSignal, STOPPING, end_at_next};
 
 /// Delay before reopening a broken stream. A stopping server ends all its streams at once.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -29,17 +29,17 @@ pub(super) const SERVING: &str = "serving";
 
 /// What happens to a job if the command stops waiting for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum InterruptChoice {
     Cancel,
     Leave,
     Wait,
 }
 
 /// Why the program stopped reading a stream.
-enum Left {
+enum WatchExit {
     /// The stream ended, and perhaps the job.
     Ended,
-    Signal(Came),
+    Signal(ReceivedSignal),
     /// No worker has started the job within `UNBEGUN`.
     Unbegun,
 }
@@ -75,30 +75,30 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
             }
         };
         let came = match follow(cluster, &bar, &mut job, &mut signals, silent_until, &gives_up, heard).await? {
-            Left::Ended if has_ended(&job) || gives_up(&job) => continue,
-            Left::Ended => {
+            WatchExit::Ended if has_ended(&job) || gives_up(&job) => continue,
+            WatchExit::Ended => {
                 sleep(PAUSE).await;
                 continue;
             }
-            Left::Unbegun => {
+            WatchExit::Unbegun => {
                 silent_until = None;
                 app.screen.note(&unbegun_text(job.id));
                 continue;
             }
-            Left::Signal(came) => came,
+            WatchExit::Signal(came) => came,
         };
         // Hide the progress bar during the prompt.
         drop(bar);
         match wish(app, &job, came, &mut signals).await? {
-            Wish::Wait => bar = app.screen.follow(&name),
-            Wish::Leave => {
+            InterruptChoice::Wait => bar = app.screen.follow(&name),
+            InterruptChoice::Leave => {
                 let id = job.id;
                 app.screen.say(&format!(
                     "job {id} goes on; `tresor job watch {id}` waits for it, and `tresor job cancel {id}` ends it"
                 ));
                 return Err(CliError::Interrupted);
             }
-            Wish::Cancel => {
+            InterruptChoice::Cancel => {
                 if app.is_node() {
                     app.screen.note(STOPPING);
                     tokio::spawn(end_at_next(signals));
@@ -205,19 +205,19 @@ async fn follow(
     silent_until: Option<Instant>,
     gives_up: &impl Fn(&Job) -> bool,
     mut heard: impl FnMut(&Job),
-) -> Result<Left, CliError> {
+) -> Result<WatchExit, CliError> {
     show(bar, job);
     let opening = cluster.watch_job(job.id);
     let mut stream = tokio::select! {
         stream = opening => stream?,
-        came = signals.next() => return Ok(Left::Signal(came)),
+        came = signals.next() => return Ok(WatchExit::Signal(came)),
     };
     loop {
         let unbegun = silent_until.filter(|_| job.state == "queued" && job.attempts.is_empty());
         let message = tokio::select! {
             message = stream.message() => message,
-            came = signals.next() => return Ok(Left::Signal(came)),
-            () = sleep_until(unbegun.unwrap_or_else(Instant::now)), if unbegun.is_some() => return Ok(Left::Unbegun),
+            came = signals.next() => return Ok(WatchExit::Signal(came)),
+            () = sleep_until(unbegun.unwrap_or_else(Instant::now)), if unbegun.is_some() => return Ok(WatchExit::Unbegun),
         };
         match message {
             Ok(Some(now)) => {
@@ -225,14 +225,14 @@ async fn follow(
                 show(bar, job);
                 heard(job);
                 if has_ended(job) || gives_up(job) {
-                    return Ok(Left::Ended);
+                    return Ok(WatchExit::Ended);
                 }
             }
-            Ok(None) => return Ok(Left::Ended),
+            Ok(None) => return Ok(WatchExit::Ended),
             Err(status) => {
                 // Reopen the stream if only the connection broke.
                 cluster.judge(&status)?;
-                return Ok(Left::Ended);
+                return Ok(WatchExit::Ended);
             }
         }
     }
@@ -249,12 +249,17 @@ fn show(bar: &Watch, job: &Job) {
 }
 
 /// Asks the user what to do with the job. The job keeps running if there is no terminal, on SIGTERM, or after a second signal.
-async fn wish(app: &App, job: &Job, came: Came, signals: &mut Interrupts) -> Result<Wish, CliError> {
+async fn wish(
+    app: &App,
+    job: &Job,
+    came: ReceivedSignal,
+    signals: &mut Interrupts,
+) -> Result<InterruptChoice, CliError> {
     if ends_with_command(app, job) {
-        return Ok(Wish::Cancel);
+        return Ok(InterruptChoice::Cancel);
     }
-    if came == Came::Terminate || !app.screen.can_ask() {
-        return Ok(Wish::Leave);
+    if came == ReceivedSignal::Terminate || !app.screen.can_ask() {
+        return Ok(InterruptChoice::Leave);
     }
     let prompt = format!(
         "\nCancel job {}? y: cancel it; n: let it run; w: continue waiting [n] ",
@@ -269,17 +274,17 @@ async fn wish(app: &App, job: &Job, came: Came, signals: &mut Interrupts) -> Res
     tokio::select! {
         line = answer => match line {
             Ok(line) => Ok(read_wish(&line?)),
-            Err(_) => Ok(Wish::Leave),
+            Err(_) => Ok(InterruptChoice::Leave),
         },
-        _ = signals.next() => Ok(Wish::Leave),
+        _ = signals.next() => Ok(InterruptChoice::Leave),
     }
 }
 
-fn read_wish(line: &str) -> Wish {
+fn read_wish(line: &str) -> InterruptChoice {
     match line.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Wish::Cancel,
-        "w" | "wait" => Wish::Wait,
-        _ => Wish::Leave,
+        "y" | "yes" => InterruptChoice::Cancel,
+        "w" | "wait" => InterruptChoice::Wait,
+        _ => InterruptChoice::Leave,
     }
 }
 
@@ -340,12 +345,12 @@ mod tests {
     #[test]
     fn an_unclear_answer_leaves_the_job_running() {
         for (line, wish) in [
-            ("y", Wish::Cancel),
-            ("Yes", Wish::Cancel),
-            ("w", Wish::Wait),
-            ("n", Wish::Leave),
-            ("", Wish::Leave),
-            ("what?", Wish::Leave),
+            ("y", InterruptChoice::Cancel),
+            ("Yes", InterruptChoice::Cancel),
+            ("w", InterruptChoice::Wait),
+            ("n", InterruptChoice::Leave),
+            ("", InterruptChoice::Leave),
+            ("what?", InterruptChoice::Leave),
         ] {
             assert_eq!(read_wish(line), wish, "{line:?}");
         }

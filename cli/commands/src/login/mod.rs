@@ -11,10 +11,10 @@ use zeroize::Zeroizing;
 
 use crate::app::App;
 use crate::args::{LoginArgs, LogoutArgs};
-use crate::cluster::{Cluster, ClusterError, Kept, meet, parse_token};
+use crate::cluster::{Cluster, ClusterError, SavedLogin, meet, parse_token};
 use crate::config::address::{Target, check_cluster_name, list, parse_addresses};
 use crate::config::{Origin, read_text};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 
@@ -43,7 +43,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     // Authenticate the cluster before asking for the token.
     let patience = app.settings.cluster_patience.value;
     let met = meet(&addresses, pinned, patience, &app.screen).await.doing(doing)?;
-    let mut kept = Kept {
+    let mut kept = SavedLogin {
         name: args.name.clone().unwrap_or_else(|| list(&addresses)),
         cluster: met.cluster,
         addresses: addresses.clone(),
@@ -126,17 +126,17 @@ pub fn logout(app: &App, args: LogoutArgs) -> Result<Answer, CliError> {
     let name = match (args.name, &app.settings.cluster.value) {
         (Some(name), _) => name,
         (None, Target::Named(name)) => name.clone(),
-        (None, Target::Members(addresses)) => Kept::find(home, addresses)?.name,
+        (None, Target::Members(addresses)) => SavedLogin::find(home, addresses)?.name,
         (None, Target::Socket(path)) => {
             let path = path.display();
             return Err(CliError::usage(format!(
                 "there is no login for the node at unix:{path}"
             )));
         }
-        (None, Target::None) => only(Kept::names(home)?)?,
+        (None, Target::None) => only(SavedLogin::names(home)?)?,
     };
     check_cluster_name(&name).map_err(CliError::usage)?;
-    if !Kept::forget(home, &name)? {
+    if !SavedLogin::forget(home, &name)? {
         return Err(ClusterError::NotKept { cluster: name }.into());
     }
     let still = matches!(&app.settings.cluster.value, Target::Named(chosen) if *chosen == name);

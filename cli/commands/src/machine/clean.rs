@@ -5,10 +5,10 @@ use std::path::Path;
 
 use tresor_proto::v1::Item;
 use tresor_worker::WorkerError;
-use tresor_worker::live::bare::Bare;
+use tresor_worker::live::bare::BareQemu;
+use tresor_worker::live::bitmap_cleanup::{BitmapSelector, Cleanup};
 use tresor_worker::live::domain::Domain;
-use tresor_worker::live::hypervisor::{Hypervisor, State};
-use tresor_worker::live::traces::{Cleanup, Which};
+use tresor_worker::live::hypervisor::{Hypervisor, VmRunState};
 use tresor_worker::live::{Bitmaps, LiveError};
 
 use crate::app::App;
@@ -25,15 +25,19 @@ pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> 
         let libvirt = libvirt.ok_or(WorkerError::from(LiveError::Off))?;
         let machine = super::here(&libvirt, name).await?;
         // Only QEMU knows all bitmaps, so query it regardless of the settings.
-        cleanup.machine(&libvirt, Bitmaps::Auto, machine, Which::All).await;
+        cleanup
+            .machine(&libvirt, Bitmaps::Auto, machine, BitmapSelector::All)
+            .await;
     }
     if let Some(socket) = &args.qmp {
-        let bare = Bare::new(socket);
-        if matches!(bare.state(bare.machine()).await, Ok(State::Off)) {
+        let bare = BareQemu::new(socket);
+        if matches!(bare.state(bare.machine()).await, Ok(VmRunState::Off)) {
             let nobody = format!("no QEMU runs at {}", socket.display());
             return Err(CliError::usage_hint(nobody, "name the images of a VM that is off"));
         }
-        cleanup.machine(&bare, Bitmaps::Auto, bare.machine(), Which::All).await;
+        cleanup
+            .machine(&bare, Bitmaps::Auto, bare.machine(), BitmapSelector::All)
+            .await;
     }
     for image in &args.images {
         let image = image.canonicalize().map_err(CliError::file("find", image))?;
@@ -44,7 +48,7 @@ pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> 
                 "{} is no qcow2 image, so it holds no bitmaps",
                 image.display()
             )),
-            false => cleanup.image(&image, Which::All).await,
+            false => cleanup.image(&image, BitmapSelector::All).await,
         }
     }
     Ok(answer(app, &cleanup))
@@ -86,7 +90,7 @@ pub async fn after_unprotect(app: &App, item: &Item) {
     ) else {
         return;
     };
-    let (machines, bare) = (app.settings.machines.of_home(), Bare::new(Path::new(&spec.qmp)));
+    let (machines, bare) = (app.settings.machines.of_home(), BareQemu::new(Path::new(&spec.qmp)));
     let libvirt = machines.hypervisor();
     let (hypervisor, machine): (&dyn Hypervisor, _) = match (&libvirt, spec.uuid.parse()) {
         (Some(libvirt), Ok(machine)) => (libvirt, machine),
@@ -103,7 +107,12 @@ pub async fn after_unprotect(app: &App, item: &Item) {
     }
     let mut cleanup = Cleanup::default();
     cleanup
-        .machine(hypervisor, machines.bitmaps(), machine, Which::OfItem(id, None))
+        .machine(
+            hypervisor,
+            machines.bitmaps(),
+            machine,
+            BitmapSelector::OfItem(id, None),
+        )
         .await;
     for why in cleanup.failed {
         app.screen.say(&format!(

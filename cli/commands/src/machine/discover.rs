@@ -9,8 +9,8 @@ use tresor_worker::live::hypervisor::Hypervisor as _;
 
 use crate::app::App;
 use crate::args::ItemDiscoverArgs;
-use crate::cluster::{Cluster, Listed};
-use crate::error::{CliError, Doing as _};
+use crate::cluster::{Cluster, ListedRows};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::shown::some;
@@ -67,7 +67,7 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
             wait_for_own(app, &cluster).await;
             cluster.machines(request, None).await
         }
-        None => Ok(Listed::new()),
+        None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list the VMs"))?;
     let shown = Machines {

@@ -14,7 +14,7 @@ use tresor_worker::live::hypervisor::Hypervisor;
 use crate::app::App;
 use crate::args::MachineArgs;
 use crate::cluster::Cluster;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 
 pub use clean::{after_unprotect, hook, run as clean};
 pub use discover::run as discover;

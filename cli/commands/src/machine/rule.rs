@@ -8,7 +8,7 @@ use tresor_proto::v1::{self, AddRuleRequest, ListRulesRequest};
 
 use crate::app::App;
 use crate::args::{RuleAddArgs, RuleVerb};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::shown::{labels, some};

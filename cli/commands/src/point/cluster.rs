@@ -10,7 +10,7 @@ use crate::app::App;
 use crate::args::{PointListArgs, PointRemoveArgs, PointVerb};
 use crate::cluster::{Cluster, ClusterError};
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 

@@ -10,7 +10,7 @@ use tresor_worker::home::OpenVault;
 
 use crate::app::App;
 use crate::args::PointDiffArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 

@@ -7,8 +7,8 @@ use tresor_storage::manifest::ManifestDisk;
 use tresor_vocabulary::ids::hex;
 use tresor_worker::home::KnownPoint;
 
+use crate::catalogue_summary::CatalogueSummary;
 use crate::human::{self, Table};
-use crate::left::Left;
 use crate::shown::some;
 
 /// Digits of an id in a list: few enough to type, and enough for a million points.
@@ -27,7 +27,7 @@ pub(super) struct PointShown {
     held: Option<String>,
     removed_at: Option<String>,
     #[serde(flatten)]
-    known: Known,
+    known: PointDetails,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
@@ -36,7 +36,7 @@ pub(super) struct PointShown {
 /// Facts that only the log or only the manifest has.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum Known {
+enum PointDetails {
     Log {
         undo_until: Option<String>,
         harmed: bool,
@@ -78,7 +78,7 @@ impl From<v1::Point> for PointShown {
             keep_until: some(point.keep_until),
             held: some(point.held),
             removed_at: some(point.hidden_at),
-            known: Known::Log {
+            known: PointDetails::Log {
                 undo_until: some(point.undo_until),
                 harmed: point.harmed,
                 manifest: hex(&point.manifest),
@@ -105,7 +105,7 @@ impl From<&ManifestDisk> for DiskShown {
 
 impl PointShown {
     /// Builds the output from a manifest. `left` is the cluster state from the vault's catalogue.
-    pub(super) fn read(vault: &str, point: &KnownPoint, left: Option<&Left>) -> Self {
+    pub(super) fn read(vault: &str, point: &KnownPoint, left: Option<&CatalogueSummary>) -> Self {
         let manifest = &point.manifest;
         // A catalogue may lack the reasons of some holds.
         let written = left.and_then(|left| left.hold(manifest.point));
@@ -119,7 +119,7 @@ impl PointShown {
             keep_until: manifest.keep_until.clone(),
             held: point.held.as_deref().or(written).map(str::to_owned),
             removed_at: point.removed_at.clone(),
-            known: Known::Manifest {
+            known: PointDetails::Manifest {
                 parent: manifest.parent.map(|parent| parent.to_string()),
                 consistency_reason: manifest.consistency_reason.clone(),
                 live: manifest.live,
@@ -134,10 +134,10 @@ impl PointShown {
 
     fn state(&self) -> String {
         let words = [
-            (matches!(self.known, Known::Log { harmed: true, .. }), "HARMED"),
+            (matches!(self.known, PointDetails::Log { harmed: true, .. }), "HARMED"),
             (self.removed_at.is_some(), "removed"),
             (self.held.is_some(), "held"),
-            (matches!(self.known, Known::Manifest { live: true, .. }), "live"),
+            (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),
         ];
         let words: Vec<&str> = words
             .iter()
@@ -156,12 +156,12 @@ impl PointShown {
     fn undo(&self) -> String {
         let until = match &self.known {
             _ if self.removed_at.is_none() => return String::new(),
-            Known::Log {
+            PointDetails::Log {
                 undo_until: Some(until),
                 ..
             } => format!("until {until} "),
-            Known::Log { .. } => return String::new(),
-            Known::Manifest { .. } => String::new(),
+            PointDetails::Log { .. } => return String::new(),
+            PointDetails::Manifest { .. } => String::new(),
         };
         format!("; {until}`tresor point undelete` brings it back")
     }
@@ -186,7 +186,7 @@ impl PointShown {
             ("removed", self.there(&removed)),
         ];
         match &self.known {
-            Known::Log {
+            PointDetails::Log {
                 harmed,
                 manifest,
                 consistency_reason,
@@ -203,7 +203,7 @@ impl PointShown {
                 pairs.extend([("harmed", why.to_owned()), ("manifest", manifest.clone())]);
                 human::pairs(&pairs)
             }
-            Known::Manifest {
+            PointDetails::Manifest {
                 parent,
                 consistency_reason,
                 live,
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn the_text_of_a_point_that_was_read_without_a_coordinator() {
         let point = PointShown {
-            known: Known::Manifest {
+            known: PointDetails::Manifest {
                 parent: None,
                 consistency_reason: String::new(),
                 live: true,

@@ -11,9 +11,9 @@ use tresor_proto::v1::{
 use super::shown::some;
 use crate::app::App;
 use crate::args::{PolicyCreateArgs, PolicyEditArgs, PolicyPreviewArgs, PolicyVerb};
-use crate::cluster::{Cluster, Listed};
+use crate::cluster::{Cluster, ListedRows};
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use shown::{PolicyShown, PreviewShown, table};
@@ -108,7 +108,7 @@ async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed:
 async fn list(app: &App) -> Result<Answer, CliError> {
     let listed = match app.cluster_to_list("policy list")? {
         Some(cluster) => cluster.policies(ListPoliciesRequest::default(), None).await,
-        None => Ok(Listed::new()),
+        None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list policies"))?;
     let policies = listed.rows.into_iter().map(PolicyShown::from);

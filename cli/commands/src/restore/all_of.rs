@@ -9,10 +9,10 @@ use serde::Serialize;
 use tresor_proto::points::newest_whole;
 use tresor_proto::v1::{Item, Job, ListItemsRequest, ListJobsRequest, ListWorkersRequest, Point};
 
-use super::several::{Found, Wanted, not_begun};
+use super::several::{PointToRestore, RestoreSelection, not_begun};
 use crate::app::App;
-use crate::cluster::{Cluster, Go};
-use crate::error::{CliError, Doing as _};
+use crate::cluster::{Cluster, WalkControl};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 
 /// The kind of job that creates points. Older coordinators ignore this filter.
@@ -23,7 +23,7 @@ const SHOWN_MAX: usize = 10;
 /// Why a point is not restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Why {
+enum PointSkipReason {
     Damaged,
     /// Another vault has a newer point of the same VM.
     OlderThanInAnotherVault,
@@ -31,30 +31,30 @@ enum Why {
 
 /// A skipped point that the user may expect to be restored.
 #[derive(Debug, Serialize)]
-struct PassedOver {
+struct SkippedPoint {
     item: String,
     vault: String,
     point: String,
     time: String,
-    why: Why,
+    why: PointSkipReason,
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct LeftOut {
-    passed_over: Vec<PassedOver>,
+pub(super) struct RestoreOmissions {
+    passed_over: Vec<SkippedPoint>,
     /// Items whose host is unknown. They may have been on this one.
     unknown: Vec<String>,
 }
 
 /// An item of the host, and the point to restore.
 #[derive(Debug, Clone, PartialEq)]
-struct Back {
+struct RestoreCandidate {
     item: Item,
     point: Point,
 }
 
 /// Finds a host's items and their newest undamaged points. If the host is gone, a VM's last backup shows where the VM ran.
-pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Found, CliError> {
+pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<RestoreSelection, CliError> {
     let doing = || format!("could not find the items of host {}", human::plain(host));
     let vault = app.cluster_vault(None);
     let request = ListItemsRequest {
@@ -67,7 +67,7 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Fou
     let last = last_hosts(cluster, vault, &items).await.doing(doing)?;
     let (there, unknown) = on_host(items, &names, &last);
 
-    let mut found = Found::default();
+    let mut found = RestoreSelection::default();
     found.left_out.unknown = unknown.iter().map(|item| name(item).to_owned()).collect();
     if there.is_empty() {
         return Err(nothing_there(host, &found.left_out.unknown));
@@ -77,12 +77,12 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Fou
         let chosen = newest_whole(&item.id, |request| cluster.list_points(request));
         let chosen = chosen.await.doing(doing)?;
         let damaged = chosen.passed_over.iter();
-        let damaged = damaged.map(|point| passed_over(&item, point, Why::Damaged));
+        let damaged = damaged.map(|point| passed_over(&item, point, PointSkipReason::Damaged));
         found.left_out.passed_over.extend(damaged);
         match chosen.point {
             Some(point) => {
                 tell_damaged(app, &item, &point, &chosen.passed_over);
-                back.push(Back { item, point });
+                back.push(RestoreCandidate { item, point });
             }
             None => without.push((item, chosen.passed_over.is_empty())),
         }
@@ -101,18 +101,18 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Fou
         found.refused.push(not_begun(app, name(&item).to_owned(), why));
     }
     let (back, older) = once(back);
-    for Back { item, point } in older {
+    for RestoreCandidate { item, point } in older {
         app.screen.say(&human::plain(&format!(
             "the point of {} in vault {} is left out: another vault has a newer one of the same VM",
             name(&item),
             vault_of(&item)
         )));
-        let older = passed_over(&item, &point, Why::OlderThanInAnotherVault);
+        let older = passed_over(&item, &point, PointSkipReason::OlderThanInAnotherVault);
         found.left_out.passed_over.push(older);
     }
     found.wanted = back
         .into_iter()
-        .map(|back| Wanted {
+        .map(|back| PointToRestore {
             item: name(&back.item).to_owned(),
             point: back.point.id,
         })
@@ -157,8 +157,8 @@ fn vault_of(item: &Item) -> &str {
     item.spec.as_ref().map_or("", |spec| &spec.vault)
 }
 
-fn passed_over(item: &Item, point: &Point, why: Why) -> PassedOver {
-    PassedOver {
+fn passed_over(item: &Item, point: &Point, why: PointSkipReason) -> SkippedPoint {
+    SkippedPoint {
         item: name(item).to_owned(),
         vault: vault_of(item).to_owned(),
         point: point.id.clone(),
@@ -215,7 +215,11 @@ async fn last_hosts(cluster: &Cluster, vault: String, items: &[Item]) -> Result<
                 last.insert(item.to_owned(), worker.to_owned());
             }
         }
-        if sought.is_empty() { Go::Enough } else { Go::On }
+        if sought.is_empty() {
+            WalkControl::Enough
+        } else {
+            WalkControl::On
+        }
     });
     jobs.await?;
     Ok(last)
@@ -280,9 +284,9 @@ fn is_same_machine(one: &Item, other: &Item) -> bool {
 }
 
 /// Returns the points to restore and those to skip. A VM in several vaults gets only its newest point, because a duplicate VM is harmful.
-fn once(all: Vec<Back>) -> (Vec<Back>, Vec<Back>) {
-    let time = |back: &Back| back.point.time.parse::<Timestamp>().ok();
-    let is_newest = |(at, one): (usize, &Back)| {
+fn once(all: Vec<RestoreCandidate>) -> (Vec<RestoreCandidate>, Vec<RestoreCandidate>) {
+    let time = |back: &RestoreCandidate| back.point.time.parse::<Timestamp>().ok();
+    let is_newest = |(at, one): (usize, &RestoreCandidate)| {
         let mut others = all.iter().enumerate();
         !others.any(|(other_at, other)| {
             // On equal times, the first point wins.
@@ -300,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    fn back(vault: &str, name: &str, uuid: &str, time: &str) -> Back {
+    fn back(vault: &str, name: &str, uuid: &str, time: &str) -> RestoreCandidate {
         let machine = MachineSpec {
             uuid: uuid.to_owned(),
             ..MachineSpec::default()
@@ -316,7 +320,7 @@ mod tests {
             disks: Some(disk).filter(|_| uuid.is_empty()).into_iter().collect(),
             ..ItemSpec::default()
         };
-        Back {
+        RestoreCandidate {
             item: Item {
                 spec: Some(spec),
                 ..Item::default()

@@ -13,12 +13,12 @@ use super::plan;
 use crate::app::App;
 use crate::args::RestoreArgs;
 use crate::cluster::{Cluster, ClusterError};
-use crate::error::{CliError, Doing as _};
+use crate::disk_location::{HostScoped, parse_place};
+use crate::error::{CliError, ResultContext as _};
 use crate::hosts::settle_path;
 use crate::human;
 use crate::job::{Finished, finish};
 use crate::limit::own_rule;
-use crate::places::{Placed, parse_place};
 use crate::point::named_point;
 use crate::screen::Answer;
 use crate::shown::some;
@@ -75,9 +75,9 @@ async fn preview(app: &App, cluster: &Cluster, request: StartRestoreRequest) -> 
 pub(super) async fn planned(
     cluster: &Cluster,
     request: StartRestoreRequest,
-) -> Result<(plan::Of, RestorePlan), ClusterError> {
+) -> Result<(plan::PlanSubject, RestorePlan), ClusterError> {
     let point = cluster.get_point(&request.point).await?;
-    let of = plan::Of {
+    let of = plan::PlanSubject {
         time: human::in_zone(&point.time, &point.zone),
         point: point.id,
         item: point.item_name,
@@ -181,7 +181,7 @@ pub(super) async fn place(
     }
     let host = host.map(|(_, host)| host);
     let there = placed.there;
-    let (host, path) = settle_path(cluster, Placed { host, there }).await?;
+    let (host, path) = settle_path(cluster, HostScoped { host, there }).await?;
     Ok((host, path.to_str().ok_or_else(not_text)?.to_owned()))
 }
 

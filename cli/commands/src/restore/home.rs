@@ -9,20 +9,20 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::v1::NoteRestoreRequest;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{self, OpenVault};
 use tresor_worker::live::saved;
 use tresor_worker::progress::Progress;
-use tresor_worker::restore::{self, Damage, DisksRequest, Existing, Placed, RestoreOutcome, merge_gap};
+use tresor_worker::restore::{self, Damage, DisksRequest, Existing, PlacedDisk, RestoreOutcome, merge_gap};
 
 use super::{limits, plan};
 use crate::app::App;
 use crate::args::RestoreArgs;
-use crate::embedded::Place;
-use crate::error::{CliError, Doing as _};
+use crate::embedded::NodeDirectory;
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
@@ -134,12 +134,12 @@ async fn restore_disks(
     args: &RestoreArgs,
     vault: &OpenVault,
     manifest: &Manifest,
-    work: &[Placed<'_>],
+    work: &[PlacedDisk<'_>],
     cancel: CancellationToken,
 ) -> Result<Vec<DiskShown>, CliError> {
     let progress = Arc::new(Progress::default());
     let _watch = app.screen.watch(&manifest.item_name, Arc::clone(&progress));
-    let unfinished = Place::of(&app.settings.home.value).unfinished();
+    let unfinished = NodeDirectory::of(&app.settings.home.value).unfinished();
     let request = DisksRequest {
         point: manifest,
         disks: work,
@@ -148,7 +148,7 @@ async fn restore_disks(
         allow_damage: args.allow_damage,
         merge_gap: merge_gap(&vault.url),
         cores: app.settings.cores.value,
-        pace: Pace::new(Arc::clone(&app.disks), []),
+        pace: ThrottleChain::new(Arc::clone(&app.disks), []),
         progress,
         cancel,
     };
@@ -182,7 +182,7 @@ fn is_lost(error: &CliError) -> bool {
     }
 }
 
-fn disk_shown(work: &Placed<'_>, outcome: RestoreOutcome) -> DiskShown {
+fn disk_shown(work: &PlacedDisk<'_>, outcome: RestoreOutcome) -> DiskShown {
     let damage = outcome
         .damage
         .into_iter()
@@ -271,7 +271,7 @@ async fn preview(
     app: &App,
     vault: &OpenVault,
     manifest: &Manifest,
-    (work, to): (&[Placed<'_>], &Path),
+    (work, to): (&[PlacedDisk<'_>], &Path),
     existing: Existing,
 ) -> Result<Answer, CliError> {
     let planned = restore::outlook(&vault.reader, manifest, work, to, existing, merge_gap(&vault.url));
@@ -281,7 +281,7 @@ async fn preview(
             .extend(tresor_worker::live::losses(&vault.reader, manifest, (work, existing), false).await);
     }
     let planned = planned.doing(|| format!("could not plan the restore of {}", manifest.item_name));
-    let of = plan::Of {
+    let of = plan::PlanSubject {
         point: manifest.point.to_string(),
         item: manifest.item_name.clone(),
         time: human::in_zone(&manifest.time, &zone_of(app, manifest).await),

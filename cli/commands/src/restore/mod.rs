@@ -1,11 +1,11 @@
 //! `tresor restore`, by this process or by a worker.
 
 mod all_of;
-pub(crate) mod at_once;
 mod cluster;
 mod home;
 mod limits;
 mod plan;
+pub(crate) mod qemu_options;
 mod several;
 
 use crate::app::App;

@@ -47,7 +47,7 @@ pub(super) struct PreviewShown {
 }
 
 /// The point that a plan restores.
-pub(super) struct Of {
+pub(super) struct PlanSubject {
     pub(super) point: String,
     pub(super) item: String,
     /// The point's creation time, in the zone of its policy.
@@ -74,13 +74,13 @@ fn disk(disk: DiskPlan) -> DiskPreview {
     }
 }
 
-pub(super) fn answer(app: &App, of: Of, plan: RestorePlan) -> Answer {
+pub(super) fn answer(app: &App, of: PlanSubject, plan: RestorePlan) -> Answer {
     let shown = PreviewShown::new(of, plan);
     app.screen.answer(&shown, || shown.text())
 }
 
 impl PreviewShown {
-    pub(super) fn new(of: Of, plan: RestorePlan) -> Self {
+    pub(super) fn new(of: PlanSubject, plan: RestorePlan) -> Self {
         Self {
             time: of.time,
             starts_now: of.starts_now,

@@ -7,14 +7,14 @@ use serde::Serialize;
 use tresor_proto::v1::{Job, RestorePlan, StartRestoreRequest};
 use tresor_vocabulary::targets::{IMAGES, folder_name};
 
-use super::all_of::{self, LeftOut};
-use super::at_once::options;
+use super::all_of::{self, RestoreOmissions};
 use super::cluster::{common, machine_target, place, planned};
 use super::plan::{self, PreviewShown};
+use super::qemu_options::options;
 use crate::app::App;
 use crate::args::RestoreArgs;
 use crate::cluster::{Cluster, ClusterError};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::job::{JobShown, done, ends_with_command, give_up, has_ended, put_off_text, table};
@@ -28,33 +28,33 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Digits of a point id used to make a name unique.
 const POINT_DIGITS: usize = 8;
 
-pub(super) struct Wanted {
+pub(super) struct PointToRestore {
     pub(super) point: String,
     pub(super) item: String,
 }
 
 #[derive(Serialize)]
-pub(super) struct NotBegun {
+pub(super) struct RefusedRestore {
     item: String,
     why: String,
 }
 
 /// The points that the arguments select.
 #[derive(Default)]
-pub(super) struct Found {
-    pub(super) wanted: Vec<Wanted>,
+pub(super) struct RestoreSelection {
+    pub(super) wanted: Vec<PointToRestore>,
     /// Items that cannot be restored.
-    pub(super) refused: Vec<NotBegun>,
-    pub(super) left_out: LeftOut,
+    pub(super) refused: Vec<RefusedRestore>,
+    pub(super) left_out: RestoreOmissions,
 }
 
 #[derive(Serialize)]
 struct RestoresShown {
     jobs: Vec<JobShown>,
     /// Items for which no job could be started.
-    refused: Vec<NotBegun>,
+    refused: Vec<RefusedRestore>,
     #[serde(flatten)]
-    left_out: LeftOut,
+    left_out: RestoreOmissions,
 }
 
 pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
@@ -75,20 +75,20 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     let otherwise = args.machine.machine.as_ref().map(|_| IMAGES.to_owned());
     let (host, folder) = place(&cluster, args, of_machine, otherwise).await?;
     let common = common(app, args)?;
-    let Found {
+    let RestoreSelection {
         wanted,
         refused,
         left_out,
     } = match &args.all_of {
         Some(of) => Box::pin(all_of::find(app, &cluster, of)).await?,
-        None => Found {
+        None => RestoreSelection {
             wanted: named(app, &cluster, &args.points).await?,
-            ..Found::default()
+            ..RestoreSelection::default()
         },
     };
     let mut jobs = Vec::new();
     let mut taken = BTreeSet::new();
-    let request = |Wanted { point, item }: Wanted| {
+    let request = |PointToRestore { point, item }: PointToRestore| {
         let name = name_apart(&mut taken, &point, &item);
         let request = StartRestoreRequest {
             point,
@@ -139,20 +139,20 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
 }
 
 /// Prints why an item is not restored, and returns that for the output.
-pub(super) fn not_begun(app: &App, item: String, why: String) -> NotBegun {
+pub(super) fn not_begun(app: &App, item: String, why: String) -> RefusedRestore {
     let (shown, why_shown) = (human::plain(&item), human::plain(&why));
     app.screen
         .say(&format!("error: could not restore {shown}: {why_shown}"));
-    NotBegun { item, why }
+    RefusedRestore { item, why }
 }
 
 #[derive(Serialize)]
 struct PlansShown {
     dry_run: bool,
     plans: Vec<PreviewShown>,
-    refused: Vec<NotBegun>,
+    refused: Vec<RefusedRestore>,
     #[serde(flatten)]
-    left_out: LeftOut,
+    left_out: RestoreOmissions,
     /// Set if each restore fits into the free space alone, but not all together.
     warning: Option<String>,
 }
@@ -161,7 +161,7 @@ async fn preview(
     app: &App,
     cluster: &Cluster,
     requests: Vec<(String, StartRestoreRequest)>,
-    (mut refused, left_out): (Vec<NotBegun>, LeftOut),
+    (mut refused, left_out): (Vec<RefusedRestore>, RestoreOmissions),
 ) -> Result<Answer, CliError> {
     let mut plans = Vec::new();
     for (item, request) in requests {
@@ -191,7 +191,7 @@ async fn preview(
 }
 
 /// Warns if the restores together need more than the target's free space. Each plan checks only its own disks.
-fn lacks_room(plans: &[(plan::Of, RestorePlan)]) -> Option<String> {
+fn lacks_room(plans: &[(plan::PlanSubject, RestorePlan)]) -> Option<String> {
     let disks = plans.iter().flat_map(|(_, plan)| &plan.disks);
     let free = disks.clone().filter_map(|disk| disk.bytes_free).min()?;
     let needed: u64 = disks.map(|disk| disk.bytes_needed).sum();
@@ -213,14 +213,14 @@ fn name_apart(taken: &mut BTreeSet<String>, point: &str, item: &str) -> String {
 }
 
 /// Resolves the points that the user named, without duplicates.
-async fn named(app: &App, cluster: &Cluster, points: &[String]) -> Result<Vec<Wanted>, CliError> {
-    let mut wanted: Vec<Wanted> = Vec::new();
+async fn named(app: &App, cluster: &Cluster, points: &[String]) -> Result<Vec<PointToRestore>, CliError> {
+    let mut wanted: Vec<PointToRestore> = Vec::new();
     for text in points {
         let name = named_point(app, cluster, text).await?;
         let point = cluster.get_point(&name).await;
         let point = point.doing(|| format!("could not find {}", human::plain(text)))?;
         if wanted.iter().all(|other| other.point != point.id) {
-            wanted.push(Wanted {
+            wanted.push(PointToRestore {
                 point: point.id,
                 item: point.item_name,
             });
@@ -256,7 +256,7 @@ async fn wait(app: &App, cluster: &Cluster, mut jobs: Vec<Job>) -> Result<Vec<Jo
 
 /// The notices already printed for a job.
 #[derive(Default)]
-struct Heard {
+struct PrintedNotices {
     /// Number of failed attempts reported.
     attempts: usize,
     /// Whether the QEMU options for its VM were printed.
@@ -268,7 +268,7 @@ async fn look(
     app: &App,
     cluster: &Cluster,
     jobs: &mut [Job],
-    heard: &mut BTreeMap<u64, Heard>,
+    heard: &mut BTreeMap<u64, PrintedNotices>,
 ) -> Result<(), CliError> {
     for job in jobs.iter_mut().filter(|job| !has_ended(job)) {
         *job = cluster.get_job(job.id).await?;

@@ -13,22 +13,22 @@ use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{MachineId, hex};
 
+use super::disk_identity::{DiskPaths, refuse_others};
 use super::home::keep_until;
-use super::same::{DiskPaths, refuse_others};
 use crate::app::App;
 use crate::args::BackupArgs;
 use crate::cluster::{Cluster, ClusterError};
 use crate::config::Origin;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::metrics::{self, BackupRun};
 use crate::screen::Answer;
+use crate::verb::disk_location::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::disks::item_name;
 use crate::verb::hosts::settle_disks;
 use crate::verb::job::{Finished, finish, wait};
 use crate::verb::limit::own_rule;
 use crate::verb::machine;
-use crate::verb::places::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::shown::{how_read, some};
 use crate::verb::vault::{has_other_main, make_ready};
 

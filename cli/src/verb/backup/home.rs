@@ -8,8 +8,8 @@ use crate::args::BackupArgs;
 use crate::config::Origin;
 use crate::error::CliError;
 use crate::human;
+use crate::verb::disk_location::parse_placed_disks;
 use crate::verb::disks::{item_name, why_no_disk};
-use crate::verb::places::parse_placed_disks;
 
 /// Rejects a named vault that this home does not have. Only `main` is created automatically.
 fn check_vault(app: &App) -> Result<(), CliError> {

@@ -1,8 +1,8 @@
 //! `tresor backup`. A worker runs the backup, either in a cluster or in the standalone node.
 
 mod cluster;
+mod disk_identity;
 mod home;
-mod same;
 
 pub(crate) use cluster::leave_metrics;
 pub(super) use home::check;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tresor_proto::v1::{self, CreateVaultRequest, ListJobsRequest, PassphraseSlot};
 use tresor_storage::chunk::Profile;
-use tresor_storage::keys::{Key, KeyFile, PassphraseCost, Stretched, Unlock};
+use tresor_storage::keys::{Key, KeyFile, PassphraseCost, StretchedPassphrase, Unlock};
 use tresor_storage::vault::naming::check_vault_name;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::lock::Lock;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use super::vaults::{JOBS_MAX, list, request, save_claim, when_free};
 use crate::app::App;
 use crate::cluster::{Cluster, ClusterError};
-use crate::embedded::{Seat, ToLend};
+use crate::embedded::{KeyLoan, NodeHandle};
 use crate::error::CliError;
 use crate::verb::{has_ended, wait, wait_done};
 
@@ -30,12 +30,12 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const FORGETS_MAX: u32 = 3;
 
 /// A vault that this command adds to the home. No other command adds one meanwhile.
-pub(crate) struct Adding<'a> {
+pub(crate) struct VaultAddition<'a> {
     app: &'a App,
     home: &'a Home,
     name: &'a str,
     node: Cluster,
-    seat: Arc<Seat>,
+    seat: Arc<NodeHandle>,
     lock: Lock,
     /// The vaults that interrupted commands had begun to add.
     left: Vec<String>,
@@ -48,7 +48,7 @@ pub(crate) struct NewVault {
     pub(crate) passphrase: Option<Zeroizing<String>>,
 }
 
-impl<'a> Adding<'a> {
+impl<'a> VaultAddition<'a> {
     /// Begins to add the vault `name`, whose store is at `url`.
     pub(crate) async fn begin(app: &'a App, home: &'a Home, name: &'a str, url: &str) -> Result<Self, CliError> {
         check_vault_name(name)?;
@@ -119,17 +119,17 @@ impl<'a> Adding<'a> {
             ..Default::default()
         };
         if let Some(passphrase) = new.passphrase {
-            let stretching = spawn_blocking(move || Stretched::new(&passphrase, PassphraseCost::default()));
-            let Stretched { key, salt, cost } = stretching.await.map_err(|_| CliError::Interrupted)??;
+            let stretching = spawn_blocking(move || StretchedPassphrase::new(&passphrase, PassphraseCost::default()));
+            let StretchedPassphrase { key, salt, cost } = stretching.await.map_err(|_| CliError::Interrupted)??;
             let slot = PassphraseSlot {
                 salt: salt.to_vec().into(),
                 memory_kib: cost.memory_kib,
                 passes: cost.passes,
                 lanes: cost.lanes,
             };
-            let key = ToLend {
+            let key = KeyLoan {
                 passphrase: Some(slot),
-                ..ToLend::new(id, key)
+                ..KeyLoan::new(id, key)
             };
             self.seat.lend(&self.node, key).await?;
             request.lent = id.0.to_vec().into();
@@ -170,7 +170,7 @@ impl<'a> Adding<'a> {
             _ if home.has_key(id) => {}
             Unlock::File(key) => KeyFile::create(&home.key_path(id), id, key)?,
             _ => {
-                let key = ToLend::new(id, open.keys.secret().clone());
+                let key = KeyLoan::new(id, open.keys.secret().clone());
                 self.seat.lend(&self.node, key).await?;
             }
         }

@@ -17,12 +17,12 @@ use tresor_worker::home::Home;
 
 use crate::app::App;
 use crate::args::Verb;
-use crate::args::needs::{Founds, Needs, Vaults, Wants, Without};
+use crate::args::needs::{Needs, NodeCreation, NodeFallback, NodeRequirement, VaultScope};
 use crate::config::address::Target;
-use crate::embedded::{Access, Found, Host, MADE, Place, Seat, Serving, failed, find, found};
+use crate::embedded::{Access, Host, MADE, NodeDirectory, NodeHandle, NodeOptions, NodeOwner, failed, find, found};
 use crate::error::CliError;
 
-pub(super) use adding::{Adding, NewVault};
+pub(super) use adding::{NewVault, VaultAddition};
 pub(super) use moved::take_over;
 use vaults::lend;
 pub(super) use vaults::{DELETING, adopt, adopt_all, follow_stores, keep_adopting, lend_anew, put_catalogues};
@@ -36,16 +36,16 @@ const PATIENCE_TO_READ: Duration = Duration::from_secs(3);
 /// targets another cluster or only reads a vault with its own key.
 pub(super) async fn enter(app: &App, verb: &Verb) -> Result<(), CliError> {
     let row = verb.needs();
-    if row.wants == Wants::Nothing
+    if row.wants == NodeRequirement::Nothing
         || app.settings.cluster.value != Target::None
-        || app.store().is_some() && row.vaults != Vaults::Given
+        || app.store().is_some() && row.vaults != VaultScope::Given
     {
         return Ok(());
     }
-    let place = Place::of(&app.settings.home.value);
+    let place = NodeDirectory::of(&app.settings.home.value);
     let is_made = place.coordinator().is_made();
     let is_made = is_made.map_err(|error| failed("could not open the node of this home", error))?;
-    if !is_made && row.founds == Founds::No {
+    if !is_made && row.founds == NodeCreation::No {
         return Ok(());
     }
     // Check this before the command makes anything.
@@ -53,7 +53,7 @@ pub(super) async fn enter(app: &App, verb: &Verb) -> Result<(), CliError> {
     if reads_directly(app, row)? {
         return Ok(());
     }
-    let only_reads = row.without == Without::Reads;
+    let only_reads = row.without == NodeFallback::Reads;
     if is_made {
         match place.check() {
             Err(error) if only_reads => {
@@ -80,25 +80,25 @@ fn without_node(app: &App, error: &CliError) {
     ));
 }
 
-async fn become_or_find(app: &App, row: Needs<'_>, place: &Place, is_made: bool) -> Result<(), CliError> {
+async fn become_or_find(app: &App, row: Needs<'_>, place: &NodeDirectory, is_made: bool) -> Result<(), CliError> {
     let patience = match row.without {
-        Without::Reads => PATIENCE_TO_READ,
-        Without::Fails => PATIENCE,
+        NodeFallback::Reads => PATIENCE_TO_READ,
+        NodeFallback::Fails => PATIENCE,
     };
-    let works = row.wants == Wants::Worker;
+    let works = row.wants == NodeRequirement::Worker;
     // If this process starts to run the node later, another command may be waiting for a vault.
-    let may_work = works || row.founds != Founds::No;
-    let seat = |access| Seat::new(&app.settings, &app.screen, place, row.name, may_work, access);
+    let may_work = works || row.founds != NodeCreation::No;
+    let seat = |access| NodeHandle::new(&app.settings, &app.screen, place, row.name, may_work, access);
     let is_new = match find(place, row.name, patience).await? {
-        Found::Guest { is_brief } => {
+        NodeOwner::Guest { is_brief } => {
             let socket = place.socket();
             app.enter(seat(Access::Guest { socket, is_brief }));
             false
         }
-        Found::Host(lock) => {
+        NodeOwner::Host(lock) => {
             let is_new = !is_made && found(place).await?;
             place.check()?;
-            let serving = Serving::once(is_new || works);
+            let serving = NodeOptions::once(is_new || works);
             let nothing = BTreeSet::new();
             let host = Box::pin(Host::start(&app.settings, place, lock, serving, &nothing)).await?;
             app.enter(seat(host.access()).with(host));
@@ -122,15 +122,15 @@ async fn become_or_find(app: &App, row: Needs<'_>, place: &Place, is_made: bool)
 async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliError> {
     let (home, node) = (app.home("node")?, app.node_of_home());
     let node = node.expect("it was entered before");
-    let is_for_node = is_new && row.founds == Founds::Needed;
+    let is_for_node = is_new && row.founds == NodeCreation::Needed;
     if is_for_node {
         app.screen.note(MADE);
     }
     // A protected item needs a vault. Its disks need a host, which the node knows once its worker has taken over a vault.
-    if (is_for_node || row.vaults == Vaults::Meant) && home.vaults()?.is_empty() {
+    if (is_for_node || row.vaults == VaultScope::Meant) && home.vaults()?.is_empty() {
         Box::pin(super::first_vault(app, &home)).await?;
     }
-    if is_new && matches!(row.vaults, Vaults::Unnamed | Vaults::There(_)) {
+    if is_new && matches!(row.vaults, VaultScope::Unnamed | VaultScope::There(_)) {
         // The point or store may be in any vault.
         Box::pin(adopt_all(app, &home, &node)).await?;
     }
@@ -139,23 +139,25 @@ async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliErro
         vaults::settle_key(app, &home, &entry).await;
     }
     match (row.vaults, meant) {
-        (Vaults::There(_), meant) if row.founds == Founds::No => {
+        (VaultScope::There(_), meant) if row.founds == NodeCreation::No => {
             return vaults::is_to_be_asked(app, &home, &node, meant).await;
         }
         (_, Some(name)) => {
             Box::pin(adopt(app, &home, &node, &name)).await?;
             Box::pin(lend(app, &home, &node, &name)).await?;
-            if row.wants == Wants::Worker {
+            if row.wants == NodeRequirement::Worker {
                 Box::pin(vaults::check_key(app, &home, &name)).await?;
             }
-            if row.founds == Founds::Needed && !home.has_key(home.vault(&name)?.id) {
+            if row.founds == NodeCreation::Needed && !home.has_key(home.vault(&name)?.id) {
                 app.screen.note(&format!(
                     "only a passphrase opens vault {name}, so its schedules run only while `tresor node start --passphrase-file FILE` runs"
                 ));
             }
         }
         // The job may belong to any vault.
-        (Vaults::Unnamed, None) if row.wants == Wants::Worker => vaults::lend_all(app, &home, &node).await?,
+        (VaultScope::Unnamed, None) if row.wants == NodeRequirement::Worker => {
+            vaults::lend_all(app, &home, &node).await?;
+        }
         (_, None) => {}
     }
     Ok(true)
@@ -163,15 +165,15 @@ async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliErro
 
 fn meant_vault(app: &App, home: &Home, row: Needs<'_>) -> Result<Option<String>, CliError> {
     match row.vaults {
-        Vaults::There(given) => app.chosen_vault(home, given),
-        Vaults::Meant => app.chosen_vault(home, None),
-        Vaults::Unnamed | Vaults::All | Vaults::Given => Ok(None),
+        VaultScope::There(given) => app.chosen_vault(home, given),
+        VaultScope::Meant => app.chosen_vault(home, None),
+        VaultScope::Unnamed | VaultScope::All | VaultScope::Given => Ok(None),
     }
 }
 
 /// Whether the verb can skip the node: the vault does not exist, or the verb only reads it with a key that the node lacks.
 fn reads_directly(app: &App, row: Needs<'_>) -> Result<bool, CliError> {
-    if !matches!(row.vaults, Vaults::All | Vaults::There(_)) {
+    if !matches!(row.vaults, VaultScope::All | VaultScope::There(_)) {
         return Ok(false);
     }
     if !app.settings.home.value.exists() {
@@ -182,10 +184,10 @@ fn reads_directly(app: &App, row: Needs<'_>) -> Result<bool, CliError> {
     if vaults.is_empty() {
         return Ok(true);
     }
-    if row.vaults == Vaults::All {
+    if row.vaults == VaultScope::All {
         return Ok(false);
     }
-    let only_reads = row.founds == Founds::No;
+    let only_reads = row.founds == NodeCreation::No;
     let is_away = meant_vault(app, &home, row)?.is_some_and(|meant| {
         let entry = vaults.iter().find(|entry| entry.name == meant);
         entry.is_none_or(|entry| only_reads && !home.has_key(entry.id))

@@ -18,8 +18,8 @@ use tresor_worker::home::{self, Home, Stores as _, VaultEntry};
 use super::vaults::has_moved;
 use super::{adopt, adopt_all, lend};
 use crate::app::App;
-use crate::embedded::{Host, Place, Seat, Serving, become_node};
-use crate::error::{CliError, Doing as _};
+use crate::embedded::{Host, NodeDirectory, NodeHandle, NodeOptions, become_node};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::verb::wait_done;
 
@@ -28,10 +28,10 @@ const VERB: &str = "node take-over";
 
 /// Binds the node to the home's current location, and returns the vaults that it claimed again.
 /// Fails if any vault cannot be claimed now, because a copy of the home could keep writing to it.
-pub(crate) async fn take_over(app: &App, home: &Home, place: &Place) -> Result<Vec<String>, CliError> {
+pub(crate) async fn take_over(app: &App, home: &Home, place: &NodeDirectory) -> Result<Vec<String>, CliError> {
     let lock = become_node(place, &app.screen).await?;
     // The node must start nothing by itself before all vaults are claimed.
-    let serving = Serving::once(true);
+    let serving = NodeOptions::once(true);
     let host = Box::pin(Host::start(&app.settings, place, lock, serving, &BTreeSet::new())).await?;
     let doing = |name: &str| format!("could not claim vault {} again", human::plain(name));
     let mut claimed = Vec::new();
@@ -42,7 +42,7 @@ pub(crate) async fn take_over(app: &App, home: &Home, place: &Place) -> Result<V
         let job = claiming.doing(|| doing(&entry.name))?;
         claimed.extend(job.map(|job| (entry.name, job)));
     }
-    let seat = Seat::new(&app.settings, &app.screen, place, VERB, true, host.access());
+    let seat = NodeHandle::new(&app.settings, &app.screen, place, VERB, true, host.access());
     app.enter(seat.with(host));
     let cluster = app.node_of_home().expect("it was entered just now");
     for (name, job) in &claimed {

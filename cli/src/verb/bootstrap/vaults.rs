@@ -18,12 +18,12 @@ use tresor_storage::vault::claim;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
-use tresor_worker::home::{self, Home, Place, Stores as _, VaultEntry};
+use tresor_worker::home::{self, Home, Stores as _, VaultEntry, VaultSelector};
 
 use crate::app::App;
 use crate::cluster::{Cluster, ClusterError};
-use crate::embedded::ToLend;
-use crate::error::{CliError, Doing as _};
+use crate::embedded::KeyLoan;
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::verb::{has_ended, wait_done};
 
@@ -69,12 +69,12 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
     if has_it {
         return Ok(());
     }
-    let opening = home::open_for_reading(Some(home), Place::Named(&entry.name), &app.secrets, &app.stores);
+    let opening = home::open_for_reading(Some(home), VaultSelector::Named(&entry.name), &app.secrets, &app.stores);
     let vault = Box::pin(opening)
         .await
         .doing(|| format!("could not open vault {}", human::plain(name)))?;
     vault.vault.cutter()?;
-    seat.lend(cluster, ToLend::new(entry.id, vault.keys.secret().clone()))
+    seat.lend(cluster, KeyLoan::new(entry.id, vault.keys.secret().clone()))
         .await
 }
 
@@ -84,9 +84,9 @@ pub(crate) async fn lend_anew(app: &App, vault: VaultId, old: &Key, new: &Key) {
     let (Some(seat), Some(cluster)) = (app.seat(), app.node_of_home()) else {
         return;
     };
-    let key = ToLend {
+    let key = KeyLoan {
         replaces: Some(old.clone()),
-        ..ToLend::new(vault, new.clone())
+        ..KeyLoan::new(vault, new.clone())
     };
     match seat.lend(&cluster, key).await {
         Ok(()) if app.is_node_brief() => {}

@@ -15,7 +15,7 @@ use tresor_vocabulary::durable;
 use crate::app::App;
 use crate::args::ClusterBackupArgs;
 use crate::cluster::{Cluster, ClusterError, Refusal};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 

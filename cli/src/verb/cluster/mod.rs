@@ -11,7 +11,7 @@ use tresor_proto::v1::{ConfirmClockRequest, ConfirmKeyCopyRequest, ListCoordinat
 use crate::app::App;
 use crate::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::screen::Answer;
 use crate::verb::coordinator::{self, CoordinatorShown};
 

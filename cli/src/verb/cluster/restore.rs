@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use tresor_coordinator::process::{
-    Folder, Inventory, Refounding, Remains, RemainsError, key_of_vault, load_cluster_key, refound,
+    Folder, RecoverySettings, SalvageError, SalvageSummary, SalvagedState, key_of_vault, load_cluster_key, refound,
 };
 use tresor_storage::keys::{Key, KeyError, KeyFile, Unlock};
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
-use tresor_worker::home::{self, Place, UnlockSource, host_name};
+use tresor_worker::home::{self, UnlockSource, VaultSelector, host_name};
 use zeroize::Zeroizing;
 
 use crate::app::App;
 use crate::args::{ClusterRecoverArgs, ClusterRestoreArgs, ClusterVaultKeyArgs, RefoundArgs};
 use crate::confirm::confirm;
 use crate::embedded::failed;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 
@@ -68,7 +68,7 @@ pub(super) async fn restore(app: &App, args: ClusterRestoreArgs) -> Result<Answe
     let remains = match args.file {
         Some(file) => {
             let key = args.cluster_key;
-            waiting(RESTORING, move || Remains::of_backup(&file, &key)).await?
+            waiting(RESTORING, move || SalvagedState::of_backup(&file, &key)).await?
         }
         None => from_stores(app, &args.from_store, &args.vault_key, &args.cluster_key).await?,
     };
@@ -100,12 +100,12 @@ pub(super) async fn recover(app: &App, args: ClusterRecoverArgs) -> Result<Answe
         ));
     }
     let folder = Folder::new(&args.folder);
-    let remains = waiting(RECOVERING, move || Remains::of_folder(&folder)).await?;
+    let remains = waiting(RECOVERING, move || SalvagedState::of_folder(&folder)).await?;
     app.screen.note(&told(&remains.inventory()));
     begin_again(app, RECOVERING, remains, args.refound).await
 }
 
-fn told(inventory: &Inventory) -> String {
+fn told(inventory: &SalvageSummary) -> String {
     format!(
         "{}: vaults {}; policies {}, items {}, points {}",
         human::plain(&inventory.from),
@@ -121,11 +121,16 @@ fn data_of(app: &App, args: &RefoundArgs) -> PathBuf {
     args.data.clone().unwrap_or_else(default)
 }
 
-async fn begin_again(app: &App, doing: &'static str, remains: Remains, args: RefoundArgs) -> Result<Answer, CliError> {
+async fn begin_again(
+    app: &App,
+    doing: &'static str,
+    remains: SalvagedState,
+    args: RefoundArgs,
+) -> Result<Answer, CliError> {
     let data = data_of(app, &args);
     let inventory = remains.inventory();
     let name = args.coordinator.unwrap_or_else(host_name);
-    let refounding = Refounding {
+    let refounding = RecoverySettings {
         cluster: args.name,
         name: name.clone(),
         address: args.address.clone(),
@@ -203,7 +208,7 @@ async fn from_stores(
     urls: &[String],
     key_files: &[PathBuf],
     cluster_key: &Path,
-) -> Result<Remains, CliError> {
+) -> Result<SalvagedState, CliError> {
     let mut files = Vec::with_capacity(key_files.len());
     for path in key_files {
         files.push(KeyFile::load(path, None)?);
@@ -213,14 +218,14 @@ async fn from_stores(
     let mut catalogues = Vec::with_capacity(urls.len());
     for url in urls {
         let doing = || format!("could not read what the cluster left in {}", human::url(url));
-        let opening = home::open_for_reading(None, Place::Url(url), &source, &app.stores);
+        let opening = home::open_for_reading(None, VaultSelector::Url(url), &source, &app.stores);
         let vault = Box::pin(opening).await.doing(doing)?;
         match read_newest_of_coordinators(&vault.vault).await.doing(doing)? {
             Some((_, state)) => catalogues.push(state),
-            None => return Err(failed(RESTORING, RemainsError::NoCatalogue)).doing(doing),
+            None => return Err(failed(RESTORING, SalvageError::NoCatalogue)).doing(doing),
         }
     }
-    waiting(RESTORING, move || Remains::of_catalogues(&catalogues, key)).await
+    waiting(RESTORING, move || SalvagedState::of_catalogues(&catalogues, key)).await
 }
 
 pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<Answer, CliError> {
@@ -231,7 +236,7 @@ pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<A
         cluster_key: &args.cluster_key,
         files: Vec::new(),
     };
-    let opening = home::open_for_reading(None, Place::Url(url), &source, &app.stores);
+    let opening = home::open_for_reading(None, VaultSelector::Url(url), &source, &app.stores);
     // Make sure that the key opens the vault before writing anything.
     let vault = Box::pin(opening)
         .await
@@ -260,7 +265,7 @@ mod tests {
 
     #[test]
     fn what_is_left_is_told_without_control_characters_and_with_what_is_not_in_it() {
-        let inventory = Inventory {
+        let inventory = SalvageSummary {
             name: String::from("test"),
             from: String::from("catalogues of 1 vaults of cluster te\u{1b}[2Jst"),
             time: Time(0),
@@ -273,7 +278,7 @@ mod tests {
         let whole = told(&inventory);
         assert!(!whole.contains('\u{1b}') && whole.contains("points 1 003"), "{whole}");
         assert!(!whole.contains(CUT), "{whole}");
-        let cut = told(&Inventory {
+        let cut = told(&SalvageSummary {
             is_whole: false,
             ..inventory
         });

@@ -4,7 +4,7 @@ use serde::Serialize;
 use tresor_proto::v1::{GetStatusRequest, StatusReport, WhoAmIRequest, WhoAmIResponse};
 
 use crate::app::App;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use crate::verb::coordinator::{self, CoordinatorShown};

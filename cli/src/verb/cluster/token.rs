@@ -8,7 +8,7 @@ use tresor_proto::v1::{self, CreateApiTokenRequest, CreateJoinTokenRequest, List
 
 use crate::app::App;
 use crate::args::{ApiTokenCreateArgs, JoinTokenCreateArgs};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::shown::some;

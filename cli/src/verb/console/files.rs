@@ -11,11 +11,11 @@ use tresor_proto::v1::{ErrorInfo, FilesAccess, NoteRestoreRequest};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, random_bytes};
-use tresor_worker::guest_files::{FilesHere, Notes, Seen, image};
+use tresor_worker::guest_files::{AccessAudit, FileAccess, InProcessFiles, image};
 
 use crate::app::App;
 use crate::cluster::{Cluster, HomeNode as _};
-use crate::embedded::Seat;
+use crate::embedded::NodeHandle;
 use crate::error::CliError;
 use crate::hint::hint;
 
@@ -23,24 +23,26 @@ use crate::hint::hint;
 const WAITING_MAX: usize = 16;
 
 /// A request to open a point, with its reply channel.
-type Wish = (PointId, oneshot::Sender<Result<FilesAccess, Status>>);
+type OpenPointRequest = (PointId, oneshot::Sender<Result<FilesAccess, Status>>);
 
 /// The points that this process has opened.
 pub(super) struct HomeFiles {
-    here: FilesHere,
-    wishes: mpsc::Sender<Wish>,
+    here: InProcessFiles,
+    wishes: mpsc::Sender<OpenPointRequest>,
     /// Taken by [`Self::serve`].
-    waiting: Mutex<mpsc::Receiver<Wish>>,
+    waiting: Mutex<mpsc::Receiver<OpenPointRequest>>,
 }
 
 /// The audit trail of the home.
-struct Trail(Arc<Seat>);
+struct Trail(Arc<NodeHandle>);
 
 #[async_trait]
-impl Notes for Trail {
-    async fn note(&self, point: PointId, _: &str, seen: Seen) -> Result<(), (Kind, String)> {
+impl AccessAudit for Trail {
+    async fn note(&self, point: PointId, _: &str, seen: FileAccess) -> Result<(), (Kind, String)> {
         // As in `tresor files`, listing names is not a restore and is not audited.
-        let Seen::Contents(path) = seen else { return Ok(()) };
+        let FileAccess::Contents(path) = seen else {
+            return Ok(());
+        };
         let request = NoteRestoreRequest {
             idempotency_key: random_bytes::<16>().to_vec().into(),
             point: point.to_string(),
@@ -63,10 +65,10 @@ fn refused(error: &CliError) -> Status {
 }
 
 impl HomeFiles {
-    pub(super) fn new(seat: &Arc<Seat>) -> Self {
+    pub(super) fn new(seat: &Arc<NodeHandle>) -> Self {
         let (wishes, waiting) = mpsc::channel(WAITING_MAX);
         Self {
-            here: FilesHere::new(Arc::new(Trail(Arc::clone(seat)))),
+            here: InProcessFiles::new(Arc::new(Trail(Arc::clone(seat)))),
             wishes,
             waiting: Mutex::new(waiting),
         }

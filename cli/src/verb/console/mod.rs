@@ -26,7 +26,7 @@ use crate::app::App;
 use crate::args::ConsoleArgs;
 use crate::cluster::{Cluster, HomeNode as _, meet};
 use crate::config::address::{Target, list};
-use crate::embedded::{Access, Seat, failed};
+use crate::embedded::{Access, NodeHandle, failed};
 use crate::error::CliError;
 use crate::screen::Answer;
 use files::HomeFiles;
@@ -42,16 +42,16 @@ struct ConsoleShown {
 }
 
 /// The upstream connection that all console users share.
-struct Line {
+struct ConsoleUpstream {
     cluster: Cluster,
     /// In standalone mode: the handle to the node, and the reader for its points' files.
-    home: Option<(Arc<Seat>, HomeFiles)>,
+    home: Option<(Arc<NodeHandle>, HomeFiles)>,
     /// Notified when a request gets no response from that node.
     lost: Notify,
 }
 
 #[async_trait]
-impl Upstream for Line {
+impl Upstream for ConsoleUpstream {
     fn channel(&self) -> Channel {
         self.cluster.line()
     }
@@ -77,7 +77,7 @@ impl Upstream for Line {
     }
 }
 
-impl Line {
+impl ConsoleUpstream {
     /// Finds the process that runs the node now. Hands the node over to a waiting `tresor node start`.
     async fn settle(&self, is_lost: bool) {
         let Some((seat, files)) = &self.home else { return };
@@ -168,7 +168,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
     };
 
     let seat = app.seat().filter(|_| cluster.is_of_home());
-    let line = Arc::new(Line {
+    let line = Arc::new(ConsoleUpstream {
         cluster,
         home: seat.map(|seat| {
             let files = HomeFiles::new(&seat);

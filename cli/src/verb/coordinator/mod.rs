@@ -7,7 +7,7 @@ use tresor_proto::v1::{self, ListCoordinatorsRequest};
 use crate::app::App;
 use crate::args::{CoordinatorNameArgs, CoordinatorVerb};
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::worker::clock;

@@ -58,7 +58,7 @@ pub(crate) async fn run(app: &App, args: CoordinatorStartArgs) -> Result<Answer,
         timing: timing(),
     };
     let screen = app.screen.clone();
-    let ready = move |bound: &tresor_coordinator::process::Bound, _: &tresor_coordinator::node::Handle| {
+    let ready = move |bound: &tresor_coordinator::process::BoundAddresses, _: &tresor_coordinator::node::Handle| {
         let at = bound.listen.map(|address| address.to_string()).unwrap_or_default();
         let http = bound.http.map(|address| address.to_string()).unwrap_or_default();
         screen.note(&format!(

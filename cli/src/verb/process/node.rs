@@ -8,7 +8,7 @@ use tresor_coordinator::node::driver::Upkeep;
 use super::failed;
 use crate::app::App;
 use crate::args::NodeStartArgs;
-use crate::embedded::{Host, MADE, Place, Seat, Serving, become_node, found};
+use crate::embedded::{Host, MADE, NodeDirectory, NodeHandle, NodeOptions, become_node, found};
 use crate::error::CliError;
 use crate::human;
 use crate::screen::Answer;
@@ -16,7 +16,7 @@ use crate::verb::bootstrap;
 
 pub(crate) async fn take_over(app: &App) -> Result<Answer, CliError> {
     let home = app.home("node take-over")?;
-    let place = Place::of(home.root());
+    let place = NodeDirectory::of(home.root());
     let is_made = place.coordinator().is_made();
     if !is_made.map_err(|error| failed("could not open the node of this home", error))? {
         return Err(CliError::usage_hint(
@@ -44,7 +44,7 @@ pub(crate) async fn take_over(app: &App) -> Result<Answer, CliError> {
 
 pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliError> {
     let home = app.home("node start")?;
-    let place = Place::of(home.root());
+    let place = NodeDirectory::of(home.root());
     let (_signals, cancel) = app.signals()?;
     let lock = tokio::select! {
         lock = become_node(&place, &app.screen) => lock?,
@@ -54,14 +54,14 @@ pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliErr
         app.screen.note(MADE);
     }
     place.check()?;
-    let serving = Serving {
+    let serving = NodeOptions {
         upkeep: Upkeep::All,
         works: true,
         http: args.http,
         item_metrics: args.item_metrics,
     };
     let mut host = Box::pin(Host::start(&app.settings, &place, lock, serving, &BTreeSet::new())).await?;
-    let seat = Seat::new(&app.settings, &app.screen, &place, "node start", true, host.access());
+    let seat = NodeHandle::new(&app.settings, &app.screen, &place, "node start", true, host.access());
     app.enter(seat);
     let cluster = app.need_cluster("node start")?;
     // The node retries vaults whose stores are offline, and serves the others meanwhile.

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tresor_coordinator::rpc::http::{self, Watched};
+use tresor_coordinator::rpc::http::{self, Monitored};
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::home::host_name;
 use tresor_worker::limits::permits_within;
@@ -24,9 +24,9 @@ use crate::error::CliError;
 use crate::screen::Answer;
 
 /// Exposes the worker's metrics and health checks.
-struct Watching(Arc<Metrics>);
+struct WorkerHealthSource(Arc<Metrics>);
 
-impl Watched for Watching {
+impl Monitored for WorkerHealthSource {
     fn is_alive(&self) -> Result<(), String> {
         self.0.is_alive()
     }
@@ -61,7 +61,7 @@ async fn listen_for_metrics(address: Option<&str>) -> Result<TcpListener, CliErr
 async fn watched(listener: Option<TcpListener>, metrics: Arc<Metrics>, stop: CancellationToken) {
     let Some(listener) = listener else { return };
     // A scraper's open connection must not delay shutdown.
-    let served = http::serve(listener, Arc::new(Watching(metrics)), stop.clone(), stop);
+    let served = http::serve(listener, Arc::new(WorkerHealthSource(metrics)), stop.clone(), stop);
     if let Err(error) = served.await {
         tracing::error!(%error, "the metrics page has stopped");
     }

@@ -5,7 +5,7 @@ use tresor_proto::v1::{self, GetStatusRequest};
 
 use crate::app::App;
 use crate::cluster::Cluster;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human::{self, Table};
 use crate::screen::Answer;
@@ -163,13 +163,13 @@ fn text(shown: &StatusShown, now: jiff::Timestamp) -> String {
 }
 
 /// An item with all its problems. Each problem has its own list, but the text names the item only once.
-struct Trouble<'n> {
+struct ItemProblems<'n> {
     note: &'n NoteShown,
     states: Vec<String>,
     why: Vec<&'n str>,
 }
 
-impl<'n> Trouble<'n> {
+impl<'n> ItemProblems<'n> {
     fn of(note: &'n NoteShown) -> Self {
         Self {
             note,
@@ -182,7 +182,7 @@ impl<'n> Trouble<'n> {
 /// The items with problems, and the running and waiting jobs. `no_schedule` has the items without a schedule to show.
 pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jiff::Timestamp) -> String {
     let mut text = String::new();
-    let mut troubles: Vec<Trouble<'_>> = Vec::new();
+    let mut troubles: Vec<ItemProblems<'_>> = Vec::new();
     let mut more = String::new();
     for (state, notes) in [
         ("failing", &shown.failing[..]),
@@ -193,7 +193,7 @@ pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jif
         for note in notes.iter().take(ROWS_SHOWN) {
             let known = troubles.iter().position(|trouble| trouble.note.is_of_same(note));
             let at = known.unwrap_or_else(|| {
-                troubles.push(Trouble::of(note));
+                troubles.push(ItemProblems::of(note));
                 troubles.len() - 1
             });
             troubles[at].states.push(state.replace('-', " "));
@@ -206,7 +206,7 @@ pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jif
     }
     if !troubles.is_empty() {
         let mut table = Table::new(&["item", "vault", "is", ">newest", ""]);
-        for Trouble { note, states, why } in troubles {
+        for ItemProblems { note, states, why } in troubles {
             let newest = note.newest_time.as_deref().map(|time| human::ago(time, now));
             table.row([
                 note.item.clone(),

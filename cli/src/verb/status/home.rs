@@ -14,14 +14,14 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::shell;
 use tresor_worker::guest_files;
-use tresor_worker::home::{self, Home, HomeError, KnownPoint, Place, Points, Stores as _, VaultEntry};
+use tresor_worker::home::{self, Home, HomeError, KnownPoint, Points, Stores as _, VaultEntry, VaultSelector};
 use tresor_worker::unfinished::Entry;
 
 use super::cluster::{self, VerdictShown};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::embedded;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::vault::kit_advice;
@@ -125,7 +125,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         shown.vaults.push(vault);
         shown.warnings.extend(warnings);
     }
-    let unfinished = embedded::Place::of(home.root()).unfinished();
+    let unfinished = embedded::NodeDirectory::of(home.root()).unfinished();
     shown.warnings.extend(unfinished.all().iter().map(unfinished_text));
     if unusable > 0 && shown.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe") {
         shown.verdict = Some(VerdictShown {
@@ -188,7 +188,7 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
     };
     let mut warn = |text: String| warnings.push(format!("vault {}: {text}", entry.name));
     let secrets = app.secrets.without_asking();
-    let opening = home::open_for_reading(Some(home), Place::Named(&entry.name), &secrets, &app.stores);
+    let opening = home::open_for_reading(Some(home), VaultSelector::Named(&entry.name), &secrets, &app.stores);
     let loaded = async {
         let vault = Box::pin(opening).await?;
         let points = home::load_points(&vault.vault).await?;

@@ -8,13 +8,13 @@ use tresor_worker::home::MAIN;
 
 use super::space::SpaceShown;
 use super::store_shown::{self, StoreShown};
-use super::stores::{self, Joins, further, join_all};
+use super::stores::{self, StoreAddition, further, join_all};
 use super::sweep;
-use super::verified::{Verified, verify_all};
+use super::verify_output::{Verified, verify_all};
 use crate::app::App;
 use crate::args::{VaultCreateArgs, VaultRemoveArgs, VaultVerb, VaultVerifyArgs};
 use crate::cluster::Cluster;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::job::{Finished, finish, wait_done};
@@ -199,7 +199,7 @@ async fn make(
     app: &App,
     cluster: &Cluster,
     request: CreateVaultRequest,
-    further: Vec<Joins>,
+    further: Vec<StoreAddition>,
     verb: &str,
 ) -> Result<Answer, CliError> {
     let name = human::plain(&request.name);

@@ -1,7 +1,7 @@
 //! `tresor vault create`, and the first vault of a home.
 
 use serde::Serialize;
-use tresor_storage::backend::{Abilities, BackendError};
+use tresor_storage::backend::{BackendError, StoreCapabilities};
 use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{KeyError, Unlock};
 use tresor_storage::vault::VaultError;
@@ -11,17 +11,17 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
-use tresor_worker::home::{self, Home, HomeError, MAIN, Place, Stores as _, UnlockSource, VaultEntry};
+use tresor_worker::home::{self, Home, HomeError, MAIN, Stores as _, UnlockSource, VaultEntry, VaultSelector};
 use zeroize::Zeroizing;
 
 use super::kit_advice;
 use super::stores::{further, join_all};
 use crate::app::App;
 use crate::args::VaultCreateArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::bootstrap::{Adding, NewVault};
+use crate::verb::bootstrap::{NewVault, VaultAddition};
 
 #[derive(Serialize)]
 struct Created {
@@ -83,7 +83,7 @@ async fn make(app: &App, home: &Home, name: &str, new: NewVault) -> Result<(Vaul
         Some(url) => spelled(app, url)?,
         None => own_url(app, home, name)?,
     };
-    let adding = Box::pin(Adding::begin(app, home, name, &url)).await?;
+    let adding = Box::pin(VaultAddition::begin(app, home, name, &url)).await?;
     if home.vaults()?.iter().any(|entry| entry.name == name) {
         return Err(HomeError::NameTaken(name.to_owned()).into());
     }
@@ -92,7 +92,7 @@ async fn make(app: &App, home: &Home, name: &str, new: NewVault) -> Result<(Vaul
         Some(there) => {
             let known = adding.had_begun(there.vault);
             let finished = if known {
-                finish(app, home, &adding, &url, &Wanted(new.passphrase)).await?
+                finish(app, home, &adding, &url, &RequestedUnlock(new.passphrase)).await?
             } else {
                 None
             };
@@ -105,9 +105,9 @@ async fn make(app: &App, home: &Home, name: &str, new: NewVault) -> Result<(Vaul
 }
 
 /// The credential for the requested vault: this passphrase, or else the home's key file.
-struct Wanted(Option<Zeroizing<String>>);
+struct RequestedUnlock(Option<Zeroizing<String>>);
 
-impl UnlockSource for Wanted {
+impl UnlockSource for RequestedUnlock {
     fn explicit(&self, _: VaultId) -> Result<Vec<Unlock>, KeyError> {
         Ok(self.0.iter().cloned().map(Unlock::Passphrase).collect())
     }
@@ -121,11 +121,11 @@ impl UnlockSource for Wanted {
 async fn finish(
     app: &App,
     home: &Home,
-    adding: &Adding<'_>,
+    adding: &VaultAddition<'_>,
     url: &str,
-    wanted: &Wanted,
+    wanted: &RequestedUnlock,
 ) -> Result<Option<VaultEntry>, CliError> {
-    let opening = home::open_for_reading(Some(home), Place::Url(url), wanted, &app.stores);
+    let opening = home::open_for_reading(Some(home), VaultSelector::Url(url), wanted, &app.stores);
     match Box::pin(opening).await {
         Ok(open) => Box::pin(adding.take_over(&open)).await.map(Some),
         Err(error) if error.kind() == Kind::Denied => Ok(None),
@@ -168,7 +168,7 @@ pub(crate) async fn first_vault(app: &App, home: &Home) -> Result<(), CliError> 
 
 async fn make_first(app: &App, home: &Home) -> Result<bool, CliError> {
     let url = own_url(app, home, MAIN)?;
-    let adding = Box::pin(Adding::begin(app, home, MAIN, &url)).await?;
+    let adding = Box::pin(VaultAddition::begin(app, home, MAIN, &url)).await?;
     // Another command may have been faster.
     if !home.vaults()?.is_empty() {
         return Ok(false);
@@ -184,7 +184,7 @@ async fn make_first(app: &App, home: &Home) -> Result<bool, CliError> {
         }
         // An interrupted command made it. Its key is here, so it belongs to this home.
         Some(there) if home.has_key(there.vault) => {
-            let finished = finish(app, home, &adding, &url, &Wanted(None)).await?;
+            let finished = finish(app, home, &adding, &url, &RequestedUnlock(None)).await?;
             finished.ok_or_else(|| HomeError::from(VaultError::VaultExists(url, there.vault.to_string())))?
         }
         Some(there) => {
@@ -231,7 +231,7 @@ async fn header_at(app: &App, url: &str) -> Result<Option<Header>, CliError> {
 }
 
 /// Warnings about store capabilities that are missing but not required.
-fn warnings(abilities: Abilities) -> Vec<&'static str> {
+fn warnings(abilities: StoreCapabilities) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if !abilities.create_only {
         warnings.push("the store does not refuse to overwrite an object; unique names protect the data, but taking the vault over takes longer");

@@ -3,14 +3,14 @@
 use serde::Serialize;
 use tresor_proto::v1::{ChangeKeysRequest, Store};
 use tresor_storage::keys::{
-    Change, Grant, Key, KeyFile, KeySlotInfo, KeySlotKind, NewKeySlot, Opened, PassphraseCost, Unlock,
+    Change, Grant, Key, KeyFile, KeySlotInfo, KeySlotKind, NewKeySlot, OpenedKeys, PassphraseCost, Unlock,
 };
 use tresor_storage::vault::revisions::{draft_change, open_keys};
 use tresor_worker::home::{HeldVault, Home};
 
 use crate::app::App;
 use crate::args::{KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb};
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::bootstrap::lend_anew;
@@ -36,7 +36,7 @@ struct Slots {
 
 impl SlotShown {
     /// All slots of the current key revision.
-    pub(super) fn of(keys: &Opened) -> Vec<Self> {
+    pub(super) fn of(keys: &OpenedKeys) -> Vec<Self> {
         let shown = |slot: KeySlotInfo| Self {
             slot: slot.name,
             kind: slot.kind.word(),
@@ -72,7 +72,7 @@ pub(super) async fn change(
     change: &Change,
     what: String,
     own: Option<&KeyFile>,
-) -> Result<Opened, CliError> {
+) -> Result<OpenedKeys, CliError> {
     // During a takeover, the vault may have been selected by its store URL.
     let node = app.node_of_home().ok_or_else(|| app.none_chosen("vault key"))?;
     let open = &vault.open;
@@ -132,7 +132,7 @@ pub(super) async fn home_key(
     vault: &HeldVault,
     to: impl FnOnce(Unlock) -> Change,
     what: String,
-) -> Result<Opened, CliError> {
+) -> Result<OpenedKeys, CliError> {
     let id = vault.open.vault.id;
     let new = home.new_key_path(id);
     if !new.exists() {
@@ -292,7 +292,7 @@ async fn remove(app: &App, args: &KeyRemoveArgs) -> Result<Answer, CliError> {
     ))
 }
 
-fn answer(app: &App, vault: &str, keys: &Opened) -> Answer {
+fn answer(app: &App, vault: &str, keys: &OpenedKeys) -> Answer {
     let shown = Slots {
         vault: vault.to_owned(),
         revision: keys.revision.number(),

@@ -9,11 +9,11 @@ use tresor_worker::home::now;
 use super::key::change;
 use crate::app::App;
 use crate::args::VaultKitArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct Made<'a> {
+struct CreatedKit<'a> {
     vault: &'a str,
     slot: &'a str,
     file: Option<String>,
@@ -76,7 +76,7 @@ pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliErr
     if let Some(path) = &args.out {
         create_secret(path, &text)
             .doing(|| format!("made key slot {slot}, but lost its kit; remove the slot and try again"))?;
-        let shown = Made {
+        let shown = CreatedKit {
             vault: &name,
             slot: &slot,
             file: Some(path.display().to_string()),
@@ -86,7 +86,7 @@ pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliErr
             format!("wrote the recovery kit of vault {name} to {}", path.display())
         }));
     }
-    let shown = Made {
+    let shown = CreatedKit {
         vault: &name,
         slot: &slot,
         file: None,

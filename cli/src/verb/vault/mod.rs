@@ -1,16 +1,16 @@
 //! `tresor vault …`.
 
-mod brief;
+mod backup_readiness;
 mod cluster;
 mod create;
-mod cycle;
-mod filling;
+mod gc_run;
 mod key;
 mod kit;
 mod lifecycle;
 mod list;
 mod rebuild;
 mod remove;
+mod replication_wait;
 mod seed;
 mod show;
 mod space;
@@ -18,15 +18,15 @@ mod store_shown;
 mod stores;
 mod sweep;
 mod take_over;
-mod verified;
 mod verify;
+mod verify_output;
 
 use crate::app::App;
 use crate::args::VaultVerb;
 use crate::error::CliError;
 use crate::screen::Answer;
 
-pub(crate) use brief::{has_other_main, make_ready};
+pub(crate) use backup_readiness::{has_other_main, make_ready};
 pub(crate) use cluster::VaultShown;
 pub(crate) use create::first_vault;
 pub(crate) use remove::check as check_removal;

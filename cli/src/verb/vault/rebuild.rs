@@ -8,12 +8,12 @@ use tresor_vocabulary::causes::chain;
 use tresor_worker::home::{RebuiltIndex, rebuild_index};
 
 use crate::app::App;
-use crate::embedded::Place;
-use crate::error::{CliError, Doing as _};
+use crate::embedded::NodeDirectory;
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::left::Left;
+use crate::verb::catalogue_summary::CatalogueSummary;
 
 /// Maximum findings in text output. `--json` has more.
 const FINDINGS_SHOWN: usize = 20;
@@ -26,7 +26,7 @@ struct FindingShown {
 
 /// Summary of the catalogue that an earlier cluster wrote to the vault.
 #[derive(Serialize)]
-struct LeftShown {
+struct CatalogueShown {
     cluster: String,
     time: String,
     policies: Vec<String>,
@@ -46,7 +46,7 @@ struct Rebuilt {
     packs_scanned: u64,
     findings: Vec<FindingShown>,
     findings_total: u64,
-    cluster: Option<LeftShown>,
+    cluster: Option<CatalogueShown>,
     elapsed_ms: u64,
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         watch.at(done, report.segments_listed + one_by_one);
     };
     // This process runs the node, and the node's worker has not opened the index.
-    let indexes = Place::of(home.root()).indexes();
+    let indexes = NodeDirectory::of(home.root()).indexes();
     let rebuilding = rebuild_index(&home, &name, &indexes, &app.secrets, &app.stores, &mut show);
     let rebuilt = Box::pin(rebuilding).await;
     drop(watch);
@@ -92,7 +92,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         packs_scanned: report.packs_scanned,
         findings: report.findings.iter().map(finding).collect(),
         findings_total: report.findings_total,
-        cluster: Left::read(&points.cluster_state).map(|left| LeftShown {
+        cluster: CatalogueSummary::read(&points.cluster_state).map(|left| CatalogueShown {
             held: left.held(),
             cluster: left.cluster,
             time: left.time,

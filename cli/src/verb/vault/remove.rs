@@ -11,7 +11,7 @@ use crate::app::App;
 use crate::args::VaultRemoveArgs;
 use crate::cluster::Cluster;
 use crate::confirm::ask;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use crate::verb::bootstrap::{DELETING, adopt};

@@ -9,7 +9,7 @@ use tresor_worker::home::{HomeError, Stores as _};
 
 use crate::app::App;
 use crate::args::VaultSeedArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;

@@ -12,7 +12,7 @@ use super::key::{self, SlotShown};
 use super::space::SpaceShown;
 use super::store_shown;
 use crate::app::App;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 

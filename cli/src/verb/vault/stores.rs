@@ -5,12 +5,12 @@ use tresor_proto::v1::{
     self, AddStoreRequest, FailOverRequest, RemoveStoreRequest, SetStoreRequest, VerifyStoreRequest,
 };
 
-use super::brief::wait_turned;
+use super::backup_readiness::wait_turned;
 use super::cluster::of_either;
 use super::create::spelled;
-use super::filling::{Added, Until, wait};
+use super::replication_wait::{AddedStore, ReplicationGoal, wait};
 use super::store_shown::{StoreShown, table};
-use super::verified::Verified;
+use super::verify_output::Verified;
 use crate::app::App;
 use crate::args::{
     FailOverArgs, StoreAddArgs, StoreOfArgs, StoreRemoveArgs, StoreReplaceArgs, StoreSetArgs, StoreVerb,
@@ -18,7 +18,7 @@ use crate::args::{
 };
 use crate::cluster::Cluster;
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use crate::verb::bootstrap::follow_stores;
@@ -93,7 +93,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: StoreVerb) -> Result
 }
 
 /// A store to add to a vault.
-pub(super) struct Joins {
+pub(super) struct StoreAddition {
     pub(super) url: String,
     pub(super) region: String,
     /// If empty, the region decides the role.
@@ -107,7 +107,7 @@ pub(super) struct Joins {
 /// Adds a store, and waits until it is in sync and any replaced store is removed. Returns the updated vault.
 ///
 /// If nothing can be copied to the store, it is removed again. The usual cause is a wrong URL or wrong credentials.
-async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> Result<v1::Vault, CliError> {
+async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: StoreAddition) -> Result<v1::Vault, CliError> {
     let url = match cluster.is_of_home() {
         // Resolve the path only in standalone mode: a cluster's workers may see a different directory there.
         true => spelled(app, &joins.url)?,
@@ -124,11 +124,11 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> 
     };
     let doing = || format!("could not add store {shown}");
     let store = cluster.add_store(request).await.doing(doing)?;
-    let added = Added {
+    let added = AddedStore {
         number: store.number,
         url: &store.url,
     };
-    let joined = Box::pin(wait(app, cluster, vault, Until::Joined(added))).await;
+    let joined = Box::pin(wait(app, cluster, vault, ReplicationGoal::Joined(added))).await;
     let now = match joined {
         Err(error) if !matches!(error, CliError::Interrupted) => {
             let request = RemoveStoreRequest {
@@ -149,11 +149,11 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> 
     if joins.detach {
         return Ok(now);
     }
-    let mut now = Box::pin(wait(app, cluster, vault, Until::Whole(added))).await?;
+    let mut now = Box::pin(wait(app, cluster, vault, ReplicationGoal::Whole(added))).await?;
     // The replaced store may already be removed.
     let replaced = now.stores.iter().find(|other| is_named(other, &joins.replaces));
     if let Some(number) = replaced.map(|replaced| replaced.number) {
-        now = Box::pin(wait(app, cluster, vault, Until::Replaced(added, number))).await?;
+        now = Box::pin(wait(app, cluster, vault, ReplicationGoal::Replaced(added, number))).await?;
     }
     // From now on the home finds the vault in the new store, too.
     follow_stores(app, cluster, &now);
@@ -161,12 +161,12 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> 
 }
 
 /// A new vault's stores other than the first.
-pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<Joins>, CliError> {
+pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<StoreAddition>, CliError> {
     let urls = app.more_stores();
     if args.region.len() > urls.len() + 1 {
         return Err(CliError::usage("there are more regions than stores"));
     }
-    let joins = urls.iter().zip(1..).map(|(url, at)| Joins {
+    let joins = urls.iter().zip(1..).map(|(url, at)| StoreAddition {
         url: url.clone(),
         region: args.region_of(at),
         role: String::new(),
@@ -177,7 +177,12 @@ pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<Joins>, C
 }
 
 /// Adds a new vault's other stores. The vault exists even if this fails, so the error says that only a store is missing.
-pub(super) async fn join_all(app: &App, cluster: &Cluster, vault: &str, joins: Vec<Joins>) -> Result<(), CliError> {
+pub(super) async fn join_all(
+    app: &App,
+    cluster: &Cluster,
+    vault: &str,
+    joins: Vec<StoreAddition>,
+) -> Result<(), CliError> {
     for joins in joins {
         let joining = async {
             let vault = cluster.get_vault(vault).await?;
@@ -261,7 +266,7 @@ fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
 async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     ask_first(app, args.yes, &vault)?;
-    let joins = Joins {
+    let joins = StoreAddition {
         url: args.url,
         region: args.region,
         role: args.role.unwrap_or_default(),
@@ -278,7 +283,7 @@ async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result
     let old = vault.stores.iter().find(|store| is_named(store, &args.of.store));
     // A vault that has one store does not list it.
     let region = old.map_or(&vault.region, |old| &old.region);
-    let joins = Joins {
+    let joins = StoreAddition {
         url: args.url,
         region: args.region.unwrap_or_else(|| region.clone()),
         role: String::new(),
@@ -463,7 +468,7 @@ pub(super) async fn fail_over(app: &App, cluster: &Cluster, args: FailOverArgs) 
     let doing = || format!("could not make other stores the direct ones of vault {name}");
     if app.is_node_brief() {
         // A store that was offline when the last command ended may be online again.
-        Box::pin(wait(app, cluster, &vault, Until::Answered))
+        Box::pin(wait(app, cluster, &vault, ReplicationGoal::Answered))
             .await
             .doing(doing)?;
     }
@@ -516,7 +521,7 @@ pub(super) async fn fill_due(app: &App, cluster: &Cluster, vault: &v1::Vault) ->
     if vault.stores.is_empty() {
         return Ok(());
     }
-    let now = Box::pin(wait(app, cluster, vault, Until::AllWhole)).await?;
+    let now = Box::pin(wait(app, cluster, vault, ReplicationGoal::AllWhole)).await?;
     for store in StoreShown::all(now.stores) {
         if let Some(why) = store.why_behind() {
             app.screen.say(&format!(

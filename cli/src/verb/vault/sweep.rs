@@ -5,14 +5,14 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use super::cluster::of_either;
-use super::cycle::{Action, Waits, Watched};
+use super::gc_run::{Action, SweepWatcher, WaitReason};
 use super::space::SpaceShown;
 use super::stores::fill_due;
 use crate::app::App;
 use crate::args::VaultSweepArgs;
 use crate::cluster::Cluster;
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 use crate::verb::wait_new;
@@ -27,7 +27,7 @@ struct Swept {
 
 pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, args.name.as_deref()).await?;
-    let watched = Watched::new(app, cluster, &vault);
+    let watched = SweepWatcher::new(app, cluster, &vault);
     let action = action(&args);
     if action == Action::Now {
         let question = format!(
@@ -61,11 +61,16 @@ fn action(args: &VaultSweepArgs) -> Action {
     }
 }
 
-async fn act(app: &App, vault: &Watched<'_>, action: Action, min_age: Option<&str>) -> Result<v1::Sweep, CliError> {
+async fn act(
+    app: &App,
+    vault: &SweepWatcher<'_>,
+    action: Action,
+    min_age: Option<&str>,
+) -> Result<v1::Sweep, CliError> {
     match action {
         Action::Now | Action::Try => Box::pin(vault.run(action)).await,
         // No other process runs the due steps.
-        Action::Due if app.is_node_brief() => Box::pin(vault.finish(Waits::Asked)).await,
+        Action::Due if app.is_node_brief() => Box::pin(vault.finish(WaitReason::Asked)).await,
         _ => Ok(vault.ask(action, min_age.unwrap_or_default()).await?),
     }
 }
@@ -88,8 +93,8 @@ pub(crate) async fn do_due(app: &App) -> bool {
         let Some(vault) = meant(app, &cluster).await? else {
             return Ok(());
         };
-        let watched = Watched::new(app, &cluster, &vault);
-        let sweep = watched.finish(Waits::ByTheWay).await?;
+        let watched = SweepWatcher::new(app, &cluster, &vault);
+        let sweep = watched.finish(WaitReason::ByTheWay).await?;
         match watched.freed(&sweep) {
             0 => {}
             freed => {
@@ -109,7 +114,7 @@ pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliEr
     let Some(vault) = meant(app, cluster).await? else {
         return Ok(());
     };
-    let jobs = Watched::new(app, cluster, &vault)
+    let jobs = SweepWatcher::new(app, cluster, &vault)
         .ask(Action::Verify, "")
         .await?
         .verify_jobs;

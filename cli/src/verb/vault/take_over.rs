@@ -4,28 +4,28 @@ use serde::Serialize;
 use tresor_proto::v1::{ListVaultsRequest, Vault};
 use tresor_storage::keys::{Change, NewKeySlot, Unlock};
 use tresor_storage::vault::claim;
-use tresor_worker::home::{self, Home, HomeError, OpenVault, Place, Stores as _, VaultEntry};
+use tresor_worker::home::{self, Home, HomeError, OpenVault, Stores as _, VaultEntry, VaultSelector};
 
 use super::key::home_key;
 use crate::app::App;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::bootstrap::Adding;
+use crate::verb::bootstrap::VaultAddition;
 
 #[derive(Serialize)]
-struct Former {
+struct FormerHolder {
     host: String,
     since: String,
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct TakeOverShown {
     vault: String,
     id: String,
     url: String,
     claim: u64,
-    from: Option<Former>,
+    from: Option<FormerHolder>,
     /// The key slot of this home's new key file.
     slot_made: Option<String>,
 }
@@ -39,18 +39,18 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-async fn take_over(app: &App, home: &Home, name: &str) -> Result<Shown, CliError> {
+async fn take_over(app: &App, home: &Home, name: &str) -> Result<TakeOverShown, CliError> {
     let open = Box::pin(open(app, home, name)).await?;
-    let adding = Box::pin(Adding::begin(app, home, name, &open.url)).await?;
+    let adding = Box::pin(VaultAddition::begin(app, home, name, &open.url)).await?;
     let former = claim::holder(open.vault.backend.as_ref(), open.vault.id).await?;
     let entry = Box::pin(adding.take_over(&open)).await?;
     let slot_made = own_key(app, home, &open, &entry).await?;
     adding.enter(&entry)?;
-    let from = former.and_then(|(_, claim)| claim).map(|claim| Former {
+    let from = former.and_then(|(_, claim)| claim).map(|claim| FormerHolder {
         host: claim.holder,
         since: claim.claimed_at,
     });
-    Ok(Shown {
+    Ok(TakeOverShown {
         claim: home::kept_claim(home, entry.id)?.map_or(0, |claim| claim.number),
         vault: entry.name,
         id: entry.id.to_string(),
@@ -67,9 +67,9 @@ async fn open(app: &App, home: &Home, name: &str) -> Result<OpenVault, CliError>
     let url = store.transpose().map_err(HomeError::from)?.map(|store| store.url);
     let place = match (&known, &url) {
         (Some(known), Some(url)) if known.url != *url => return Err(HomeError::NameTaken(name.to_owned()).into()),
-        (None, Some(url)) => Place::Url(url),
+        (None, Some(url)) => VaultSelector::Url(url),
         // Use only the first store that opens. The claim is written there first.
-        _ => Place::Alone(name),
+        _ => VaultSelector::Alone(name),
     };
     let opening = home::open_for_reading(Some(home), place, &app.secrets, &app.stores);
     Ok(Box::pin(opening).await?)
@@ -113,9 +113,9 @@ async fn own_key(app: &App, home: &Home, open: &OpenVault, entry: &VaultEntry) -
     Ok(Some(slot))
 }
 
-fn text(shown: &Shown) -> String {
+fn text(shown: &TakeOverShown) -> String {
     let from = match &shown.from {
-        Some(Former { host, since }) => format!(", which {} held since {since}", human::plain(host)),
+        Some(FormerHolder { host, since }) => format!(", which {} held since {since}", human::plain(host)),
         None => String::new(),
     };
     let key = match &shown.slot_made {

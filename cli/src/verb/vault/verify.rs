@@ -17,7 +17,7 @@ use tresor_worker::home::{Points, Stores as _};
 
 use crate::app::App;
 use crate::args::VaultVerifyArgs;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
@@ -84,7 +84,7 @@ impl VerifyShown {
     }
 }
 
-struct Subject {
+struct VerifySubject {
     name: String,
     target: Target,
     options: Options,
@@ -154,7 +154,7 @@ fn parse_pack(text: &str) -> Result<PackId, CliError> {
 }
 
 /// Opens the vault with its keys. If there are no keys and the level needs none, opens it without.
-async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Result<Subject, CliError> {
+async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Result<VerifySubject, CliError> {
     let error = match app.open_alone("vault verify", name).await {
         Ok(vault) => {
             let points = match scope {
@@ -164,7 +164,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
             let expected = points.points.iter();
             let expected = expected.map(|point| (point.manifest.item, point.manifest.point));
             let target = Target::opened(Arc::clone(&vault.vault), None);
-            return Ok(Subject {
+            return Ok(VerifySubject {
                 name: vault.name,
                 target,
                 options: Options {
@@ -196,7 +196,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
         error.chain()
     ));
     let target = Target::keyless(store.backend, header.vault);
-    Ok(Subject {
+    Ok(VerifySubject {
         name,
         target,
         options: Options {

@@ -9,7 +9,7 @@ use super::WorkerShown;
 use crate::app::App;
 use crate::args::WorkerDrainArgs;
 use crate::cluster::Cluster;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
 

@@ -5,7 +5,7 @@ use tresor_proto::v1::{ListCoordinatorsRequest, ListVaultsRequest, ListWorkersRe
 use url::Url;
 
 use crate::app::App;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 

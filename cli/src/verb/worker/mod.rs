@@ -11,7 +11,7 @@ use tresor_proto::v1::{self, ListWorkersRequest, RemoveWorkerRequest};
 use crate::app::App;
 use crate::args::{WorkerRemoveArgs, WorkerVerb};
 use crate::confirm::confirm;
-use crate::error::{CliError, Doing as _};
+use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::shown::{labels, some};

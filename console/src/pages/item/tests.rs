@@ -1,5 +1,5 @@
 use super::*;
-use crate::pages::work::tests::running;
+use crate::pages::job_display::tests::running;
 use crate::testing::{Cluster, assert_harmless, drawn};
 
 fn item(name: &str) -> v1::Item {
@@ -103,7 +103,7 @@ async fn a_damaged_item_is_not_safe_and_its_newest_point_is_not_offered() {
         ..Default::default()
     };
     let because = [String::from("Its newest point is damaged.")];
-    let alarm = alarm(&item, Standing::Damaged, &because, &cluster("web").ask("")).unwrap();
+    let alarm = alarm(&item, ItemStatus::Damaged, &because, &cluster("web").ask("")).unwrap();
     assert!(alarm.title.starts_with("Not safe") && alarm.way_out.is_empty());
 }
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::*;
-use crate::pages::work::tests::running;
+use crate::pages::job_display::tests::running;
 use crate::testing::{Cluster, drawn};
 
 fn status() -> v1::StatusReport {

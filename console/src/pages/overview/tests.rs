@@ -1,5 +1,5 @@
 use super::*;
-use crate::pages::work::tests::running;
+use crate::pages::job_display::tests::running;
 use crate::testing::{Cluster, assert_harmless, drawn, frame};
 
 fn counts(ok: u64, failing: u64, no_schedule: u64) -> v1::ItemCounts {
@@ -91,7 +91,7 @@ fn jobs(name: &str) -> v1::ListJobsResponse {
     }
 }
 
-async fn draw_it(name: &str) -> Result<Reply, Trouble> {
+async fn draw_it(name: &str) -> Result<Reply, PageError> {
     let cluster = Cluster::new()
         .answers("GetStatus", &status(name))
         .answers("ListJobs", &jobs(name));
@@ -126,7 +126,7 @@ fn who_may_not_restore_reads_why() {
         }],
         ..v1::WhoAmIResponse::default()
     };
-    let actions = actions(&silent("kvm-14"), &Who::of(&denied));
+    let actions = actions(&silent("kvm-14"), &CurrentUser::of(&denied));
     let whys: Vec<bool> = actions.iter().map(|action| action.why.is_some()).collect();
     assert_eq!(whys, [false, true]);
 }

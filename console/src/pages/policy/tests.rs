@@ -35,7 +35,7 @@ fn preview() -> v1::PreviewPolicyResponse {
     }
 }
 
-fn html(reply: Result<Reply, Trouble>) -> String {
+fn html(reply: Result<Reply, PageError>) -> String {
     match reply.unwrap() {
         Reply::Page(html) => html,
         _ => panic!("it is a page"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tresor_proto::v1::{AdminDisk, ItemSpec};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct ParseLineError {
     pub(super) line: usize,
     pub(super) why: String,
 }
@@ -35,12 +35,12 @@ fn place(text: &str) -> Option<(&str, &str)> {
 /// Parses lines such as `kvm-7:/vm/web.qcow2` or `web=kvm-7:/vm/data.img`. Lines with the same name form one item.
 ///
 /// `needs_host` refuses a path without a host. ◆ Otherwise one item's backups could alternate between the disks of different hosts.
-pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, Wrong> {
+pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, ParseLineError> {
     let mut items: Vec<ItemSpec> = Vec::new();
     let mut named: BTreeMap<String, usize> = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();
-        let wrong = |why: String| Wrong { line: at + 1, why };
+        let wrong = |why: String| ParseLineError { line: at + 1, why };
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

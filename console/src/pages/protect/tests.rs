@@ -95,7 +95,7 @@ async fn machines_and_disks_are_protected_with_the_policy_of_the_form() {
     told.sort_unstable();
     assert_eq!(told, ["db gold  kvm-8", "web gold uuid-of-3 "]);
     let nothing = start(cluster.ask("key=000102030405060708090a0b0c0d0e0f")).await;
-    assert!(matches!(nothing, Err(Trouble::Refused { .. })));
+    assert!(matches!(nothing, Err(PageError::Refused { .. })));
 }
 
 #[test]

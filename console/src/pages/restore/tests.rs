@@ -77,7 +77,7 @@ fn planned(exists: bool) -> v1::RestorePlan {
     }
 }
 
-fn html(reply: Result<Reply, Trouble>) -> String {
+fn html(reply: Result<Reply, PageError>) -> String {
     match reply.unwrap() {
         Reply::Page(html) => html,
         _ => panic!("it is a page"),
@@ -164,7 +164,7 @@ async fn nothing_is_replaced_before_its_name_was_typed() {
     let form = format!("{KEY}&point=b1&where=over");
     for typed in ["", "&sure=", "&sure=web-2"] {
         let refused = start(cluster.ask(&format!("{form}{typed}"))).await;
-        assert!(matches!(refused, Err(Trouble::Refused { .. })), "{typed}");
+        assert!(matches!(refused, Err(PageError::Refused { .. })), "{typed}");
     }
     assert!(cluster.asked::<v1::StartRestoreRequest>("StartRestore").is_empty());
     assert!(start(cluster.ask(&format!("{form}&sure=+web+"))).await.is_ok());
@@ -202,7 +202,10 @@ async fn nobody_guesses_whose_disks_are_replaced() {
     anywhere.spec.as_mut().unwrap().host = String::new();
     let cluster = cluster("web", false).answers("GetItem", &anywhere);
     let form = format!("{KEY}&point=b1&where=over&sure=web");
-    assert!(matches!(start(cluster.ask(&form)).await, Err(Trouble::Refused { .. })));
+    assert!(matches!(
+        start(cluster.ask(&form)).await,
+        Err(PageError::Refused { .. })
+    ));
     assert!(cluster.asked::<v1::StartRestoreRequest>("StartRestore").is_empty());
     let page = html(plan(cluster.ask("point=b1&where=over")).await);
     assert!(page.contains("the current host of the item"), "{page}");

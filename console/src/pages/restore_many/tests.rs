@@ -1,6 +1,6 @@
 use super::*;
+use crate::labels::url;
 use crate::testing::{Cluster, assert_harmless, drawn};
-use crate::words::url;
 
 const KEY: &str = "key=000102030405060708090a0b0c0d0e0f";
 
@@ -54,7 +54,7 @@ fn cluster(items: Vec<v1::Item>) -> Cluster {
         .answers("ListMachines", &machines)
 }
 
-fn html(reply: Result<Reply, Trouble>) -> String {
+fn html(reply: Result<Reply, PageError>) -> String {
     match reply.unwrap() {
         Reply::Page(html) => html,
         _ => panic!("it is a page"),
@@ -224,7 +224,7 @@ async fn a_thousand_items_fit_on_a_page_and_are_still_those_that_were_seen() {
     let page = html(show(cluster.ask("all=1")).await);
     assert!(page.contains("And 900 more.") && page.len() < 100_000, "{}", page.len());
     let other = start(cluster.ask(&format!("{KEY}&all=1&of=00"))).await;
-    assert!(matches!(other, Err(Trouble::Refused { .. })));
+    assert!(matches!(other, Err(PageError::Refused { .. })));
 }
 
 #[test]

@@ -128,8 +128,8 @@ fn what_is_put_counts_whoever_put_it_and_what_is_read_only_where_a_point_came_of
 #[test]
 fn totals_are_the_sums_of_vaults_days_and_items() {
     let report = report(None, false, two_vaults);
-    let mut of_days = Moved::default();
-    let mut of_vaults = Moved::default();
+    let mut of_days = JobBytes::default();
+    let mut of_vaults = JobBytes::default();
     report.days.iter().for_each(|day| of_days.add(day.moved));
     report.vaults.iter().for_each(|vault| of_vaults.add(vault.moved));
     assert_eq!((of_days, of_vaults), (report.totals.moved, report.totals.moved));

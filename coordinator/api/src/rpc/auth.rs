@@ -23,8 +23,8 @@ use tresor_vocabulary::login_throttle::ClientNetwork;
 
 use super::caller::Caller;
 use super::forward;
-use super::login_throttle::Guesses;
-use super::metrics::Denied;
+use super::login_throttle::LoginThrottle;
+use super::metrics::DenialReason;
 use super::permissions::{Access, LOCAL};
 use crate::node::{Handle, NodeError};
 use crate::security::Permission;
@@ -32,20 +32,20 @@ use crate::security::token::{ApiToken, TokenHash};
 use crate::state::State;
 use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Token, TokenUse};
-use crate::state::sign_ins::Visit;
+use crate::state::sign_ins::BrowserSignIn;
 
 /// The message for every rejected token, whatever the cause.
 const NOT_GOOD: &str = "this cluster does not accept the token";
 
 /// A rejected call, with its reason for the metrics.
 #[derive(Debug)]
-pub(crate) struct TurnedAway {
-    pub why: Denied,
+pub(crate) struct AuthRejection {
+    pub why: DenialReason,
     pub status: Box<Status>,
 }
 
-impl TurnedAway {
-    fn new(why: Denied, code: Code, message: impl Into<String>, hint: &str) -> Self {
+impl AuthRejection {
+    fn new(why: DenialReason, code: Code, message: impl Into<String>, hint: &str) -> Self {
         let kind = match code {
             Code::Unavailable | Code::ResourceExhausted => "retry",
             Code::Unimplemented => "invalid",
@@ -80,15 +80,15 @@ pub(crate) enum Identity {
 
 /// Looks up removed nodes in the state, for every handshake and every call.
 #[derive(Debug, Clone)]
-pub(crate) struct Removed(Handle);
+pub(crate) struct RemovedNodes(Handle);
 
-impl Removed {
+impl RemovedNodes {
     pub(crate) fn new(handle: Handle) -> Self {
         Self(handle)
     }
 }
 
-impl Revocations for Removed {
+impl Revocations for RemovedNodes {
     fn is_revoked(&self, peer: &PeerCertificate) -> bool {
         self.0.read(|state| match peer.name.role {
             NodeRole::Worker => state
@@ -105,18 +105,18 @@ impl Revocations for Removed {
 
 enum TokenRow {
     Unknown,
-    Found(Box<Found>),
+    Found(Box<TokenRecord>),
 }
 
 /// A token's row, and the time of the lookup.
-struct Found {
+struct TokenRecord {
     row: Token,
     /// The browser session whose secret was presented. It has this token's permissions.
-    visit: Option<Visit>,
+    visit: Option<BrowserSignIn>,
     now: Time,
 }
 
-impl Found {
+impl TokenRecord {
     /// Whether the presented secret matches the stored hash.
     fn is(&self, shown: &ApiToken) -> bool {
         let hash = self.visit.as_ref().map_or(&self.row.hash, |visit| &visit.hash);
@@ -136,18 +136,18 @@ impl Found {
 pub(crate) struct Auth {
     handle: Handle,
     me: MemberId,
-    removed: Removed,
-    guesses: Mutex<Guesses>,
+    removed: RemovedNodes,
+    guesses: Mutex<LoginThrottle>,
     since: Instant,
 }
 
 impl Auth {
     pub(crate) fn new(handle: Handle, me: MemberId) -> Self {
         Self {
-            removed: Removed::new(handle.clone()),
+            removed: RemovedNodes::new(handle.clone()),
             handle,
             me,
-            guesses: Mutex::new(Guesses::default()),
+            guesses: Mutex::new(LoginThrottle::default()),
             since: Instant::now(),
         }
     }
@@ -156,7 +156,7 @@ impl Auth {
         u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn guesses(&self) -> MutexGuard<'_, Guesses> {
+    fn guesses(&self) -> MutexGuard<'_, LoginThrottle> {
         // Poisoning is harmless: a panic leaves no partial update in the table.
         self.guesses.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -168,7 +168,7 @@ impl Auth {
         headers: &HeaderMap,
         peer: &PeerInfo,
         wall: jiff::Timestamp,
-    ) -> Result<Identity, TurnedAway> {
+    ) -> Result<Identity, AuthRejection> {
         if access == Access::Anyone {
             return Ok(Identity::Nobody);
         }
@@ -182,16 +182,21 @@ impl Auth {
                     caller.role,
                     access.holders()
                 );
-                Err(TurnedAway::new(Denied::Role, Code::PermissionDenied, message, ""))
+                Err(AuthRejection::new(
+                    DenialReason::Role,
+                    Code::PermissionDenied,
+                    message,
+                    "",
+                ))
             }
-            Identity::Nobody if access.is_for_people() => Err(TurnedAway::new(
-                Denied::Nothing,
+            Identity::Nobody if access.is_for_people() => Err(AuthRejection::new(
+                DenialReason::Nothing,
                 Code::Unauthenticated,
                 "the call has no token",
                 "run `tresor login`",
             )),
-            Identity::Nobody => Err(TurnedAway::new(
-                Denied::Nothing,
+            Identity::Nobody => Err(AuthRejection::new(
+                DenialReason::Nothing,
                 Code::Unauthenticated,
                 format!("only a {} with its certificate may do this", access.holders()),
                 "",
@@ -206,7 +211,7 @@ impl Auth {
         headers: &HeaderMap,
         peer: &PeerInfo,
         wall: jiff::Timestamp,
-    ) -> Result<Identity, TurnedAway> {
+    ) -> Result<Identity, AuthRejection> {
         let names_caller = headers.contains_key(forward::CALLER);
         let certificate = match peer {
             PeerInfo::Local { uid } => {
@@ -245,17 +250,17 @@ impl Auth {
     }
 
     /// Rejects a node that was removed, or whose certificate is not currently valid.
-    fn unfit(&self, error: &PeerError, headers: &HeaderMap, certificate: &PeerCertificate) -> TurnedAway {
+    fn unfit(&self, error: &PeerError, headers: &HeaderMap, certificate: &PeerCertificate) -> AuthRejection {
         let message = error.to_string();
         let hands_on = headers.contains_key(forward::CALLER) || headers.contains_key(forward::FORWARDED);
         match (certificate.name.role, error) {
             (NodeRole::Coordinator, _) if hands_on => self.unfit_to_hand_on(message),
             // The worker renews its certificate itself, and should then retry on a new connection. It must not drop its report meanwhile.
             (NodeRole::Worker, PeerError::OutOfTime { .. }) => {
-                TurnedAway::new(Denied::Certificate, Code::Unavailable, message, "")
+                AuthRejection::new(DenialReason::Certificate, Code::Unavailable, message, "")
             }
-            _ => TurnedAway::new(
-                Denied::Certificate,
+            _ => AuthRejection::new(
+                DenialReason::Certificate,
                 Code::Unauthenticated,
                 message,
                 "a removed host can join again as a new one",
@@ -264,11 +269,11 @@ impl Auth {
     }
 
     /// Rejects a call that a removed or expired coordinator forwarded. The caller is not at fault and nothing was applied, so it should retry here.
-    fn unfit_to_hand_on(&self, message: String) -> TurnedAway {
+    fn unfit_to_hand_on(&self, message: String) -> AuthRejection {
         let here = self.handle.read(|state| address(state, self.me)).unwrap_or_default();
         let hint = "ask another coordinator; `tresor coordinator list` shows them";
-        TurnedAway {
-            why: Denied::Certificate,
+        AuthRejection {
+            why: DenialReason::Certificate,
             status: Box::new(refusal(Code::Unavailable, "retry", message, hint, &here)),
         }
     }
@@ -287,7 +292,7 @@ impl Auth {
     }
 
     /// The caller for a worker id, unless the worker is unknown or removed.
-    async fn worker(&self, id: WorkerId) -> Result<Caller, TurnedAway> {
+    async fn worker(&self, id: WorkerId) -> Result<Caller, AuthRejection> {
         let look = |state: &State| state.workers().get(&id).map(|row| (row.name.clone(), row.removed));
         let mut found = self.handle.read(look);
         if found.is_none() {
@@ -304,8 +309,8 @@ impl Auth {
             }),
             removed => {
                 let what = removed.map_or("is not known", |_| "was removed");
-                Err(TurnedAway::new(
-                    Denied::Certificate,
+                Err(AuthRejection::new(
+                    DenialReason::Certificate,
                     Code::Unauthenticated,
                     format!("worker {id} {what} in this cluster"),
                     "a removed host can join again as a new one",
@@ -315,18 +320,18 @@ impl Auth {
     }
 
     /// Waits for a read barrier, so that an identity unknown here is unknown to the whole cluster.
-    async fn catch_up(&self) -> Result<(), TurnedAway> {
-        self.handle.barrier().await.map_err(|error| TurnedAway {
-            why: Denied::Certificate,
+    async fn catch_up(&self) -> Result<(), AuthRejection> {
+        self.handle.barrier().await.map_err(|error| AuthRejection {
+            why: DenialReason::Certificate,
             status: Box::new(unavailable(&self.handle, &error)),
         })
     }
 
     /// The caller that a coordinator names, unless this state contradicts it. This member may be more current than the forwarding one.
-    async fn forwarded(&self, headers: &HeaderMap, wall: jiff::Timestamp) -> Result<Caller, TurnedAway> {
+    async fn forwarded(&self, headers: &HeaderMap, wall: jiff::Timestamp) -> Result<Caller, AuthRejection> {
         let caller = forward::read(headers).ok_or_else(|| {
-            TurnedAway::new(
-                Denied::Certificate,
+            AuthRejection::new(
+                DenialReason::Certificate,
                 Code::InvalidArgument,
                 "this coordinator does not understand the caller that another coordinator named",
                 "run the same version of tresor on all coordinators",
@@ -345,7 +350,12 @@ impl Auth {
                 let is_removed = |state: &State| state.members().get(id).is_some_and(|row| row.removed);
                 if self.handle.read(is_removed) {
                     let message = format!("coordinator {id} was removed from the cluster");
-                    return Err(TurnedAway::new(Denied::Certificate, Code::Unauthenticated, message, ""));
+                    return Err(AuthRejection::new(
+                        DenialReason::Certificate,
+                        Code::Unauthenticated,
+                        message,
+                        "",
+                    ));
                 }
                 Ok(self.member(*id))
             }
@@ -356,12 +366,12 @@ impl Auth {
     }
 
     /// Looks up a token. `None` if this member cannot tell whether it exists.
-    async fn token_row(&self, id: TokenId, wall: jiff::Timestamp) -> Result<Option<TokenRow>, TurnedAway> {
+    async fn token_row(&self, id: TokenId, wall: jiff::Timestamp) -> Result<Option<TokenRow>, AuthRejection> {
         let look = |state: &State| {
             let visit = state.visits().get(&id);
             let row = state.tokens().get(&visit.map_or(id, |visit| visit.of));
             row.map_or(TokenRow::Unknown, |row| {
-                TokenRow::Found(Box::new(Found {
+                TokenRow::Found(Box::new(TokenRecord {
                     row: row.clone(),
                     visit: visit.cloned(),
                     now: expiry_clock(state, wall),
@@ -383,7 +393,7 @@ impl Auth {
         headers: &HeaderMap,
         peer: &PeerInfo,
         wall: jiff::Timestamp,
-    ) -> Result<Identity, TurnedAway> {
+    ) -> Result<Identity, AuthRejection> {
         let place = place(peer);
         let token = match ApiToken::find(&MetadataMap::from_headers(only_authorization(headers))) {
             Ok(Some(token)) => token,
@@ -413,7 +423,7 @@ impl Auth {
                 if let Some(place) = place {
                     self.guesses().succeeded(place, token.id, self.now_ms());
                 }
-                let Found { row, visit, .. } = *found;
+                let TokenRecord { row, visit, .. } = *found;
                 Ok(Identity::Known(Caller {
                     actor: Actor::Token(visit.as_ref().map_or(token.id, |visit| visit.of)),
                     name: row.name,
@@ -432,7 +442,11 @@ impl Auth {
     }
 
     /// Throttles an address with too many recent authentication failures.
-    pub(crate) fn check_guesses(&self, place: Option<ClientNetwork>, token: Option<TokenId>) -> Result<(), TurnedAway> {
+    pub(crate) fn check_guesses(
+        &self,
+        place: Option<ClientNetwork>,
+        token: Option<TokenId>,
+    ) -> Result<(), AuthRejection> {
         let Some(place) = place else {
             return Ok(());
         };
@@ -444,8 +458,8 @@ impl Auth {
         if token.is_some_and(|token| guesses.is_known(place, token, now)) {
             return Ok(());
         }
-        Err(TurnedAway::new(
-            Denied::Guesses,
+        Err(AuthRejection::new(
+            DenialReason::Guesses,
             Code::ResourceExhausted,
             format!(
                 "too many invalid tokens came from this address; wait {} s",
@@ -498,17 +512,17 @@ pub(crate) fn address(state: &State, id: MemberId) -> Option<String> {
     state.members().get(&id).map(|member| member.address.clone())
 }
 
-fn not_a_coordinator() -> TurnedAway {
-    TurnedAway::new(
-        Denied::Certificate,
+fn not_a_coordinator() -> AuthRejection {
+    AuthRejection::new(
+        DenialReason::Certificate,
         Code::PermissionDenied,
         "only coordinators say on whose behalf a call is",
         "",
     )
 }
 
-fn not_good(hint: &str) -> TurnedAway {
-    TurnedAway::new(Denied::Token, Code::Unauthenticated, NOT_GOOD, hint)
+fn not_good(hint: &str) -> AuthRejection {
+    AuthRejection::new(DenialReason::Token, Code::Unauthenticated, NOT_GOOD, hint)
 }
 
 /// The time for token expiry. The state's clock stops without new entries, so this host's wall clock counts too, unless it awaits confirmation.

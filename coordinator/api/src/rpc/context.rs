@@ -7,8 +7,8 @@ use tonic::{Request, Response, Status};
 use tresor_vocabulary::ids::VaultId;
 
 use super::caller::Caller;
-use super::host_probe::Looks;
-use super::lent::LentKeys;
+use super::host_probe::HostProbes;
+use super::lent_keys::LentKeys;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
 use crate::clocks::Clock;
@@ -24,7 +24,7 @@ use crate::view::fields;
 use crate::view::status::Census;
 
 /// A streaming response.
-pub(crate) type Pieces<T> = BoxStream<'static, Result<T, Status>>;
+pub(crate) type MessageStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The context that all handlers share. Cheap to clone.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub struct Services {
     /// The traces of jobs that were requested through this coordinator.
     pub(crate) traces: Arc<Traces>,
     /// Pending host probes.
-    pub(crate) looks: Arc<Looks>,
+    pub(crate) looks: Arc<HostProbes>,
     /// Keys that commands lend to the standalone node.
     pub(crate) lent: Arc<LentKeys>,
     /// The cached status of all items. Locked while it is recomputed.

@@ -18,10 +18,10 @@ use tresor_proto::tls::{PeerInfo, SharedIdentity};
 use tresor_proto::trace;
 use tresor_vocabulary::ids::MemberId;
 
-use super::auth::{self, Auth, Identity, Removed, TurnedAway, refusal};
+use super::auth::{self, Auth, AuthRejection, Identity, RemovedNodes, refusal};
 use super::caller::Caller;
 use super::forward::{self, CertificateEnd, Forwarder};
-use super::metrics::{Denied, Metrics};
+use super::metrics::{DenialReason, Metrics};
 use super::permissions::{self, Access};
 use crate::node::{Handle, Leadership};
 
@@ -53,7 +53,7 @@ pub struct Gate {
 
 impl Gate {
     pub fn new(handle: Handle, identity: SharedIdentity, metrics: Arc<Metrics>, stopping: CancellationToken) -> Self {
-        let removed = Arc::new(Removed::new(handle.clone()));
+        let removed = Arc::new(RemovedNodes::new(handle.clone()));
         Self {
             auth: Auth::new(handle.clone(), MemberId(identity.current().name().id)),
             forwarder: Forwarder::new(identity, removed),
@@ -71,7 +71,7 @@ impl Gate {
         S::Future: Send,
     {
         let Some((path, access)) = permissions::row(request.uri().path()) else {
-            self.metrics.denied(Denied::Method);
+            self.metrics.denied(DenialReason::Method);
             let text = "this coordinator does not know this call";
             let hint = "use the same version of tresor on both sides";
             return refusal(Code::Unimplemented, "invalid", text, hint, "").into_http();
@@ -106,7 +106,7 @@ impl Gate {
         access: Access,
         peer: &PeerInfo,
         request: &mut Request<Body>,
-    ) -> Result<(Identity, bool), TurnedAway> {
+    ) -> Result<(Identity, bool), AuthRejection> {
         if path == JOIN {
             self.auth.check_guesses(auth::place(peer), None)?;
         }

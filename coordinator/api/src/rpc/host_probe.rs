@@ -20,14 +20,14 @@ pub(crate) const PLAN_PATIENCE: Duration = Duration::from_secs(24);
 const LOOKS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(crate) struct Looks {
-    known: Mutex<Known>,
+pub(crate) struct HostProbes {
+    known: Mutex<ProbeTable>,
     news: Notify,
 }
 
 /// A worker's probe capabilities.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Can {
+pub(crate) struct ProbeCapabilities {
     /// It can probe disks.
     pub look: bool,
     /// It can preview a restore.
@@ -36,7 +36,7 @@ pub(crate) struct Can {
     pub(crate) files: bool,
 }
 
-impl Can {
+impl ProbeCapabilities {
     fn is_for(self, look: &v1::Look) -> bool {
         match look.restore {
             None => self.look,
@@ -46,15 +46,15 @@ impl Can {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ProbeTable {
     /// The capabilities from each worker's last poll.
-    able: BTreeMap<WorkerId, Can>,
-    waiting: BTreeMap<u64, Waiting>,
+    able: BTreeMap<WorkerId, ProbeCapabilities>,
+    waiting: BTreeMap<u64, PendingProbe>,
     last: u64,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingProbe {
     /// The workers that may take this probe.
     workers: BTreeSet<WorkerId>,
     what: v1::Look,
@@ -63,16 +63,16 @@ struct Waiting {
 }
 
 /// Removes a probe when its requester stops waiting.
-struct Forget<'a>(&'a Looks, u64);
+struct ProbeGuard<'a>(&'a HostProbes, u64);
 
-impl Drop for Forget<'_> {
+impl Drop for ProbeGuard<'_> {
     fn drop(&mut self) {
         self.0.known().waiting.remove(&self.1);
     }
 }
 
-impl Looks {
-    fn known(&self) -> MutexGuard<'_, Known> {
+impl HostProbes {
+    fn known(&self) -> MutexGuard<'_, ProbeTable> {
         // Poisoning is harmless: each update is a single step.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,7 +94,7 @@ impl Looks {
             }
             known.last += 1;
             let id = known.last;
-            let waiting = Waiting {
+            let waiting = PendingProbe {
                 workers,
                 what: v1::Look { id, ..what },
                 looks: None,
@@ -103,7 +103,7 @@ impl Looks {
             known.waiting.insert(id, waiting);
             id
         };
-        let _forget = Forget(self, id);
+        let _forget = ProbeGuard(self, id);
         self.news.notify_waiters();
         tokio::time::timeout(patience, answered).await.ok()?.ok()
     }
@@ -121,12 +121,12 @@ impl Looks {
     }
 
     /// Assigns a pending probe to a polling worker.
-    pub(crate) fn take(&self, worker: WorkerId, can: Can) -> Option<v1::Look> {
+    pub(crate) fn take(&self, worker: WorkerId, can: ProbeCapabilities) -> Option<v1::Look> {
         let mut known = self.known();
         known.able.insert(worker, can);
         let mut waiting = known.waiting.values_mut();
         let is_for_it =
-            |next: &&mut Waiting| next.looks.is_none() && next.workers.contains(&worker) && can.is_for(&next.what);
+            |next: &&mut PendingProbe| next.looks.is_none() && next.workers.contains(&worker) && can.is_for(&next.what);
         let next = waiting.find(is_for_it)?;
         next.looks = Some(worker);
         Some(next.what.clone())

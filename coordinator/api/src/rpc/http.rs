@@ -32,7 +32,7 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIME: Duration = Duration::from_secs(300);
 
 /// A monitored process.
-pub trait Watched: Send + Sync + 'static {
+pub trait Monitored: Send + Sync + 'static {
     /// The liveness check. The error says why the process should be restarted.
     fn is_alive(&self) -> Result<(), String>;
 
@@ -43,7 +43,7 @@ pub trait Watched: Send + Sync + 'static {
     fn metrics(&self) -> BoxFuture<'_, Result<String, String>>;
 }
 
-type Pages = Arc<dyn Watched>;
+type Pages = Arc<dyn Monitored>;
 
 fn answer(is_so: Result<(), String>, word: &'static str) -> Response {
     match is_so {
@@ -75,13 +75,13 @@ async fn metrics(Shared(pages): Shared<Pages>) -> Response {
 }
 
 /// A listener that limits the number and lifetime of connections.
-struct Limited {
+struct LimitedListener {
     listener: TcpListener,
     room: Arc<Semaphore>,
     cut: CancellationToken,
 }
 
-impl Listener for Limited {
+impl Listener for LimitedListener {
     type Io = Cuttable<TcpStream>;
     type Addr = SocketAddr;
 
@@ -102,7 +102,7 @@ impl Listener for Limited {
 /// Serves the endpoints until `stop` is cancelled. Cancelling `cut` aborts the remaining connections.
 pub async fn serve(
     listener: TcpListener,
-    watched: Arc<dyn Watched>,
+    watched: Arc<dyn Monitored>,
     stop: CancellationToken,
     cut: CancellationToken,
 ) -> io::Result<()> {
@@ -111,7 +111,7 @@ pub async fn serve(
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(watched);
-    let listener = Limited {
+    let listener = LimitedListener {
         listener,
         room: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         cut,

@@ -54,13 +54,13 @@ pub(crate) struct JoinService {
 }
 
 #[derive(Debug)]
-enum NotJoined {
+enum JoinFailure {
     /// The token is invalid; the hint says why.
     Token(&'static str),
     Refused(Refused),
 }
 
-impl<E: Into<Refused>> From<E> for NotJoined {
+impl<E: Into<Refused>> From<E> for JoinFailure {
     fn from(error: E) -> Self {
         Self::Refused(error.into())
     }
@@ -141,10 +141,10 @@ impl JoinService {
         }
     }
 
-    fn status(&self, error: &NotJoined) -> Status {
+    fn status(&self, error: &JoinFailure) -> Status {
         match error {
-            NotJoined::Token(hint) => refusal(tonic::Code::Unauthenticated, "denied", NOT_GOOD, hint, ""),
-            NotJoined::Refused(refused) => self.services.status(refused),
+            JoinFailure::Token(hint) => refusal(tonic::Code::Unauthenticated, "denied", NOT_GOOD, hint, ""),
+            JoinFailure::Refused(refused) => self.services.status(refused),
         }
     }
 
@@ -183,11 +183,11 @@ impl JoinService {
         Ok((authority, issued.der))
     }
 
-    async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, NotJoined> {
+    async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, JoinFailure> {
         let token: JoinToken = request
             .token
             .parse()
-            .map_err(|_| NotJoined::Token("it is incomplete; copy all of it, beginning with tresor_join_"))?;
+            .map_err(|_| JoinFailure::Token("it is incomplete; copy all of it, beginning with tresor_join_"))?;
         let handle = &self.services.handle;
         // Another leader may have just created the token, so it may not be applied here yet.
         handle.barrier().await?;
@@ -200,10 +200,10 @@ impl JoinService {
         });
         let role = match checked {
             (Ok(role), ca) if ca == Some(token.ca) => role,
-            (Ok(_), _) => return Err(NotJoined::Token("it belongs to another CA")),
+            (Ok(_), _) => return Err(JoinFailure::Token("it belongs to another CA")),
             (Err(hint), _) => {
                 tracing::info!(token = %token, reason = hint, "join token refused");
-                return Err(NotJoined::Token(hint));
+                return Err(JoinFailure::Token(hint));
             }
         };
         // Validate the CSR first, so that a bad one consumes no token. No node has id 0, and this certificate is discarded.

@@ -16,13 +16,13 @@ const WEIGHT_MS: u64 = 6_000;
 const GOOD_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Guesses {
+pub(crate) struct LoginThrottle {
     failures: Failures<FREE, WEIGHT_MS>,
     /// When a token last worked from a network.
     good: BTreeMap<(ClientNetwork, TokenId), u64>,
 }
 
-impl Guesses {
+impl LoginThrottle {
     pub(crate) fn wait(&self, network: ClientNetwork, now: u64) -> Option<u64> {
         self.failures.wait(network, now)
     }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_few_failures_are_free_and_then_they_cost_time() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginThrottle::default();
         let here = place("192.0.2.1");
         for _ in 0..FREE {
             guesses.failed(here, 1000);
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn in_the_long_run_ten_a_minute_are_looked_at() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginThrottle::default();
         let here = place("192.0.2.1");
         let mut looked_at = 0;
         for now in (0..3_600_000).step_by(100) {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_longer_than_a_minute_however_often_they_failed() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginThrottle::default();
         let here = place("192.0.2.1");
         for _ in 0..10_000 {
             guesses.failed(here, 0);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_token_that_was_good_here_is_known_here_for_a_day() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginThrottle::default();
         let here = place("192.0.2.1");
         guesses.succeeded(here, TOKEN, 5);
         assert!(guesses.is_known(here, TOKEN, 6));
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn both_tables_are_bounded_and_keep_the_newest() {
-        let mut guesses = Guesses::default();
+        let mut guesses = LoginThrottle::default();
         for n in 0..2 * u32::try_from(TRACKED_MAX).unwrap() {
             let place = ClientNetwork::of(IpAddr::V4(n.into()));
             guesses.failed(place, u64::from(n));

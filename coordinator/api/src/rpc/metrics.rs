@@ -4,15 +4,15 @@
 //! Label values are fixed words, methods from the permission table, and names of vaults, policies, workers and coordinators.
 //! Only a bounded number of names get series. Per-item series are opt-in, and also bounded.
 //!
-//! Read `fleet` (counted in steps between scrapes), `ended` (jobs), `now` (read at a scrape), then `watching`.
+//! Read `fleet` (counted in steps between scrapes), `ended_jobs` (jobs), `state_gauges` (read at a scrape), then `metrics_collector`.
 
-mod ended;
+mod ended_jobs;
 mod fleet;
-mod now;
+mod metrics_collector;
 mod page;
 pub(super) mod process;
+mod state_gauges;
 mod stores;
-mod watching;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,14 +22,14 @@ use tonic::Code;
 use tresor_proto::tls::SharedIdentity;
 
 use crate::lead::presence::Presence;
-use crate::node::handle::Standing;
+use crate::node::handle::NodeStatus;
 use crate::state::State;
 use crate::state::entry::Time;
-use ended::Ended;
+use ended_jobs::EndedJobMetrics;
 use fleet::Fleet;
 use page::{Page, encode, float, registered, seconds};
 
-pub(crate) use watching::Watching;
+pub(crate) use metrics_collector::MetricsCollector;
 
 #[derive(Debug)]
 pub struct Metrics {
@@ -38,15 +38,15 @@ pub struct Metrics {
     denied: IntCounterVec,
     forwarded: IntCounter,
     leader_changes: IntCounter,
-    ended: Mutex<Ended>,
+    ended: Mutex<EndedJobMetrics>,
     shows_items: bool,
     fleet: Mutex<Option<Arc<Fleet>>>,
-    room: Mutex<Option<Room>>,
+    room: Mutex<Option<DirectoryUsage>>,
 }
 
 /// Disk usage of the coordinator's directory and its file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct DirectoryUsage {
     pub(crate) free: u64,
     pub(crate) size: u64,
     pub(crate) used: u64,
@@ -54,25 +54,25 @@ pub(crate) struct Room {
 
 /// Sources of the certificate and disk metrics.
 #[derive(Debug, Clone)]
-pub struct Around {
+pub struct MetricsContext {
     pub identity: SharedIdentity,
     /// The coordinator's directory. None disables the disk metrics.
     pub folder: Option<PathBuf>,
 }
 
-pub struct Seen<'s> {
-    pub standing: &'s Standing,
+pub struct ScrapeInput<'s> {
+    pub standing: &'s NodeStatus,
     pub(crate) is_leader: bool,
     pub(crate) has_leader: bool,
     pub presence: &'s Presence,
     pub now: Time,
     pub(crate) now_ms: u64,
-    pub around: &'s Around,
+    pub around: &'s MetricsContext,
 }
 
 /// Why the gate rejected a call before it reached a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Denied {
+pub(crate) enum DenialReason {
     Method,
     Nothing,
     Token,
@@ -83,7 +83,7 @@ pub(crate) enum Denied {
     Role,
 }
 
-impl Denied {
+impl DenialReason {
     const ALL: [Self; 6] = [
         Self::Method,
         Self::Nothing,
@@ -148,7 +148,7 @@ impl Metrics {
             &["reason"],
         );
         // Export zero from the start: Prometheus sees no increase in a series that begins at 1.
-        for why in Denied::ALL {
+        for why in DenialReason::ALL {
             denied.with_label_values(&[why.as_str()]).inc_by(0);
         }
         Self {
@@ -166,7 +166,7 @@ impl Metrics {
                 "leader_changes_total",
                 "Elections of a new leader that this coordinator has seen.",
             ),
-            ended: Mutex::new(Ended::new(&registry)),
+            ended: Mutex::new(EndedJobMetrics::new(&registry)),
             shows_items: false,
             fleet: Mutex::default(),
             room: Mutex::default(),
@@ -190,7 +190,7 @@ impl Metrics {
             .inc();
     }
 
-    pub(crate) fn denied(&self, why: Denied) {
+    pub(crate) fn denied(&self, why: DenialReason) {
         self.denied.with_label_values(&[why.as_str()]).inc();
     }
 
@@ -204,16 +204,16 @@ impl Metrics {
     }
 
     /// Renders all metrics in Prometheus' text format (version 0.0.4).
-    pub fn text(&self, state: &State, seen: &Seen<'_>) -> String {
+    pub fn text(&self, state: &State, seen: &ScrapeInput<'_>) -> String {
         let page = Page::default();
-        now::show_raft(&page, seen.standing, seen.is_leader, seen.has_leader);
-        now::show_state(&page, state);
+        state_gauges::show_raft(&page, seen.standing, seen.is_leader, seen.has_leader);
+        state_gauges::show_state(&page, state);
         if seen.is_leader {
-            now::show_members(&page, state, seen.standing);
-            now::show_workers(&page, state, seen.presence, seen.now_ms);
-            now::show_machines(&page, state, seen.presence, seen.now_ms);
-            now::show_vaults(&page, state, seen.presence, seen.now);
-            now::show_channels(&page, state, seen.now);
+            state_gauges::show_members(&page, state, seen.standing);
+            state_gauges::show_workers(&page, state, seen.presence, seen.now_ms);
+            state_gauges::show_machines(&page, state, seen.presence, seen.now_ms);
+            state_gauges::show_vaults(&page, state, seen.presence, seen.now);
+            state_gauges::show_channels(&page, state, seen.now);
             let fleet = locked(&self.fleet).clone();
             if let Some(fleet) = fleet {
                 fleet.show(&page, seen.now);
@@ -223,7 +223,7 @@ impl Metrics {
         encode(&self.registry) + &page.text()
     }
 
-    fn show_around(&self, page: &Page, around: &Around) {
+    fn show_around(&self, page: &Page, around: &MetricsContext) {
         let identity = around.identity.current();
         let ends = |seconds_since: i64| seconds(seconds_since.saturating_mul(1000));
         page.gauge(
@@ -274,7 +274,7 @@ mod tests {
         metrics.request("/tresor.v1.Admin/WhoAmI", Code::Ok);
         metrics.request("/tresor.v1.Admin/WhoAmI", Code::Ok);
         metrics.request("/tresor.v1.Join/Join", Code::Unauthenticated);
-        metrics.denied(Denied::Guesses);
+        metrics.denied(DenialReason::Guesses);
         let text = encode(&metrics.registry);
         for line in [
             r#"tresor_coordinator_requests_total{code="ok",method="WhoAmI",service="Admin"} 2"#,
@@ -288,15 +288,15 @@ mod tests {
 
     #[test]
     fn what_raft_and_the_state_have_is_shown() {
-        let standing = Standing {
+        let standing = NodeStatus {
             term: 3,
             commit: 17,
             applied: 16,
-            ..Standing::default()
+            ..NodeStatus::default()
         };
         let page = Page::default();
-        now::show_raft(&page, &standing, true, true);
-        now::show_state(&page, &State::default());
+        state_gauges::show_raft(&page, &standing, true, true);
+        state_gauges::show_state(&page, &State::default());
         let text = page.text();
         for line in [
             "tresor_coordinator_term 3",

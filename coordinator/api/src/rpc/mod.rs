@@ -11,7 +11,7 @@
 //! - `page`: pagination of lists;
 //! - `host_probe`: what workers check before an item is protected;
 //! - `reflection`: lists the calls, for tools;
-//! - `lent`: vault keys that commands lend to a standalone node;
+//! - `lent_keys`: vault keys that commands lend to a standalone node;
 //! - `refused`: errors and their gRPC statuses;
 //! - `tickets`: credentials for reading a point's files from a worker.
 
@@ -26,7 +26,7 @@ mod gate;
 mod host_probe;
 pub mod http;
 mod join;
-mod lent;
+mod lent_keys;
 mod login_throttle;
 pub mod metrics;
 mod page;

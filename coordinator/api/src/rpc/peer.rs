@@ -11,7 +11,7 @@ use tresor_vocabulary::ids::MemberId;
 
 use super::caller::Caller;
 use crate::node::Handle;
-use crate::node::driver::Sender;
+use crate::node::driver::SenderInfo;
 use crate::node::inbox::{Inbox, SnapshotStep};
 use crate::node::log_versions::FORM_UNSAID;
 use crate::state::State;
@@ -95,7 +95,7 @@ impl Peer for PeerService {
             }
             let clock_ms = message.wall_ms.saturating_sub(jiff::Timestamp::now().as_millisecond());
             let form = u16::try_from(message.form).unwrap_or(u16::MAX).max(FORM_UNSAID);
-            self.inbox.message(from, message.message, Sender { clock_ms, form });
+            self.inbox.message(from, message.message, SenderInfo { clock_ms, form });
         }
         Ok(Response::new(v1::MessagesEnd {}))
     }

@@ -3,7 +3,7 @@
 use tresor_proto::tls::Role as NodeRole;
 use tresor_proto::v1;
 
-use crate::security::{Permission, Role, Standing, allows};
+use crate::security::{CallerRole, Permission, Role, allows};
 
 /// The authorisation that a method requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,12 +17,12 @@ pub(crate) enum Access {
 pub(crate) const LOCAL: &str = "local";
 
 /// Parses a role name. An unknown role has no permissions.
-pub(crate) fn standing(role: &str) -> Option<Standing> {
+pub(crate) fn standing(role: &str) -> Option<CallerRole> {
     match role {
-        LOCAL => Some(Standing::Person(Role::Admin)),
+        LOCAL => Some(CallerRole::Person(Role::Admin)),
         role => match (role.parse::<Role>(), role.parse::<NodeRole>()) {
-            (Ok(role), _) => Some(Standing::Person(role)),
-            (_, Ok(role)) => Some(Standing::Node(role)),
+            (Ok(role), _) => Some(CallerRole::Person(role)),
+            (_, Ok(role)) => Some(CallerRole::Node(role)),
             _ => None,
         },
     }

@@ -20,12 +20,12 @@ use tresor_proto::v1;
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
 /// A service that is built lazily, at its first request.
-pub(super) struct Late<S> {
+pub(super) struct LazyService<S> {
     make: fn() -> S,
     made: Arc<OnceLock<S>>,
 }
 
-impl<S> Clone for Late<S> {
+impl<S> Clone for LazyService<S> {
     fn clone(&self) -> Self {
         Self {
             make: self.make,
@@ -34,11 +34,11 @@ impl<S> Clone for Late<S> {
     }
 }
 
-impl<S: NamedService> NamedService for Late<S> {
+impl<S: NamedService> NamedService for LazyService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Late<S>
+impl<S> Service<http::Request<Body>> for LazyService<S>
 where
     S: Service<http::Request<Body>, Error = Infallible> + Clone,
 {
@@ -56,8 +56,8 @@ where
     }
 }
 
-fn late<S>(make: fn() -> S) -> Late<S> {
-    Late {
+fn late<S>(make: fn() -> S) -> LazyService<S> {
+    LazyService {
         make,
         made: Arc::default(),
     }
@@ -70,7 +70,7 @@ fn describe() -> Builder<'static> {
 }
 
 /// Reflection protocol `v1`.
-pub(super) fn today() -> Late<ServerV1<impl ReflectionV1>> {
+pub(super) fn today() -> LazyService<ServerV1<impl ReflectionV1>> {
     late(|| {
         let server = describe().build_v1().expect("the build wrote whole descriptors");
         server.max_decoding_message_size(QUESTION_BYTES_MAX)
@@ -78,7 +78,7 @@ pub(super) fn today() -> Late<ServerV1<impl ReflectionV1>> {
 }
 
 /// Reflection protocol `v1alpha`, for older clients.
-pub(super) fn draft() -> Late<ServerV1Alpha<impl ReflectionV1Alpha>> {
+pub(super) fn draft() -> LazyService<ServerV1Alpha<impl ReflectionV1Alpha>> {
     late(|| {
         let server = describe().build_v1alpha().expect("the build wrote whole descriptors");
         server.max_decoding_message_size(QUESTION_BYTES_MAX)

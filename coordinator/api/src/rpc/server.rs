@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tresor_proto::tls::inside::InsideIncoming;
+use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
 use tresor_proto::tls::verify::VerifyError;
 use tresor_proto::tls::{Acceptor, Connection, SharedIdentity, http2};
@@ -23,14 +23,14 @@ use tresor_proto::v1::join_server::JoinServer;
 use tresor_proto::v1::peer_server::{Peer, PeerServer};
 
 use super::admin::AdminService;
-use super::agent::{AgentService, KeysHere};
-use super::auth::Removed;
+use super::agent::{AgentService, LocalVaultKeys};
+use super::auth::RemovedNodes;
 use super::connection::Cuttable;
 use super::context::Services;
 use super::gate::{Gate, GateLayer};
-use super::http::{self, Watched};
+use super::http::{self, Monitored};
 use super::join::JoinService;
-use super::metrics::{Around, Metrics, Watching};
+use super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::reflection;
 use crate::node::Handle;
 use crate::security::ClusterKey;
@@ -58,17 +58,17 @@ pub struct Listeners {
     /// The local socket, for other commands of the user who owns this node.
     pub local: Option<LocalIncoming>,
     /// In-process connections of an embedded node.
-    pub inside: Option<InsideIncoming>,
+    pub inside: Option<InProcessIncoming>,
     /// For metrics and health probes.
     pub http: Option<TcpListener>,
 }
 
-pub struct Served<P> {
+pub struct ServerParts<P> {
     pub services: Services,
     pub key: ClusterKey,
     pub identity: SharedIdentity,
     /// Vault keys held outside the log. None if the log has all keys.
-    pub keys_here: Option<Arc<dyn KeysHere>>,
+    pub keys_here: Option<Arc<dyn LocalVaultKeys>>,
     pub peer: P,
     pub metrics: Arc<Metrics>,
     /// The coordinator's directory. None disables the disk metrics.
@@ -92,13 +92,13 @@ pub enum ServeError {
 /// Serves until `stop` is cancelled, or a listener fails. Returns within a few seconds of either.
 pub async fn serve<P: Peer>(
     listeners: Listeners,
-    served: Served<P>,
+    served: ServerParts<P>,
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
-    let watching = Watching {
+    let watching = MetricsCollector {
         services: served.services.clone(),
         metrics: Arc::clone(&served.metrics),
-        around: Around {
+        around: MetricsContext {
             identity: served.identity.clone(),
             folder: served.folder.clone(),
         },
@@ -122,8 +122,8 @@ pub async fn serve<P: Peer>(
     run(listeners, &identity, handle, Arc::new(watching), gate, routes, stopping).await
 }
 
-fn routes<P: Peer>(served: Served<P>, stopping: &CancellationToken) -> Routes {
-    let Served {
+fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Routes {
+    let ServerParts {
         services,
         key,
         keys_here,
@@ -190,7 +190,7 @@ pub async fn run(
     listeners: Listeners,
     identity: &SharedIdentity,
     handle: Handle,
-    watched: Arc<dyn Watched>,
+    watched: Arc<dyn Monitored>,
     gate: Gate,
     routes: Routes,
     stopping: CancellationToken,
@@ -201,7 +201,7 @@ pub async fn run(
     let mut all: Vec<BoxStream<'static, io::Result<Connection>>> = Vec::new();
     if let Some(listener) = listeners.network {
         // A worker that was offline for long has an expired certificate. The gate lets it do nothing but renew.
-        let acceptor = Acceptor::for_renewals(identity, Arc::new(Removed::new(handle)))?;
+        let acceptor = Acceptor::for_renewals(identity, Arc::new(RemovedNodes::new(handle)))?;
         all.push(acceptor.incoming(listener).boxed());
     }
     all.extend(listeners.local.map(|listener| listener.boxed()));

@@ -16,7 +16,7 @@ use crate::node::testing::TestNode;
 use crate::security::token::TokenHash;
 use crate::security::{Authority, ClusterKey, Purpose};
 use crate::state::certificates::NODE_LIFETIME;
-use crate::state::command::{ApiTokenSpec, Command, Founding, JoinTokenSpec, MemberSpec};
+use crate::state::command::{ApiTokenSpec, BootstrapSpec, Command, JoinTokenSpec, MemberSpec};
 use crate::state::entry::{Actor, Time};
 use crate::testing::Acts as _;
 
@@ -46,7 +46,7 @@ impl Cluster {
     pub(crate) fn founding(&self, address: &str) -> Command {
         let authority = self.authority.encode().unwrap();
         let wrapped = self.key.wrap(Purpose::Authority, &authority).unwrap();
-        Command::Found(Founding {
+        Command::Found(BootstrapSpec {
             cluster: CLUSTER,
             name: String::from("test"),
             ca_certificate: self.authority.certificate().der().to_vec(),

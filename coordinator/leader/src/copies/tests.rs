@@ -4,13 +4,13 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, WorkerId};
 
 use super::*;
-use crate::placement::{Waiting, choose, explain};
+use crate::placement::{WaitReason, choose, explain};
 use crate::plans::Plans;
 use crate::relays::relays;
 use crate::retries;
 use crate::state::command::{
-    CommittedPoint, Copied, FIRST_STORE, Freed, ListSaid, Outcome, PartPut, Placed, StoreSpec, SweepPart, SweepSpec,
-    Swept, VaultClaim, VaultOrigin, VaultSpec, WorkerFacts,
+    CommittedPoint, CopyProgress, FIRST_STORE, FreedTotals, ObjectPlacement, Outcome, PackListSummary, PartUpload,
+    StoreSpec, SweepPart, SweepPartResult, SweepSpec, VaultClaim, VaultOrigin, VaultSpec, WorkerCapabilities,
 };
 use crate::state::work::{KeysJob, SweepJob};
 use crate::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
@@ -76,12 +76,12 @@ impl Lead {
     fn copied(&self, store: u16) -> Outcome {
         let done = self.story.state.marks().applied;
         let is_compared = !self.row().stores[&store].counts();
-        let copied = Copied {
+        let copied = CopyProgress {
             done,
             level: done,
             swept: self.story.state.counted_list(MAIN),
             is_compared,
-            ..Copied::default()
+            ..CopyProgress::default()
         };
         let counts = Counts::default();
         Outcome::Copied { counts, copied }
@@ -89,12 +89,12 @@ impl Lead {
 
     /// A copy job has nothing to do but bring the keys that these stores had.
     fn copies_keys_of(&mut self, job: JobId, read: &[u16]) {
-        let (counts, copied) = (Counts::default(), Copied::default());
+        let (counts, copied) = (Counts::default(), CopyProgress::default());
         let outcome = Outcome::Placed {
             outcome: Box::new(Outcome::Copied { counts, copied }),
-            placed: Placed {
+            placed: ObjectPlacement {
                 whole_in: read.to_vec(),
-                ..Placed::default()
+                ..ObjectPlacement::default()
             },
         };
         self.story.ends_well(job, self.story.worker, outcome);
@@ -137,14 +137,14 @@ impl Lead {
             findings_seen: 0,
             counts: Counts::default(),
         };
-        let part = PartPut {
+        let part = PartUpload {
             part: 1,
             packs: 1,
             segments: 1,
         };
         let outcome = Outcome::Placed {
             outcome: Box::new(Outcome::Backup(point)),
-            placed: Placed {
+            placed: ObjectPlacement {
                 whole_in: whole_in.to_vec(),
                 parts: vec![part],
                 relies: Vec::new(),
@@ -158,16 +158,16 @@ impl Lead {
         let work = Work::Sweep(SweepJob { begin, part });
         let job = JobSpec::at_once(MAIN, work, self.story.now);
         let job = JobId(self.story.makes(Command::Enqueue(job)));
-        let swept = Swept {
+        let swept = SweepPartResult {
             counts: Counts::default(),
-            list: (part == SweepPart::Alone).then(ListSaid::default),
-            freed: (part == SweepPart::Delete).then(Freed::default),
+            list: (part == SweepPart::Alone).then(PackListSummary::default),
+            freed: (part == SweepPart::Delete).then(FreedTotals::default),
         };
         let outcome = Outcome::Placed {
             outcome: Box::new(Outcome::Swept(swept)),
-            placed: Placed {
+            placed: ObjectPlacement {
                 whole_in: vec![FIRST_STORE],
-                ..Placed::default()
+                ..ObjectPlacement::default()
             },
         };
         self.story.ends_well(job, self.story.worker, outcome);
@@ -197,7 +197,7 @@ impl Lead {
         let job = self.open(store, StoreTask::Copy).unwrap();
         let (epoch, _) = self.story.leases(job, self.story.worker);
         if has_answered {
-            let copied = Copied::default();
+            let copied = CopyProgress::default();
             self.story.does(Command::NoteCopied { job, epoch, copied });
         }
         let retry_at = retries::retry_at(&self.story.state, job, kind, self.story.now);
@@ -272,10 +272,10 @@ fn a_follower_deletes_by_a_list_when_a_catalogue_names_it() {
     lead.pass(PAUSE);
     let job = lead.open(FOLLOWER, StoreTask::Copy).unwrap();
     let done = lead.story.state.marks().applied;
-    let copied = Copied {
+    let copied = CopyProgress {
         done,
         level: done,
-        ..Copied::default()
+        ..CopyProgress::default()
     };
     let counts = Counts::default();
     lead.story
@@ -541,13 +541,13 @@ fn a_command_fills_stores_only_where_it_wants_that() {
 /// A worker in a region that reaches some stores.
 fn worker(lead: &mut Lead, name: &str, region: &str, stores: &[&str]) -> WorkerId {
     let worker = lead.story.adds_worker(name);
-    let facts = WorkerFacts {
+    let facts = WorkerCapabilities {
         host: name.to_owned(),
         permits: 2,
         region: region.to_owned(),
         serves: format!("{name}:7422"),
         stores: stores.iter().map(|store| (*store).to_owned()).collect(),
-        ..WorkerFacts::default()
+        ..WorkerCapabilities::default()
     };
     lead.story.does(Command::Register {
         worker,
@@ -556,7 +556,7 @@ fn worker(lead: &mut Lead, name: &str, region: &str, stores: &[&str]) -> WorkerI
         kept_life: None,
     });
     lead.presence.hear(worker, LIFE, 0, lead.now_ms);
-    lead.presence.note_skills(worker, LIFE, Skills::ALL);
+    lead.presence.note_skills(worker, LIFE, Capabilities::ALL);
     worker
 }
 
@@ -657,7 +657,7 @@ fn backups_that_wait_for_a_fail_over_do_not_stand_before_its_copies() {
     assert_eq!(chosen(&lead, near), copy);
     let (state, now) = (&lead.story.state, lead.story.now);
     let why = explain(state, &lead.presence, &Plans::default(), backup, now, lead.now_ms);
-    assert_eq!(why, Some(Waiting::FailOver));
+    assert_eq!(why, Some(WaitReason::FailOver));
 }
 
 #[test]
@@ -692,9 +692,9 @@ fn a_backup_begins_only_when_as_many_stores_can_have_its_point_as_somebody_wants
         explain(state, &lead.presence, &Plans::default(), backup, now, lead.now_ms)
     };
     assert_eq!(chosen(&lead, reader), None, "the second store lacks the parent");
-    assert_eq!(why(&lead), Some(Waiting::Stores));
+    assert_eq!(why(&lead), Some(WaitReason::Stores));
     lead.works();
     assert_eq!(chosen(&lead, reader), Some(backup));
     lead.story.does(set(StoreChange::Away(true)));
-    assert_eq!((chosen(&lead, reader), why(&lead)), (None, Some(Waiting::Stores)));
+    assert_eq!((chosen(&lead, reader), why(&lead)), (None, Some(WaitReason::Stores)));
 }

@@ -16,11 +16,11 @@ fn lease(job: u64) -> (JobId, Epoch) {
 }
 
 /// A leader that has queued all jobs here.
-fn leader() -> Moments {
-    Moments::of_new_leader(9)
+fn leader() -> GroupBarriers {
+    GroupBarriers::of_new_leader(9)
 }
 
-fn says(moments: &mut Moments, job: u64, reached: Reached, now: u64) -> Option<Next> {
+fn says(moments: &mut GroupBarriers, job: u64, reached: BarrierStep, now: u64) -> Option<BarrierAction> {
     moments.gather(group(2), lease(job), reached, now)
 }
 
@@ -45,10 +45,16 @@ fn a_group_on_one_host_waits_for_nobody() {
 #[test]
 fn whoever_is_not_ready_in_time_is_backed_up_alone_and_the_others_together() {
     let mut moments = leader();
-    assert_eq!(says(&mut moments, 1, Reached::Ready, 0), None);
-    assert_eq!(says(&mut moments, 1, Reached::Ready, READY_MS - 1), None);
-    assert_eq!(says(&mut moments, 1, Reached::Ready, READY_MS), Some(Next::Hold));
-    assert_eq!(says(&mut moments, 2, Reached::Ready, READY_MS), Some(Next::Alone));
+    assert_eq!(says(&mut moments, 1, BarrierStep::Ready, 0), None);
+    assert_eq!(says(&mut moments, 1, BarrierStep::Ready, READY_MS - 1), None);
+    assert_eq!(
+        says(&mut moments, 1, BarrierStep::Ready, READY_MS),
+        Some(BarrierAction::Hold)
+    );
+    assert_eq!(
+        says(&mut moments, 2, BarrierStep::Ready, READY_MS),
+        Some(BarrierAction::Alone)
+    );
     for (reached, next, _) in &STEPS[1..] {
         assert_eq!(says(&mut moments, 1, *reached, READY_MS), Some(*next));
     }
@@ -56,29 +62,40 @@ fn whoever_is_not_ready_in_time_is_backed_up_alone_and_the_others_together() {
 
 #[test]
 fn a_job_that_is_late_or_tried_anew_takes_the_claim_from_all() {
-    let ready = |moments: &mut Moments| {
-        says(moments, 1, Reached::Ready, 0);
-        says(moments, 2, Reached::Ready, 0);
+    let ready = |moments: &mut GroupBarriers| {
+        says(moments, 1, BarrierStep::Ready, 0);
+        says(moments, 2, BarrierStep::Ready, 0);
     };
     let mut late = leader();
     ready(&mut late);
-    assert_eq!(says(&mut late, 1, Reached::Held, 0), None);
-    assert_eq!(says(&mut late, 1, Reached::Held, HELD_MS), Some(Next::Alone));
-    assert_eq!(says(&mut late, 2, Reached::Held, HELD_MS), Some(Next::Alone));
+    assert_eq!(says(&mut late, 1, BarrierStep::Held, 0), None);
+    assert_eq!(
+        says(&mut late, 1, BarrierStep::Held, HELD_MS),
+        Some(BarrierAction::Alone)
+    );
+    assert_eq!(
+        says(&mut late, 2, BarrierStep::Held, HELD_MS),
+        Some(BarrierAction::Alone)
+    );
 
     let mut anew = leader();
     ready(&mut anew);
-    assert_eq!(says(&mut anew, 1, Reached::Held, 0), None);
-    let again = anew.gather(group(2), (JobId(12), Epoch(500)), Reached::Ready, 1);
-    assert_eq!(again, Some(Next::Alone));
-    assert_eq!(says(&mut anew, 1, Reached::Held, 2), Some(Next::Alone));
+    assert_eq!(says(&mut anew, 1, BarrierStep::Held, 0), None);
+    let again = anew.gather(group(2), (JobId(12), Epoch(500)), BarrierStep::Ready, 1);
+    assert_eq!(again, Some(BarrierAction::Alone));
+    assert_eq!(says(&mut anew, 1, BarrierStep::Held, 2), Some(BarrierAction::Alone));
 }
 
 #[test]
 fn a_new_leader_sends_whoever_holds_guests_on_alone() {
     let mut moments = leader();
-    for reached in [Reached::Held, Reached::Begun, Reached::Released, Reached::Loose] {
-        assert_eq!(says(&mut moments, 1, reached, 0), Some(Next::Alone));
+    for reached in [
+        BarrierStep::Held,
+        BarrierStep::Begun,
+        BarrierStep::Released,
+        BarrierStep::Loose,
+    ] {
+        assert_eq!(says(&mut moments, 1, reached, 0), Some(BarrierAction::Alone));
     }
 }
 
@@ -88,13 +105,19 @@ fn a_job_that_another_leader_has_queued_or_that_waited_long_meets_nobody() {
         is_late: true,
         ..group(2)
     };
-    assert_eq!(leader().gather(late, lease(1), Reached::Ready, 0), Some(Next::Alone));
-    let mut later = Moments::of_new_leader(11);
-    assert_eq!(says(&mut later, 1, Reached::Ready, 0), Some(Next::Alone));
-    assert_eq!(says(&mut later, 2, Reached::Ready, 0), None, "this one is its own");
+    assert_eq!(
+        leader().gather(late, lease(1), BarrierStep::Ready, 0),
+        Some(BarrierAction::Alone)
+    );
+    let mut later = GroupBarriers::of_new_leader(11);
+    assert_eq!(says(&mut later, 1, BarrierStep::Ready, 0), Some(BarrierAction::Alone));
+    assert_eq!(says(&mut later, 2, BarrierStep::Ready, 0), None, "this one is its own");
     // Machines of one job need nobody else.
     let alone = Group { moment: 78, ..group(1) };
-    assert_eq!(later.gather(alone, lease(1), Reached::Ready, 0), Some(Next::Hold));
+    assert_eq!(
+        later.gather(alone, lease(1), BarrierStep::Ready, 0),
+        Some(BarrierAction::Hold)
+    );
 }
 
 /// A worker with one job of the group, as its own clock and its guard have it.
@@ -113,15 +136,15 @@ struct Worker {
 
 impl Worker {
     /// Does what it was told.
-    fn does(&mut self, next: Next, now: u64) {
+    fn does(&mut self, next: BarrierAction, now: u64) {
         match next {
-            Next::Hold => self.held = Some(now),
-            Next::Begin => self.began = Some(now),
-            Next::Release => {
+            BarrierAction::Hold => self.held = Some(now),
+            BarrierAction::Begin => self.began = Some(now),
+            BarrierAction::Release => {
                 self.let_go.get_or_insert(now);
             }
-            Next::Together => self.is_together = true,
-            Next::Alone => {
+            BarrierAction::Together => self.is_together = true,
+            BarrierAction::Alone => {
                 self.is_alone = true;
                 self.let_go.get_or_insert(now);
             }
@@ -164,7 +187,7 @@ fn points_that_claim_one_moment_were_all_held_from_before_the_first_began_until_
             }
             let was_let_go_early = worker.let_go.is_some() && worker.step <= 2;
             let reached = match was_let_go_early {
-                true => Reached::Loose,
+                true => BarrierStep::Loose,
                 false => STEPS[worker.step].0,
             };
             let job = at as u64;

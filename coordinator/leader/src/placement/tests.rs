@@ -6,7 +6,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::*;
 use crate::state::command::{
-    Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerFacts,
+    Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerCapabilities,
     WorkerSpec,
 };
 use crate::state::entry::Actor;
@@ -86,7 +86,7 @@ fn story() -> (Story, Presence, Plans, Vec<WorkerId>) {
         story.does(Command::Register {
             worker,
             life: LIFE,
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 host: host.to_owned(),
                 version: String::new(),
                 labels: labels.collect(),
@@ -96,7 +96,7 @@ fn story() -> (Story, Presence, Plans, Vec<WorkerId>) {
                     .map(String::from)
                     .into_iter()
                     .collect(),
-                ..WorkerFacts::default()
+                ..WorkerCapabilities::default()
             },
             kept_life: None,
         });
@@ -352,9 +352,9 @@ fn jobs_of_a_vault_without_a_key_wait_until_a_command_lends_it() {
         let why = explain(&story.state, presence, &plans, claim, story.now, 0);
         (chosen, why)
     };
-    assert_eq!(at(&presence), (None, Some(Waiting::Key)));
+    assert_eq!(at(&presence), (None, Some(WaitReason::Key)));
     presence.note_lent(BTreeSet::from([vault]));
-    assert_eq!(at(&presence), (Some(claim), Some(Waiting::Next)));
+    assert_eq!(at(&presence), (Some(claim), Some(WaitReason::Next)));
 }
 
 #[test]
@@ -380,8 +380,8 @@ fn backups_wait_for_the_owners_of_the_index_and_other_jobs_do_not() {
         let why = explain(&story.state, &presence, &plans, backup, story.now, now_ms);
         (chosen, why)
     };
-    assert_eq!(at(1000), (Some(verify), Some(Waiting::Index)));
-    assert_eq!(at(1000 + WAIT_MS), (Some(backup), Some(Waiting::Next)));
+    assert_eq!(at(1000), (Some(verify), Some(WaitReason::Index)));
+    assert_eq!(at(1000 + WAIT_MS), (Some(backup), Some(WaitReason::Next)));
 }
 
 #[test]

@@ -3,17 +3,17 @@ use std::collections::BTreeSet;
 use tresor_vocabulary::ids::{PolicyId, WorkerId};
 
 use super::*;
-use crate::inventory::Doing;
+use crate::inventory::PowerState;
 use crate::state::entry::Actor;
 use crate::testing::{Acts as _, MAIN, Story, item_spec};
 
 const GOLD: PolicyId = PolicyId([1; 16]);
 const WEB: MachineId = MachineId([0x51; 16]);
 
-fn seen(name: &str) -> Seen {
-    Seen {
+fn seen(name: &str) -> ReportedVm {
+    ReportedVm {
         name: name.to_owned(),
-        doing: Doing::Running,
+        doing: PowerState::Running,
         bytes: 1 << 30,
         disks: 1,
         metadata: BTreeMap::from([(String::from("owner"), String::from("ann"))]),
@@ -88,10 +88,10 @@ fn the_first_rule_that_matches_counts() {
     let (story, _) = story(&[]);
     let rules = story.state.rules_in_order();
     let worker = story.state.workers().get(&story.worker).unwrap();
-    let rule = |seen: &Seen| matching(&rules, seen, worker).map(|(name, _)| name.to_owned());
+    let rule = |seen: &ReportedVm| matching(&rules, seen, worker).map(|(name, _)| name.to_owned());
     assert_eq!(rule(&seen("web-1")).as_deref(), Some("some"));
     assert_eq!(rule(&seen("db")).as_deref(), Some("all"));
-    let nobodys = Seen {
+    let nobodys = ReportedVm {
         metadata: BTreeMap::new(),
         ..seen("web-1")
     };
@@ -107,8 +107,8 @@ fn a_new_machine_is_protected_once_and_not_after_a_person_has_unprotected_it() {
     assert_eq!(story.state.items().get(&item).unwrap().spec.policy, Some(GOLD));
     story.acts(Actor::Founder, Command::Unprotect { item });
     let worker = story.state.workers().get(&story.worker).unwrap();
-    let standing = Standing::of(&story.state, WEB, &seen("web-1"), worker);
-    assert_eq!(standing, Standing::Unprotected);
+    let standing = ProtectionStatus::of(&story.state, WEB, &seen("web-1"), worker);
+    assert_eq!(standing, ProtectionStatus::Unprotected);
     assert!(protect(&mut story, &presence).is_empty());
 }
 
@@ -148,8 +148,8 @@ fn what_is_protected_by_its_files_is_not_protected_again() {
     let worker: WorkerId = story.worker;
     let row = story.state.workers().get(&worker).unwrap().clone();
     assert_eq!(
-        Standing::of(&story.state, WEB, &seen("web"), &row),
-        Standing::Protected(item)
+        ProtectionStatus::of(&story.state, WEB, &seen("web"), &row),
+        ProtectionStatus::Protected(item)
     );
     // Files of another host are another machine's.
     let mut spec = item_spec("web", MAIN, None);

@@ -1,9 +1,9 @@
 use tresor_vocabulary::ids::VaultId;
 
 use super::*;
-use crate::capabilities::Skills;
+use crate::capabilities::Capabilities;
 use crate::presence::LEASE_MS;
-use crate::state::command::{SweepSpec, WorkerFacts};
+use crate::state::command::{SweepSpec, WorkerCapabilities};
 use crate::state::entry::Actor;
 use crate::state::rows::Slot;
 use crate::testing::{Acts as _, LIFE, MAIN, Story, registers, serves};
@@ -11,12 +11,12 @@ use tresor_testkit::random::{Random, for_seeds};
 
 /// The slots and who shares them, played without a log: what is planned is done.
 struct Board {
-    owned: BTreeMap<u16, Owned>,
+    owned: BTreeMap<u16, SlotOwnership>,
     servers: BTreeMap<WorkerId, Server>,
 }
 
 const HERE: Server = Server {
-    stand: Stand::Here,
+    stand: Liveness::Here,
     drained: false,
 };
 
@@ -34,7 +34,7 @@ impl Board {
 
     fn grant(&mut self, grants: &[(u16, WorkerId)]) {
         for (slot, worker) in grants {
-            let owned = Owned {
+            let owned = SlotOwnership {
                 worker: *worker,
                 is_live: true,
             };
@@ -75,7 +75,7 @@ impl Board {
         loads
     }
 
-    fn set(&mut self, id: u64, stand: Stand, drained: bool) {
+    fn set(&mut self, id: u64, stand: Liveness, drained: bool) {
         self.servers.insert(WorkerId(id), Server { stand, drained });
     }
 
@@ -108,7 +108,7 @@ fn the_first_grants_are_even_and_in_one_run_for_each() {
 #[test]
 fn owners_are_lacking_until_every_slot_is_granted_to_a_life_that_was_heard() {
     let mut story = Story::new();
-    let mut moves = Moves::default();
+    let mut moves = SlotBalancer::default();
     moves.begin(0);
     let mut presence = Presence::default();
     presence.hear(story.worker, LIFE, 0, 0);
@@ -152,7 +152,7 @@ fn a_restarted_worker_gets_its_own_slots_back_and_nothing_else_changes() {
     assert_eq!(plan.at_once.iter().map(|(slot, _)| *slot).collect::<Vec<_>>(), own);
     assert!(plan.moves.is_empty());
     // While it is not heard of, they wait for it.
-    board.set(2, Stand::Quiet, false);
+    board.set(2, Liveness::Quiet, false);
     assert_eq!(board.plan(), Plan::default());
 }
 
@@ -160,7 +160,7 @@ fn a_restarted_worker_gets_its_own_slots_back_and_nothing_else_changes() {
 fn slots_of_the_dead_go_to_the_living_evenly_and_nothing_else_moves() {
     let mut board = Board::new(4);
     board.settle();
-    board.set(3, Stand::Dead, false);
+    board.set(3, Liveness::Dead, false);
     let dead = board.load(3);
     let plan = board.plan();
     assert_eq!((plan.at_once.len(), plan.moves.len()), (dead, 0));
@@ -179,16 +179,16 @@ fn the_last_one_keeps_what_it_has_however_it_stands() {
     let mut board = Board::new(1);
     board.settle();
     for (stand, drained) in [
-        (Stand::Quiet, false),
-        (Stand::Dead, false),
-        (Stand::Here, true),
-        (Stand::Dead, true),
+        (Liveness::Quiet, false),
+        (Liveness::Dead, false),
+        (Liveness::Here, true),
+        (Liveness::Dead, true),
     ] {
         board.set(1, stand, drained);
         assert_eq!(board.plan(), Plan::default(), "{stand:?} {drained}");
     }
     // Restarted while it drains, and nobody else is there: it answers again.
-    board.set(1, Stand::Here, true);
+    board.set(1, Liveness::Here, true);
     board.restart(1);
     assert_eq!(board.plan().at_once.len(), 4096);
 }
@@ -197,7 +197,7 @@ fn the_last_one_keeps_what_it_has_however_it_stands() {
 fn a_join_and_a_drain_move_no_more_than_they_have_to() {
     let mut board = Board::new(4);
     board.settle();
-    board.set(5, Stand::Here, false);
+    board.set(5, Liveness::Here, false);
     assert_eq!(board.settle(), 0);
     assert_eq!(
         board.balance(),
@@ -205,11 +205,11 @@ fn a_join_and_a_drain_move_no_more_than_they_have_to() {
         "the fifth gets its share, and nobody else anything"
     );
     assert!(spread(board.loads().into_values()) <= 1);
-    board.set(5, Stand::Here, true);
+    board.set(5, Liveness::Here, true);
     assert_eq!(board.balance(), 819);
     assert_eq!(board.load(5), 0);
     // A drained worker that restarts has nothing to keep: it moves at once.
-    board.set(4, Stand::Here, true);
+    board.set(4, Liveness::Here, true);
     board.restart(4);
     assert_eq!(board.settle(), 1024);
     assert_eq!(board.load(4), 0);
@@ -219,12 +219,12 @@ fn a_join_and_a_drain_move_no_more_than_they_have_to() {
 fn nobody_gets_more_than_a_share_because_others_are_not_heard_of_yet() {
     let mut board = Board::new(4);
     for id in 2..=4 {
-        board.set(id, Stand::Quiet, false);
+        board.set(id, Liveness::Quiet, false);
     }
     board.settle();
     assert_eq!((board.load(1), board.owned.len()), (1024, 1024));
     for id in 2..=4 {
-        board.set(id, Stand::Here, false);
+        board.set(id, Liveness::Here, false);
     }
     board.settle();
     assert!(spread(board.loads().into_values()) <= 1);
@@ -244,15 +244,15 @@ fn whatever_comes_and_goes_loads_are_even_and_nothing_moves_that_need_not() {
             match random.below(6) {
                 0 => {
                     next += 1;
-                    board.set(next, Stand::Here, false);
+                    board.set(next, Liveness::Here, false);
                 }
-                1 => board.set(id, Stand::Dead, false),
-                2 => board.set(id, Stand::Here, random.one_in(2)),
+                1 => board.set(id, Liveness::Dead, false),
+                2 => board.set(id, Liveness::Here, random.one_in(2)),
                 3 => board.restart(id),
                 4 if ids.len() > 1 => {
                     board.servers.remove(&WorkerId(id));
                 }
-                _ => board.set(id, Stand::Here, false),
+                _ => board.set(id, Liveness::Here, false),
             }
             let plan = board.plan();
             assert_eq!(plan, board.plan(), "it is decided the same again");
@@ -262,7 +262,7 @@ fn whatever_comes_and_goes_loads_are_even_and_nothing_moves_that_need_not() {
             for (slot, to) in &plan.at_once {
                 if let Some(owned) = board.owned.get(slot) {
                     let owner = board.servers.get(&owned.worker);
-                    let answers = owned.is_live && owner.is_some_and(|owner| owner.stand != Stand::Dead);
+                    let answers = owned.is_live && owner.is_some_and(|owner| owner.stand != Liveness::Dead);
                     assert!(!answers, "seed {seed}: slot {slot}");
                 }
                 assert!(sharing.contains(to) || sharing.is_empty(), "seed {seed}: to {to}");
@@ -299,7 +299,7 @@ fn whatever_comes_and_goes_loads_are_even_and_nothing_moves_that_need_not() {
 struct Lead {
     story: Story,
     presence: Presence,
-    moves: Moves,
+    moves: SlotBalancer,
     now_ms: u64,
     workers: Vec<WorkerId>,
 }
@@ -313,7 +313,7 @@ impl Lead {
         let mut lead = Self {
             story,
             presence: Presence::default(),
-            moves: Moves::default(),
+            moves: SlotBalancer::default(),
             now_ms: 1_000_000,
             workers,
         };
@@ -380,7 +380,7 @@ impl Lead {
         self.story.does(Command::Register {
             worker,
             life: LIFE,
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 stores: stores.iter().map(|url| String::from(*url)).collect(),
                 ..facts
             },
@@ -442,7 +442,7 @@ fn once_a_cycle_has_begun_who_knows_no_lists_of_packs_loses_its_slots() {
     let mut lead = Lead::new(2);
     lead.look();
     for worker in lead.workers.clone() {
-        lead.presence.note_skills(worker, LIFE, Skills::ALL);
+        lead.presence.note_skills(worker, LIFE, Capabilities::ALL);
     }
     let spec = SweepSpec::default();
     lead.story.does(Command::BeginSweep { vault: MAIN, spec });
@@ -511,7 +511,7 @@ fn a_new_leader_gives_everybody_a_full_term() {
     let mut lead = Lead::new(2);
     lead.look();
     lead.pass(10 * LEASE_MS);
-    (lead.presence, lead.moves) = (Presence::default(), Moves::default());
+    (lead.presence, lead.moves) = (Presence::default(), SlotBalancer::default());
     lead.moves.begin(lead.now_ms);
     assert_eq!(lead.look(), 0);
     lead.pass(LEASE_MS - 1);
@@ -626,16 +626,16 @@ fn a_look_at_a_thousand_workers_walks_slots_and_workers_once() {
 
 #[test]
 fn a_slot_that_lacks_entries_goes_back_to_its_owner_to_begin_afresh() {
-    let lacking = Owned {
+    let lacking = SlotOwnership {
         worker: WorkerId(1),
         is_live: false,
     };
-    let whole = Owned {
+    let whole = SlotOwnership {
         is_live: true,
         ..lacking
     };
     let server = Server {
-        stand: Stand::Here,
+        stand: Liveness::Here,
         drained: false,
     };
     let servers = BTreeMap::from([(WorkerId(1), server)]);

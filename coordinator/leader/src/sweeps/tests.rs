@@ -6,9 +6,11 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, MemberId, PointId, WorkerId};
 
 use super::*;
-use crate::capacity::Room;
+use crate::capacity::VaultSpace;
 use crate::state::UNDO_MS;
-use crate::state::command::{Completion, Failure, Freed, ListSaid, Outcome, Struck, Swept};
+use crate::state::command::{
+    Completion, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepPartResult,
+};
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::state::work::SweepJob;
@@ -37,7 +39,7 @@ impl Lead {
     fn hear(&mut self, worker: WorkerId, knows_lists: bool) {
         self.presence.hear(worker, LIFE, 0, self.now_ms);
         if knows_lists {
-            self.presence.note_skills(worker, LIFE, Skills::ALL);
+            self.presence.note_skills(worker, LIFE, Capabilities::ALL);
         }
     }
 
@@ -138,19 +140,19 @@ impl Lead {
 }
 
 fn swept(part: SweepPart, struck: &[u64]) -> Outcome {
-    let struck = struck.iter().map(|at| Struck {
+    let struck = struck.iter().map(|at| CondemnedBatch {
         at: *at,
         packs: 1,
         bytes: 100,
     });
-    let said = ListSaid {
+    let said = PackListSummary {
         struck: struck.collect(),
-        ..ListSaid::default()
+        ..PackListSummary::default()
     };
-    Outcome::Swept(Swept {
+    Outcome::Swept(SweepPartResult {
         counts: Counts::default(),
         list: matches!(part, SweepPart::Alone | SweepPart::List).then_some(said),
-        freed: (part == SweepPart::Delete).then(Freed::default),
+        freed: (part == SweepPart::Delete).then(FreedTotals::default),
     })
 }
 
@@ -281,7 +283,7 @@ fn the_first_cycle_waits_for_everybody_and_later_ones_for_nobody() {
     lead.hear(old, false);
     lead.gives_up();
     lead.presence
-        .note_behind(BTreeMap::from([(MemberId(1), Skills::default())]));
+        .note_behind(BTreeMap::from([(MemberId(1), Capabilities::default())]));
     let unready = |lead: &Lead| unready(&lead.story.state, &lead.presence, lead.now_ms);
     assert_eq!(
         (unready(&lead), lead.due()),
@@ -423,7 +425,7 @@ fn a_store_that_is_nearly_full_does_not_wait_for_a_day_if_something_can_go() {
         vault: MAIN,
         points: dropped,
     });
-    lead.presence.rooms.note(MAIN, Room { free: 5, total: 100 });
+    lead.presence.rooms.note(MAIN, VaultSpace { free: 5, total: 100 });
     lead.pass(HOUR);
     assert_eq!(lead.due(), [], "what was struck waits for people");
     lead.gives_up();

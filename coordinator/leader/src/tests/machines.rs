@@ -3,9 +3,9 @@
 use tresor_vocabulary::ids::MachineId;
 
 use super::*;
-use crate::inventory::{Doing, SETTLED_MS, Seen};
+use crate::inventory::{PowerState, ReportedVm, SETTLED_MS};
 use crate::pass::due_groups;
-use crate::state::command::{MachineAt, MachineSpec, Together};
+use crate::state::command::{GroupQuiesce, MachineSpec, VmLocator};
 use crate::state::groups::TOGETHER_MAX;
 use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::testing::item_spec;
@@ -19,7 +19,7 @@ impl World {
             policy: POLICY,
             version: Some(0),
             spec,
-            together: Some(Together::Freeze),
+            together: Some(GroupQuiesce::Freeze),
         });
         world
     }
@@ -33,7 +33,7 @@ impl World {
                 disks: Vec::new(),
                 ..item_spec(&format!("vm-{number}"), vault, Some(POLICY))
             },
-            machine: MachineSpec::new(MachineAt::Libvirt(MachineId([number; 16]))),
+            machine: MachineSpec::new(VmLocator::Libvirt(MachineId([number; 16]))),
             also: false,
         });
         item
@@ -41,9 +41,9 @@ impl World {
 
     /// Has a worker see these machines, and no others.
     fn sees(&mut self, worker: WorkerId, numbers: impl IntoIterator<Item = u8>) {
-        let seen = |number: u8| Seen {
+        let seen = |number: u8| ReportedVm {
             name: format!("vm-{number}"),
-            doing: Doing::Running,
+            doing: PowerState::Running,
             bytes: 1 << 30,
             disks: 1,
             metadata: BTreeMap::new(),
@@ -79,7 +79,7 @@ fn the_backup_of_a_machine_begins_where_it_is_now() {
     let item = world.machine(10, VAULT);
     let job = world.backup(item, VAULT);
     assert_eq!((world.choose(one, 0), world.choose(other, 0)), (None, None));
-    let Some(Waiting::NoWorker(workers)) = world.explain(job) else {
+    let Some(WaitReason::NoWorker(workers)) = world.explain(job) else {
         panic!("{:?}", world.explain(job));
     };
     assert!(
@@ -229,7 +229,7 @@ fn a_qemu_without_libvirt_belongs_to_the_group_of_its_host() {
             disks: Vec::new(),
             ..item_spec("vm-11", VAULT, Some(POLICY))
         },
-        machine: MachineSpec::new(MachineAt::Qmp(String::from("/run/vm-11.qmp"))),
+        machine: MachineSpec::new(VmLocator::Qmp(String::from("/run/vm-11.qmp"))),
         also: false,
     });
     world.now = at("2026-03-03T02:00:00Z");

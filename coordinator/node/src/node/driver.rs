@@ -1,6 +1,6 @@
 //! A coordinator without sockets: Raft, the state, the cluster's clock, and the leader's periodic maintenance. The caller drives it.
 //!
-//! It has no clock, network, thread or disk of its own. The caller passes the time ([`Now`]) and what arrives, and sends what the driver returns.
+//! It has no clock, network, thread or disk of its own. The caller passes the time ([`ClockReading`]) and what arrives, and sends what the driver returns.
 //! So the production task and the simulations run the same code. Some methods only forward a call to the Raft core, for the same reason.
 //!
 //! Every request gets exactly one answer, with the request's number. If the driver fails, pending requests get none, and their outcome is unknown.
@@ -13,16 +13,16 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::clock::{Agreement, Clock, STEADY, Stamp, median};
 use super::error::NodeError;
-use super::handle::{Applied, Leadership, MemberStanding, Membership, SnapshotCounts, Standing};
+use super::handle::{Applied, Leadership, Membership, NodeStatus, RaftMemberStatus, SnapshotCounts};
 use super::log_versions;
 use super::machine::StateMachine;
-use crate::lead::capabilities::Skills;
+use crate::lead::capabilities::Capabilities;
 use crate::lead::certificates;
 use crate::lead::pass::{self, Cursor};
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::lead::rules;
-use crate::lead::slots::Moves;
+use crate::lead::slots::SlotBalancer;
 use crate::lead::timing::Timing;
 use crate::lead::{copies, hosts, sweeps};
 use crate::raft::{self, NotRead};
@@ -56,7 +56,7 @@ const SILENT_TICKS: u64 = 20;
 
 /// A reading of the local clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
+pub struct ClockReading {
     /// A monotonic clock, milliseconds.
     pub ms: u64,
     pub wall: Time,
@@ -64,7 +64,7 @@ pub struct Now {
 
 /// What a member reports about itself with every message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sender {
+pub struct SenderInfo {
     /// Its wall clock minus ours when the message came, milliseconds.
     pub clock_ms: i64,
     /// The newest log version that it supports.
@@ -74,7 +74,7 @@ pub struct Sender {
 /// A request to the driver.
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "most are changes, and each is moved once")]
-pub enum Ask {
+pub enum DriverRequest {
     Change {
         actor: Actor,
         key: Option<IdempotencyKey>,
@@ -88,21 +88,21 @@ pub enum Ask {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum DriverResponse {
     Applied(Applied),
     Done,
 }
 
 /// A request's number and its result.
-pub type Answered = (u64, Result<Answer, NodeError>);
+pub type NumberedResponse = (u64, Result<DriverResponse, NodeError>);
 
 /// The output of [`Driver::process`].
-pub struct Did<V> {
+pub struct DriverOutput<V> {
     /// Messages to send; they may be lost.
     pub messages: Vec<Outgoing>,
     /// Snapshots to send; each is reported with [`Core::report_snapshot`].
     pub snapshots: Vec<SendSnapshot<V>>,
-    pub answers: Vec<Answered>,
+    pub answers: Vec<NumberedResponse>,
     /// The new leadership, if it changed.
     pub leadership: Option<Leadership>,
     /// The members and their addresses, if they changed.
@@ -112,7 +112,7 @@ pub struct Did<V> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum For {
+enum ProposalOrigin {
     /// A caller's request, by its number.
     Asked(u64),
     /// The leader's own maintenance.
@@ -137,7 +137,7 @@ pub struct Driver<T: Tables> {
     timing: Timing,
     plans: Plans,
     cursor: Cursor,
-    moves: Moves,
+    moves: SlotBalancer,
     /// Set while this member is in charge as leader.
     clock: Option<Clock>,
     /// Other members' wall clocks minus ours, milliseconds.
@@ -147,12 +147,12 @@ pub struct Driver<T: Tables> {
     has_seen_leader: bool,
     /// The newest log version that each other member supports.
     forms: BTreeMap<MemberId, u16>,
-    waiting: BTreeMap<Ticket, For>,
+    waiting: BTreeMap<Ticket, ProposalOrigin>,
     /// Pending maintenance proposals. No more are made meanwhile, so that one leader proposes nothing twice.
     upkeep_waiting: usize,
     upkeep_at: u64,
     expiry_at: u64,
-    answers: Vec<Answered>,
+    answers: Vec<NumberedResponse>,
     reported: Leadership,
 }
 
@@ -167,7 +167,7 @@ impl<T: Tables> Driver<T> {
             timing: Timing::default(),
             plans: Plans::default(),
             cursor: Cursor::default(),
-            moves: Moves::default(),
+            moves: SlotBalancer::default(),
             clock: None,
             clocks: BTreeMap::new(),
             agreement: Agreement::default(),
@@ -206,7 +206,7 @@ impl<T: Tables> Driver<T> {
         Arc::clone(&self.presence)
     }
 
-    /// The shared state. After [`Did::restored`], this is a new object.
+    /// The shared state. After [`DriverOutput::restored`], this is a new object.
     pub fn state(&self) -> Arc<RwLock<State>> {
         self.core.machine().shared()
     }
@@ -241,19 +241,19 @@ impl<T: Tables> Driver<T> {
     }
 
     /// Submits a request. [`Self::process`] returns its answer.
-    pub fn ask(&mut self, number: u64, ask: Ask, now: Now) {
-        if matches!(ask, Ask::Barrier) && !holds(Rule::Barrier) {
-            self.answers.push((number, Ok(Answer::Done)));
+    pub fn ask(&mut self, number: u64, ask: DriverRequest, now: ClockReading) {
+        if matches!(ask, DriverRequest::Barrier) && !holds(Rule::Barrier) {
+            self.answers.push((number, Ok(DriverResponse::Done)));
             return;
         }
         let asked = match ask {
-            Ask::Change { actor, key, command } => self.propose(actor, key, command, now),
-            Ask::Barrier => self.core.read_index(READ_TICKS).map_err(|error| match error {
+            DriverRequest::Change { actor, key, command } => self.propose(actor, key, command, now),
+            DriverRequest::Barrier => self.core.read_index(READ_TICKS).map_err(|error| match error {
                 NotRead::Full => NodeError::Busy,
                 NotRead::Stopped { .. } => NodeError::Stopping,
             }),
-            Ask::Membership(change) => self.change_members(&change),
-            Ask::Transfer(to) => {
+            DriverRequest::Membership(change) => self.change_members(&change),
+            DriverRequest::Transfer(to) => {
                 let answer = self.transfer(to);
                 self.answers.push((number, answer));
                 return;
@@ -261,7 +261,7 @@ impl<T: Tables> Driver<T> {
         };
         match asked {
             Ok(ticket) => {
-                self.waiting.insert(ticket, For::Asked(number));
+                self.waiting.insert(ticket, ProposalOrigin::Asked(number));
             }
             Err(error) => self.answers.push((number, Err(error))),
         }
@@ -272,7 +272,7 @@ impl<T: Tables> Driver<T> {
         actor: Actor,
         key: Option<IdempotencyKey>,
         command: Command,
-        now: Now,
+        now: ClockReading,
     ) -> Result<Ticket, NodeError> {
         let standing = self.core.standing();
         if self.clock.is_none() || !standing.in_charge {
@@ -334,22 +334,22 @@ impl<T: Tables> Driver<T> {
     }
 
     /// The capabilities of other members that support less than this program, or have not reported their log version.
-    fn behind(&self) -> BTreeMap<MemberId, Skills> {
+    fn behind(&self) -> BTreeMap<MemberId, Capabilities> {
         let raised = read(&self.core.machine().shared()).marks().form;
         let members = self.core.membership().members.keys().copied();
         let others = members.filter(|member| *member != self.core.id());
         let skills = others.map(|member| {
             let form = self.forms.get(&member).copied().unwrap_or(0).max(raised);
-            let skills = Skills {
+            let skills = Capabilities {
                 lists: form >= SWEEP_FORM,
                 stores: form >= STORES_FORM,
             };
             (member, skills)
         });
-        skills.filter(|(_, skills)| *skills != Skills::ALL).collect()
+        skills.filter(|(_, skills)| *skills != Capabilities::ALL).collect()
     }
 
-    fn stamp(&self, clock: &mut Clock, state: &State, now: Now) -> Stamp {
+    fn stamp(&self, clock: &mut Clock, state: &State, now: ClockReading) -> Stamp {
         let stopped = state.marks().clock_is_doubted();
         if self.is_embedded {
             return clock.stamp_at_home(now.ms, now.wall, stopped, |wall| state.clock_was_ahead(wall));
@@ -367,7 +367,7 @@ impl<T: Tables> Driver<T> {
             command,
         };
         let ticket = self.core.propose(entry.encode()).map_err(not_proposed)?;
-        self.waiting.insert(ticket, For::Upkeep);
+        self.waiting.insert(ticket, ProposalOrigin::Upkeep);
         self.upkeep_waiting += 1;
         Ok(())
     }
@@ -387,20 +387,20 @@ impl<T: Tables> Driver<T> {
         })
     }
 
-    fn transfer(&mut self, to: Option<MemberId>) -> Result<Answer, NodeError> {
+    fn transfer(&mut self, to: Option<MemberId>) -> Result<DriverResponse, NodeError> {
         let done = match to {
             Some(to) => self.core.transfer_leader(to),
             None => self.core.hand_over().map(|_| ()),
         };
         match done {
-            Ok(()) => Ok(Answer::Done),
+            Ok(()) => Ok(DriverResponse::Done),
             Err(NotTransferred::NotLeader) => Err(NodeError::NotLeader(self.core.standing().leader)),
             Err(error) => Err(Refusal::held(error.to_string()).into()),
         }
     }
 
     /// Advances time by [`TICK_MS`].
-    pub fn tick(&mut self, now: Now) {
+    pub fn tick(&mut self, now: ClockReading) {
         self.core.tick();
         if self.clock.is_none() || self.upkeep_waiting > 0 {
             return;
@@ -450,7 +450,7 @@ impl<T: Tables> Driver<T> {
             // A command that does not fit into the queue is found again by the next pass.
             match self.propose(Actor::Cluster, None, command, now) {
                 Ok(ticket) => {
-                    self.waiting.insert(ticket, For::Upkeep);
+                    self.waiting.insert(ticket, ProposalOrigin::Upkeep);
                     self.upkeep_waiting += 1;
                 }
                 // An older coordinator does not support this command's log version.
@@ -461,7 +461,7 @@ impl<T: Tables> Driver<T> {
     }
 
     /// Whether the clock can be trusted again after cluster downtime (see [`super::clock`]). Standalone mode has its own rules (`process::clock`).
-    fn believes_its_clock(&mut self, now: Now) -> bool {
+    fn believes_its_clock(&mut self, now: ClockReading) -> bool {
         let shared = self.core.machine().shared();
         let state = read(&shared);
         let clock = self.clock.clone();
@@ -485,8 +485,8 @@ impl<T: Tables> Driver<T> {
 
     fn look(
         &mut self,
-        now: Now,
-        decide: impl FnOnce(&State, &Plans, &mut Presence, (&mut Cursor, &mut Moves), Time) -> Vec<Command>,
+        now: ClockReading,
+        decide: impl FnOnce(&State, &Plans, &mut Presence, (&mut Cursor, &mut SlotBalancer), Time) -> Vec<Command>,
     ) -> Vec<Command> {
         let shared = self.core.machine().shared();
         let state = read(&shared);
@@ -502,7 +502,7 @@ impl<T: Tables> Driver<T> {
     }
 
     /// Accepts a message from another member. The sender's certificate has authenticated `from`.
-    pub fn receive(&mut self, from: MemberId, message: &[u8], sender: Sender) -> Result<(), Refused> {
+    pub fn receive(&mut self, from: MemberId, message: &[u8], sender: SenderInfo) -> Result<(), Refused> {
         self.core.receive(from, message)?;
         self.clocks.insert(from, sender.clock_ms);
         self.forms.insert(from, sender.form);
@@ -510,7 +510,7 @@ impl<T: Tables> Driver<T> {
     }
 
     /// Processes all inputs since the last call.
-    pub fn process(&mut self, now: Now) -> Result<Did<T::View>, CoreError> {
+    pub fn process(&mut self, now: ClockReading) -> Result<DriverOutput<T::View>, CoreError> {
         let output = self.core.process()?;
         for ticket in output.unclear {
             self.answer(ticket, Err(NodeError::Unclear));
@@ -524,19 +524,22 @@ impl<T: Tables> Driver<T> {
                     index: applied.index,
                     reply: applied.reply,
                 };
-                self.answer(ticket, Ok(Answer::Applied(answer)));
+                self.answer(ticket, Ok(DriverResponse::Applied(answer)));
             }
         }
         for (ticket, change) in output.changes {
             let answer = match change {
-                Ok(_) => Ok(Answer::Done),
+                Ok(_) => Ok(DriverResponse::Done),
                 Err(ChangeLost::Refused) => Err(Refusal::held("the members changed in between: look again").into()),
                 Err(ChangeLost::Unclear) => Err(NodeError::Unclear),
             };
             self.answer(ticket, answer);
         }
         for (ticket, read) in output.reads {
-            self.answer(ticket, read.map(|_| Answer::Done).map_err(|_| NodeError::NoMajority));
+            self.answer(
+                ticket,
+                read.map(|_| DriverResponse::Done).map_err(|_| NodeError::NoMajority),
+            );
         }
         let leadership = self.follow_leadership(now);
         let members = output.membership.is_some().then(|| self.members());
@@ -544,7 +547,7 @@ impl<T: Tables> Driver<T> {
             self.clocks
                 .retain(|id, _| members.iter().any(|(member, _)| member == id));
         }
-        Ok(Did {
+        Ok(DriverOutput {
             messages: output.messages,
             snapshots: output.snapshots,
             answers: std::mem::take(&mut self.answers),
@@ -554,12 +557,12 @@ impl<T: Tables> Driver<T> {
         })
     }
 
-    fn answer(&mut self, ticket: Ticket, answer: Result<Answer, NodeError>) {
+    fn answer(&mut self, ticket: Ticket, answer: Result<DriverResponse, NodeError>) {
         match self.waiting.remove(&ticket) {
-            Some(For::Asked(number)) => self.answers.push((number, answer)),
-            Some(For::Upkeep) => {
+            Some(ProposalOrigin::Asked(number)) => self.answers.push((number, answer)),
+            Some(ProposalOrigin::Upkeep) => {
                 self.upkeep_waiting -= 1;
-                if let Ok(Answer::Applied(Applied {
+                if let Ok(DriverResponse::Applied(Applied {
                     reply: Reply::Refused(refusal),
                     ..
                 })) = answer
@@ -572,7 +575,7 @@ impl<T: Tables> Driver<T> {
         }
     }
 
-    fn follow_leadership(&mut self, now: Now) -> Option<Leadership> {
+    fn follow_leadership(&mut self, now: ClockReading) -> Option<Leadership> {
         let standing = self.core.standing();
         if standing.in_charge && self.clock.is_none() {
             let (last, applied) = {
@@ -615,7 +618,7 @@ impl<T: Tables> Driver<T> {
     }
 
     /// The Raft status, as this member sees it.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> NodeStatus {
         let status = self.core.status();
         let me = self.core.id();
         let members = status
@@ -624,7 +627,7 @@ impl<T: Tables> Driver<T> {
             .keys()
             .map(|id| {
                 let peer = status.peers.get(id);
-                MemberStanding {
+                RaftMemberStatus {
                     member: *id,
                     votes: status.membership.is_voter(*id),
                     matched: if *id == me {
@@ -637,7 +640,7 @@ impl<T: Tables> Driver<T> {
                 }
             })
             .collect();
-        Standing {
+        NodeStatus {
             term: status.standing.term,
             commit: status.commit,
             applied: status.applied.index,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tresor_vocabulary::ids::MemberId;
 
-use super::driver::{Answer, Ask};
+use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
 use crate::state::State;
 use crate::state::command::Command;
@@ -44,7 +44,7 @@ pub enum Membership {
 
 /// One member's status, as the local member sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberStanding {
+pub struct RaftMemberStatus {
     pub member: MemberId,
     /// Whether it is a voter, and not a learner.
     pub votes: bool,
@@ -57,12 +57,12 @@ pub struct MemberStanding {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Standing {
+pub struct NodeStatus {
     pub term: u64,
     pub commit: u64,
     pub applied: u64,
     pub first: u64,
-    pub members: Vec<MemberStanding>,
+    pub members: Vec<RaftMemberStatus>,
     pub snapshots: SnapshotCounts,
 }
 
@@ -80,11 +80,11 @@ pub struct SnapshotCounts {
 #[expect(clippy::large_enum_variant, reason = "most are changes, and each is moved once")]
 pub enum Request {
     Ask {
-        ask: Ask,
-        answer: oneshot::Sender<Result<Answer, NodeError>>,
+        ask: DriverRequest,
+        answer: oneshot::Sender<Result<DriverResponse, NodeError>>,
     },
     Standing {
-        answer: oneshot::Sender<Standing>,
+        answer: oneshot::Sender<NodeStatus>,
     },
     /// Reads rows from disk, by table and key.
     Rows {
@@ -145,7 +145,7 @@ impl Handle {
         }
     }
 
-    async fn ask_driver(&self, ask: Ask) -> Result<Answer, NodeError> {
+    async fn ask_driver(&self, ask: DriverRequest) -> Result<DriverResponse, NodeError> {
         self.ask(|answer| Request::Ask { ask, answer }).await
     }
 
@@ -159,12 +159,12 @@ impl Handle {
         key: Option<IdempotencyKey>,
         command: Command,
     ) -> Result<Applied, NodeError> {
-        match self.ask_driver(Ask::Change { actor, key, command }).await? {
-            Answer::Applied(Applied { index, reply }) => {
+        match self.ask_driver(DriverRequest::Change { actor, key, command }).await? {
+            DriverResponse::Applied(Applied { index, reply }) => {
                 let reply = reply.accepted()?;
                 Ok(Applied { index, reply })
             }
-            Answer::Done => Err(NodeError::Unclear),
+            DriverResponse::Done => Err(NodeError::Unclear),
         }
     }
 
@@ -181,7 +181,7 @@ impl Handle {
     /// # Errors
     /// After an error, such as `NodeError::NotLeader` or `NodeError::NoMajority`, reads may be stale.
     pub async fn barrier(&self) -> Result<(), NodeError> {
-        self.ask_driver(Ask::Barrier).await.map(drop)
+        self.ask_driver(DriverRequest::Barrier).await.map(drop)
     }
 
     /// Reads the state as far as this member has applied the log. Keep `look` short: it blocks the node's task.
@@ -198,16 +198,16 @@ impl Handle {
     }
 
     pub async fn membership(&self, change: Membership) -> Result<(), NodeError> {
-        self.ask_driver(Ask::Membership(change)).await.map(drop)
+        self.ask_driver(DriverRequest::Membership(change)).await.map(drop)
     }
 
     /// Transfers leadership to the named member, or to any other if none is named.
     pub async fn transfer(&self, to: Option<MemberId>) -> Result<(), NodeError> {
-        self.ask_driver(Ask::Transfer(to)).await.map(drop)
+        self.ask_driver(DriverRequest::Transfer(to)).await.map(drop)
     }
 
     /// The Raft status, as this member sees it.
-    pub async fn standing(&self) -> Result<Standing, NodeError> {
+    pub async fn standing(&self) -> Result<NodeStatus, NodeError> {
         let (answer, answered) = oneshot::channel();
         self.requests
             .send(Request::Standing { answer })

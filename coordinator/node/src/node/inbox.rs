@@ -3,7 +3,7 @@
 use tokio::sync::{mpsc, oneshot};
 use tresor_vocabulary::ids::MemberId;
 
-use super::driver::Sender;
+use super::driver::SenderInfo;
 use crate::store::{SnapshotEnd, SnapshotPiece};
 
 /// Most messages queued for the node's task. Further ones are dropped, and Raft resends them.
@@ -17,7 +17,7 @@ pub struct Inbound {
     pub from: MemberId,
     /// The encoded Raft message.
     pub message: bytes::Bytes,
-    pub sender: Sender,
+    pub sender: SenderInfo,
 }
 
 /// A step of an incoming snapshot. Only the call that sent the latest `Begin` may send further steps.
@@ -34,7 +34,7 @@ pub enum SnapshotStep {
 }
 
 #[derive(Debug)]
-pub struct AskedStep {
+pub struct SnapshotStepRequest {
     /// Identifies the gRPC call that delivers the steps, so that steps of two calls are not mixed.
     pub call: u64,
     pub step: SnapshotStep,
@@ -44,16 +44,16 @@ pub struct AskedStep {
 #[derive(Debug, Clone)]
 pub struct Inbox {
     messages: mpsc::Sender<Inbound>,
-    steps: mpsc::Sender<AskedStep>,
+    steps: mpsc::Sender<SnapshotStepRequest>,
 }
 
 impl Inbox {
-    pub fn new(messages: mpsc::Sender<Inbound>, steps: mpsc::Sender<AskedStep>) -> Self {
+    pub fn new(messages: mpsc::Sender<Inbound>, steps: mpsc::Sender<SnapshotStepRequest>) -> Self {
         Self { messages, steps }
     }
 
     /// Queues a message, or drops it if the queue is full.
-    pub fn message(&self, from: MemberId, message: bytes::Bytes, sender: Sender) {
+    pub fn message(&self, from: MemberId, message: bytes::Bytes, sender: SenderInfo) {
         let inbound = Inbound { from, message, sender };
         if self.messages.try_send(inbound).is_err() {
             tracing::debug!(%from, "dropped a message of another coordinator, because too many wait");
@@ -64,7 +64,7 @@ impl Inbox {
     pub async fn step(&self, call: u64, step: SnapshotStep) -> Result<(), String> {
         let stopping = || String::from("the coordinator is stopping");
         let (answer, answered) = oneshot::channel();
-        let asked = AskedStep { call, step, answer };
+        let asked = SnapshotStepRequest { call, step, answer };
         self.steps.send(asked).await.map_err(|_| stopping())?;
         answered.await.map_err(|_| stopping())?
     }

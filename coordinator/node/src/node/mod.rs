@@ -13,7 +13,7 @@ pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use driver::{Driver, Now};
+pub use driver::{ClockReading, Driver};
 pub use error::NodeError;
 pub use handle::Leadership;
 pub use handle::{Handle, Membership};

@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MemberId;
 
-use super::driver::{Answer, Ask, Driver, Now, TICK_MS};
+use super::driver::{ClockReading, Driver, DriverRequest, DriverResponse, TICK_MS};
 use super::error::NodeError;
-use super::handle::{Handle, Leadership, REQUESTS_MAX, Request, SnapshotCounts, Standing};
-use super::inbox::{AskedStep, Inbound, Inbox, MESSAGES_MAX, STEPS_MAX, SnapshotStep};
+use super::handle::{Handle, Leadership, NodeStatus, REQUESTS_MAX, Request, SnapshotCounts};
+use super::inbox::{Inbound, Inbox, MESSAGES_MAX, STEPS_MAX, SnapshotStep, SnapshotStepRequest};
 use crate::clocks::monotonic_ms;
 use crate::lead::presence::Presence;
 use crate::peers::{Dial, Peers, send_snapshot};
@@ -33,7 +33,7 @@ const HAND_OVER: Duration = Duration::from_millis(1500);
 const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningNode {
     pub handle: Handle,
     pub inbox: Inbox,
     /// The status of workers.
@@ -43,7 +43,7 @@ pub struct Running {
 }
 
 /// Starts the thread. `dial` connects to other members, on the current runtime. `stop` transfers leadership and then ends the thread.
-pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Result<Running, CoreError> {
+pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Result<RunningNode, CoreError> {
     let presence = driver.presence();
     let (requests, asked) = mpsc::channel(REQUESTS_MAX);
     let (messages, inbound) = mpsc::channel(MESSAGES_MAX);
@@ -93,7 +93,7 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
             let _ = end.send(result);
         })
         .map_err(|error| stopped(&error))?;
-    Ok(Running {
+    Ok(RunningNode {
         handle,
         inbox: Inbox::new(messages, steps),
         presence,
@@ -111,7 +111,7 @@ struct Task {
     state: Shared,
     leadership: watch::Sender<Leadership>,
     applied: watch::Sender<u64>,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<Answer, NodeError>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<DriverResponse, NodeError>>>,
     next: u64,
     /// The call whose snapshot is being received.
     receiving: Option<(u64, SnapshotId)>,
@@ -126,8 +126,8 @@ fn set_members(peers: &mut Peers, me: MemberId, members: &[(MemberId, String)]) 
     peers.set_members(others.map(|(id, address)| (*id, address.as_str())));
 }
 
-fn now() -> Now {
-    Now {
+fn now() -> ClockReading {
+    ClockReading {
         ms: monotonic_ms(),
         wall: Timestamp::now().into(),
     }
@@ -138,7 +138,7 @@ impl Task {
         mut self,
         mut asked: mpsc::Receiver<Request>,
         mut inbound: mpsc::Receiver<Inbound>,
-        mut steps: mpsc::Receiver<AskedStep>,
+        mut steps: mpsc::Receiver<SnapshotStepRequest>,
         stop: &CancellationToken,
     ) -> Result<(), CoreError> {
         let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
@@ -160,7 +160,7 @@ impl Task {
                 }
                 () = stop.cancelled(), if stopping.is_none() => {
                     stopping = Some(Instant::now());
-                    self.driver.ask(u64::MAX, Ask::Transfer(None), now());
+                    self.driver.ask(u64::MAX, DriverRequest::Transfer(None), now());
                 }
             }
             for _ in 0..BATCH {
@@ -211,7 +211,7 @@ impl Task {
             }
             Request::Standing { answer } => {
                 // The caller may have gone.
-                let _ = answer.send(Standing {
+                let _ = answer.send(NodeStatus {
                     snapshots: self.snapshots,
                     ..self.driver.standing()
                 });
@@ -225,7 +225,7 @@ impl Task {
         }
     }
 
-    fn step(&mut self, asked: AskedStep) {
+    fn step(&mut self, asked: SnapshotStepRequest) {
         let taken = self.take_step(asked.call, asked.step);
         // The sender may have gone, and then it tries again.
         let _ = asked.answer.send(taken.map_err(|error| error.to_string()));

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 use tresor_vocabulary::ids::MemberId;
 
-use super::driver::{Answer, Ask};
+use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
-use super::handle::{Applied, Handle, Leadership, MemberStanding, Membership, Request, Standing};
+use super::handle::{Applied, Handle, Leadership, Membership, NodeStatus, RaftMemberStatus, Request};
 use crate::state::State;
 use crate::state::command::Command;
 use crate::state::entry::{Actor, ENTRY_FORM, Entry, IdempotencyKey, Time};
@@ -256,37 +256,37 @@ impl Task {
         }
     }
 
-    fn answer(&self, ask: Ask) -> Result<Answer, NodeError> {
+    fn answer(&self, ask: DriverRequest) -> Result<DriverResponse, NodeError> {
         let failure = self.log().failure.clone();
         match ask {
-            Ask::Change { .. } if failure.is_some() => {}
-            Ask::Change { command, .. } if command.form() > self.log().form => {
+            DriverRequest::Change { .. } if failure.is_some() => {}
+            DriverRequest::Change { command, .. } if command.form() > self.log().form => {
                 return Err(NodeError::Refused(Refusal::Held(String::from(
                     "another coordinator does not know it",
                 ))));
             }
-            Ask::Change { actor, key, command } => {
+            DriverRequest::Change { actor, key, command } => {
                 let applied = self.apply(actor, key, command);
                 let lost = std::mem::take(&mut self.log().lose_answer);
                 return if lost {
                     Err(NodeError::Unclear)
                 } else {
-                    Ok(Answer::Applied(applied))
+                    Ok(DriverResponse::Applied(applied))
                 };
             }
-            Ask::Barrier => {}
-            Ask::Membership(change) => self.log().memberships.push(change),
-            Ask::Transfer(to) => {
+            DriverRequest::Barrier => {}
+            DriverRequest::Membership(change) => self.log().memberships.push(change),
+            DriverRequest::Transfer(to) => {
                 self.log().transfers.push(to);
                 if !std::mem::take(&mut self.log().lose_transfer) {
                     self.leadership.send_replace(led_by(to.unwrap_or(MemberId(2))));
                 }
             }
         }
-        failure.map_or(Ok(Answer::Done), Err)
+        failure.map_or(Ok(DriverResponse::Done), Err)
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> NodeStatus {
         let index = self.log().index;
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let log = self.log();
@@ -298,13 +298,13 @@ impl Task {
             .members()
             .iter()
             .filter(|(id, member)| !member.removed && was_asked_for(id));
-        Standing {
+        NodeStatus {
             term: 1,
             commit: index,
             applied: index,
             first: 1,
             members: members
-                .map(|(&member, _)| MemberStanding {
+                .map(|(&member, _)| RaftMemberStatus {
                     member,
                     votes: true,
                     matched: index,

@@ -9,14 +9,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tresor_proto::v1::RaftMessage;
 use tresor_proto::v1::peer_client::PeerClient;
-use tresor_vocabulary::pauses::{Backoff, Pauses};
+use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
 use crate::state::entry::ENTRY_FORM;
 
 /// Messages handed to the connection and not yet sent.
 const IN_FLIGHT_MAX: usize = 256;
 /// Backoff after a broken stream. The first pause is below an election timeout. The longest bounds the delay until a returning member is reached.
-const PAUSES: Pauses = Pauses {
+const PAUSES: BackoffBounds = BackoffBounds {
     first: Duration::from_millis(100),
     longest: Duration::from_secs(3),
 };

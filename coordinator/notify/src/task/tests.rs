@@ -42,9 +42,9 @@ impl World {
     }
 
     /// A leader that has just begun.
-    fn teller(&self) -> Teller {
+    fn teller(&self) -> Notifier {
         let clock = Arc::new(NodeClock(self.node.clone()));
-        Teller::new(self.node.handle.clone(), clock, Arc::clone(&self.key), Arc::default())
+        Notifier::new(self.node.handle.clone(), clock, Arc::clone(&self.key), Arc::default())
     }
 
     fn add(&mut self, target: Target, secret: &Secret) {
@@ -77,7 +77,7 @@ impl World {
     }
 }
 
-impl Teller {
+impl Notifier {
     /// Looks once, and waits for what it began.
     async fn looks(&mut self) {
         self.look().await;
@@ -247,7 +247,7 @@ async fn nobody_at_the_other_end_is_told_without_the_url() {
 #[test]
 fn a_message_that_nobody_takes_for_a_day_is_given_up() {
     let not_taken = || {
-        Err::<(), _>(NotTaken {
+        Err::<(), _>(DeliveryError {
             why: String::from("away"),
             is_refusal: false,
         })
@@ -262,7 +262,7 @@ fn a_message_that_nobody_takes_for_a_day_is_given_up() {
         secret: Vec::new(),
     }));
     let channel = story.state.channels().values().next().unwrap().clone();
-    let parcel = Parcel {
+    let parcel = OutboxMessage {
         channel: String::from("ops"),
         message: crate::state::channels::Message {
             cause: Cause::Failure,
@@ -282,7 +282,7 @@ fn a_message_that_nobody_takes_for_a_day_is_given_up() {
         "the next one may be as old, and is looked at without a pause"
     );
     let refused = |before| {
-        let error = NotTaken {
+        let error = DeliveryError {
             is_refusal: true,
             ..not_taken().unwrap_err()
         };

@@ -46,7 +46,7 @@ pub enum Refused {
     Stopped(#[from] Stopped),
 }
 
-pub(super) struct Situation<'a> {
+pub(super) struct MessageContext<'a> {
     pub(super) me: MemberId,
     pub(super) term: u64,
     pub(super) last_index: u64,
@@ -59,7 +59,7 @@ fn malformed<T>(why: &'static str) -> Result<T, Refused> {
 }
 
 /// Decodes a message and runs the checks common to all kinds.
-pub(super) fn read(from: MemberId, bytes: &[u8], now: &Situation<'_>) -> Result<Message, Refused> {
+pub(super) fn read(from: MemberId, bytes: &[u8], now: &MessageContext<'_>) -> Result<Message, Refused> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(Refused::TooLarge(bytes.len()));
     }
@@ -102,7 +102,7 @@ pub(super) fn read(from: MemberId, bytes: &[u8], now: &Situation<'_>) -> Result<
 }
 
 /// Checks any message except a snapshot header.
-pub(super) fn check(message: &Message, now: &Situation<'_>) -> Result<(), Refused> {
+pub(super) fn check(message: &Message, now: &MessageContext<'_>) -> Result<(), Refused> {
     use MessageType as Type;
     if message.snapshot.is_some() {
         return malformed("a snapshot is beside its stream");

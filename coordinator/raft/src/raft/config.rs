@@ -3,7 +3,7 @@
 use raft::ReadOnlyOption;
 
 use super::bounds;
-use super::policy::Keep;
+use super::policy::LogRetention;
 
 /// A member's settings. The caller defines the tick, and the defaults assume 100 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Config {
     /// The exclusive upper bound of the election timeout. raft-rs randomises it without a seed, so simulations allow only one value.
     pub election_ticks_max: usize,
     /// How much of the log is retained for lagging followers.
-    pub keep: Keep,
+    pub keep: LogRetention,
 }
 
 impl Config {
@@ -30,7 +30,7 @@ impl Config {
             election_ticks: 10,
             election_ticks_min: 10,
             election_ticks_max: 20,
-            keep: Keep::default(),
+            keep: LogRetention::default(),
         }
     }
 

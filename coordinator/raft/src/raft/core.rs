@@ -9,15 +9,15 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MemberId;
 
 use super::bounds::ASIDE_MAX;
-use super::check::{self, Refused, Situation};
+use super::check::{self, MessageContext, Refused};
 use super::members::{self, Change};
 use super::output::{
-    CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Output, Role, Standing, Status, Stopped, Ticket,
+    CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Output, Role, RoleState, Status, Stopped, Ticket,
 };
 use super::policy::{self, Peer};
-use super::proposals::{Asked, Proposals};
+use super::proposals::{ProposalKind, Proposals};
 use super::reads::Reads;
-use super::snapshots::Receiving;
+use super::snapshots::IncomingSnapshot;
 use super::storage::RaftStorage;
 use super::{ChangeLost, Config, Machine, bridge};
 use crate::store::tables::Tables;
@@ -32,7 +32,7 @@ pub struct Core<M: Machine, T: Tables> {
     pub(super) membership: Membership,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    pub(super) receiving: Option<Receiving<M>>,
+    pub(super) receiving: Option<IncomingSnapshot<M>>,
     /// Ticks since it was opened.
     pub(super) now: u64,
     /// Ticks that `process` has yet to run.
@@ -42,7 +42,7 @@ pub struct Core<M: Machine, T: Tables> {
     /// The tick of the last message from each member.
     heard: BTreeMap<MemberId, u64>,
     pub(super) output: Output<M::Reply, T::View>,
-    pub(super) reported: Standing,
+    pub(super) reported: RoleState,
     pub(super) stopped: Option<Stopped>,
     last_ticket: u64,
 }
@@ -79,7 +79,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
             aside: VecDeque::new(),
             heard: BTreeMap::new(),
             output: Output::default(),
-            reported: Standing {
+            reported: RoleState {
                 role: Role::Follower,
                 term: 0,
                 leader: None,
@@ -149,9 +149,9 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    pub(super) fn situation(&self) -> Situation<'_> {
+    pub(super) fn situation(&self) -> MessageContext<'_> {
         let raft = &self.node.raft;
-        Situation {
+        MessageContext {
             me: self.me,
             term: raft.term,
             last_index: raft.raft_log.last_index(),
@@ -169,7 +169,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
         self.may_propose(bytes)?;
         let result = self.node.propose(Vec::new(), command);
-        self.proposed(result, Asked::Command, bytes)
+        self.proposed(result, ProposalKind::Command, bytes)
     }
 
     /// Proposes a change of the membership. Its outcome comes in `Output::changes`.
@@ -207,7 +207,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
     pub(super) fn propose_change(&mut self, change: raft::eraftpb::ConfChangeV2) -> Result<Ticket, NotProposed> {
         let bytes = change.compute_size() as usize;
         let result = self.node.propose_conf_change(Vec::new(), change);
-        self.proposed(result, Asked::Change, bytes)
+        self.proposed(result, ProposalKind::Change, bytes)
     }
 
     fn may_propose(&self, bytes: usize) -> Result<(), NotProposed> {
@@ -228,7 +228,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
     }
 
     /// Registers a ticket for the entry that was just appended.
-    fn proposed(&mut self, result: raft::Result<()>, asked: Asked, bytes: usize) -> Result<Ticket, NotProposed> {
+    fn proposed(&mut self, result: raft::Result<()>, asked: ProposalKind, bytes: usize) -> Result<Ticket, NotProposed> {
         // The code above has checked everything else that raft-rs refuses. Only its limit of uncommitted bytes remains.
         result.map_err(|_| NotProposed::Full)?;
         let ticket = self.ticket();
@@ -240,10 +240,10 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(ticket)
     }
 
-    pub(super) fn lose(&mut self, ticket: Ticket, asked: Asked) {
+    pub(super) fn lose(&mut self, ticket: Ticket, asked: ProposalKind) {
         match asked {
-            Asked::Command => self.output.unclear.push(ticket),
-            Asked::Change => self.output.changes.push((ticket, Err(ChangeLost::Unclear))),
+            ProposalKind::Command => self.output.unclear.push(ticket),
+            ProposalKind::Change => self.output.changes.push((ticket, Err(ChangeLost::Unclear))),
         }
     }
 
@@ -344,14 +344,14 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Some(MemberId(self.node.raft.leader_id)).filter(|id| id.0 != 0)
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> RoleState {
         let raft = &self.node.raft;
         let role = match raft.state {
             StateRole::Follower => Role::Follower,
             StateRole::PreCandidate | StateRole::Candidate => Role::Candidate,
             StateRole::Leader => Role::Leader,
         };
-        Standing {
+        RoleState {
             role,
             term: raft.term,
             leader: self.leader(),

@@ -183,23 +183,23 @@ pub(super) fn voters_after(change: &Change, now: &Membership) -> Option<BTreeSet
     (voters != now.voters).then_some(voters)
 }
 
-pub(super) struct Logged {
+pub(super) struct LoggedChange {
     pub(super) change: ConfChangeV2,
     context: Context,
 }
 
 /// Reads a change from the log.
-pub(super) fn read(data: &[u8]) -> Result<Logged, &'static str> {
+pub(super) fn read(data: &[u8]) -> Result<LoggedChange, &'static str> {
     let change = ConfChangeV2::parse_from_bytes(data).map_err(|_| "it is no change of the membership")?;
     let context = match change.context.is_empty() {
         // The leader ends joint consensus with an empty change.
         true => Context::default(),
         false => plain(&change.context)?,
     };
-    Ok(Logged { change, context })
+    Ok(LoggedChange { change, context })
 }
 
-impl Logged {
+impl LoggedChange {
     /// Whether the change is still valid when it is applied. Every member reaches the same answer.
     pub(super) fn is_allowed(&self, now: &Membership) -> bool {
         let adds = |change: &&ConfChangeSingle| change.get_change_type() != ConfChangeType::RemoveNode;

@@ -52,7 +52,7 @@ pub use output::{
     ChangeLost, CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Outgoing, ReadLost, SendSnapshot, Stopped,
     Ticket,
 };
-pub use policy::Keep;
+pub use policy::LogRetention;
 #[cfg(any(test, feature = "testing"))]
 pub use snapshots::SnapshotError;
 pub use snapshots::SnapshotId;

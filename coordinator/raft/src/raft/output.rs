@@ -32,7 +32,7 @@ pub struct Output<R, V> {
     pub membership: Option<Membership>,
     /// A snapshot replaced the state machine at this index. Observers of single changes must reread the whole state.
     pub restored: Option<u64>,
-    pub standing: Option<Standing>,
+    pub standing: Option<RoleState>,
 }
 
 impl<R, V> Default for Output<R, V> {
@@ -100,7 +100,7 @@ pub enum Role {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct RoleState {
     pub role: Role,
     pub term: u64,
     pub leader: Option<MemberId>,
@@ -111,7 +111,7 @@ pub struct Standing {
 /// A member's detailed status, for operators and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    pub standing: Standing,
+    pub standing: RoleState,
     pub commit: u64,
     pub applied: Position,
     pub first_index: u64,

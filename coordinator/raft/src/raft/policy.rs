@@ -8,13 +8,13 @@ use super::bounds::PROMOTION_LAG;
 
 /// How much of the applied log is retained for lagging followers. A follower that lags more gets a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keep {
+pub struct LogRetention {
     pub entries: u64,
     /// Whichever limit is reached first applies.
     pub bytes: u64,
 }
 
-impl Default for Keep {
+impl Default for LogRetention {
     /// A follower that was offline for ten minutes of the busiest cluster (100 entries a second) catches up from the log.
     /// Opening a store reads the whole log, in less than a second.
     fn default() -> Self {
@@ -25,7 +25,7 @@ impl Default for Keep {
     }
 }
 
-impl Keep {
+impl LogRetention {
     /// The index up to which the log should be compacted now, if any.
     ///
     /// The receiver of a snapshot needs the entries after it, or it would need another snapshot at once. They stay, up to four times the limit.
@@ -120,7 +120,7 @@ pub(super) fn majority_is_heard(
 mod tests {
     use super::*;
 
-    const KEEP: Keep = Keep {
+    const KEEP: LogRetention = LogRetention {
         entries: 100,
         bytes: 1000,
     };

@@ -180,7 +180,10 @@ impl<M: Machine, T: Tables> Core<M, T> {
     fn adopt(&mut self, snapshot: &eraftpb::Snapshot, vote: HardState) -> Result<(), CoreError> {
         let metadata = snapshot.get_metadata();
         let position = Position::new(metadata.index, metadata.term);
-        let received = self.receiving.take().and_then(snapshots::Receiving::into_machine);
+        let received = self
+            .receiving
+            .take()
+            .and_then(snapshots::IncomingSnapshot::into_machine);
         let (Some(machine), Ok(membership)) = (received, snapshots::read_membership(snapshot)) else {
             let why = "it takes a snapshot that was not received";
             return Err(CoreError::Raft(why.into()));

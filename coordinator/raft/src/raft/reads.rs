@@ -13,7 +13,7 @@ use super::bounds::READS_MAX;
 use super::{ReadLost, Ticket};
 
 #[derive(Debug)]
-struct Question {
+struct ReadIndexRequest {
     /// The waiting reads, each with its deadline in ticks.
     tickets: Vec<(Ticket, u64)>,
     asked_at: u64,
@@ -27,7 +27,7 @@ pub(super) struct Reads {
     life: u64,
     /// Reads not yet sent. They will share one request.
     fresh: Vec<(Ticket, u64)>,
-    questions: BTreeMap<u64, Question>,
+    questions: BTreeMap<u64, ReadIndexRequest>,
     last: u64,
     waiting: usize,
 }
@@ -66,7 +66,7 @@ impl Reads {
             return None;
         }
         self.last += 1;
-        let question = Question {
+        let question = ReadIndexRequest {
             tickets: std::mem::take(&mut self.fresh),
             asked_at: now,
             index: None,
@@ -103,7 +103,7 @@ impl Reads {
 
     /// Takes the reads whose read index is at most `applied`.
     pub(super) fn take_ready(&mut self, applied: u64) -> Vec<Outcome> {
-        let is_ready = |question: &mut Question| question.index.is_some_and(|index| index <= applied);
+        let is_ready = |question: &mut ReadIndexRequest| question.index.is_some_and(|index| index <= applied);
         let ready = self.questions.extract_if(.., |_, question| is_ready(question));
         let ready: Vec<Outcome> = ready
             .flat_map(|(_, question)| question.tickets)

@@ -47,14 +47,14 @@ pub enum SnapshotError {
     Stopped(#[from] Stopped),
 }
 
-pub(super) struct Receiving<M> {
+pub(super) struct IncomingSnapshot<M> {
     id: SnapshotId,
     message: Message,
     /// Built from the rows, once all have arrived.
     machine: Option<M>,
 }
 
-impl<M> Receiving<M> {
+impl<M> IncomingSnapshot<M> {
     pub(super) fn into_machine(self) -> Option<M> {
         self.machine
     }
@@ -112,7 +112,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.receiving = None;
         let begun = self.store_mut().begin_load(position);
         self.or_stop(begun)?;
-        self.receiving = Some(Receiving {
+        self.receiving = Some(IncomingSnapshot {
             id,
             message,
             machine: None,
@@ -182,7 +182,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.or_stop(abandoned)
     }
 
-    fn check_receiving(&self, id: SnapshotId) -> Result<&Receiving<M>, SnapshotError> {
+    fn check_receiving(&self, id: SnapshotId) -> Result<&IncomingSnapshot<M>, SnapshotError> {
         let receiving = self.receiving.as_ref().filter(|receiving| receiving.id == id);
         receiving.ok_or(SnapshotError::Unknown(id.position.index))
     }

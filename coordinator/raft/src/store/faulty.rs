@@ -26,8 +26,8 @@ struct Switches {
     fail: Option<(u64, Failure)>,
     full: bool,
     unreadable: bool,
-    lie: Option<Lie>,
-    /// A sync that [`Lie::SyncsLate`] has deferred.
+    lie: Option<SilentFault>,
+    /// A sync that [`SilentFault::SyncsLate`] has deferred.
     owes_sync: bool,
 }
 
@@ -41,7 +41,7 @@ pub enum Failure {
 
 /// A silent violation of durability, by the disk or the code above it. Simulations must detect each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
+pub enum SilentFault {
     /// Synced writes are not synced.
     ForgetsSyncs,
     /// A sync is deferred to the next write, as if messages were sent before their data is durable.
@@ -54,7 +54,7 @@ pub enum Lie {
     LosesApplied,
 }
 
-impl Lie {
+impl SilentFault {
     /// Drops the operations of a batch that this fault loses.
     fn tell(self, batch: Batch) -> Batch {
         let is_fact = |op: &Op, name: &[u8]| matches!(op, Op::Put { family: Family::Meta, key, .. } if key == name);
@@ -116,7 +116,7 @@ impl Faults {
         self.lock().unreadable = unreadable;
     }
 
-    pub fn set_lie(&self, lie: Option<Lie>) {
+    pub fn set_lie(&self, lie: Option<SilentFault>) {
         self.lock().lie = lie;
     }
 
@@ -151,7 +151,7 @@ impl<T: Tables> Tables for Faulty<T> {
                 .filter(|(at, _)| *at == number)
                 .map(|(_, failure)| failure);
             let owed = std::mem::take(&mut switches.owes_sync);
-            switches.owes_sync = switches.lie == Some(Lie::SyncsLate) && durability == Durability::Synced;
+            switches.owes_sync = switches.lie == Some(SilentFault::SyncsLate) && durability == Durability::Synced;
             (switches.full, failure, switches.lie, owed)
         };
         if full {
@@ -171,7 +171,7 @@ impl<T: Tables> Tables for Faulty<T> {
             None => batch,
         };
         let durability = match lie {
-            Some(Lie::ForgetsSyncs | Lie::SyncsLate) => Durability::Later,
+            Some(SilentFault::ForgetsSyncs | SilentFault::SyncsLate) => Durability::Later,
             _ => durability,
         };
         self.inner.write(batch, durability)?;
@@ -232,11 +232,11 @@ mod tests {
         let error = tables.write(one(4), Durability::Synced).unwrap_err();
         assert!(matches!(error, StoreError::Full { .. }) && !has(&tables, 4));
         faults.set_full(false);
-        faults.set_lie(Some(Lie::ForgetsSyncs));
+        faults.set_lie(Some(SilentFault::ForgetsSyncs));
         tables.write(one(5), Durability::Synced).unwrap();
         memory.crash(Loss::Everything);
         assert!(has(&tables, 3) && !has(&tables, 5));
-        faults.set_lie(Some(Lie::SyncsLate));
+        faults.set_lie(Some(SilentFault::SyncsLate));
         tables.write(one(6), Durability::Synced).unwrap();
         tables.write(one(7), Durability::Synced).unwrap();
         memory.crash(Loss::Everything);

@@ -22,7 +22,7 @@ pub(super) fn size(entry: &Entry) -> usize {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Noted {
+struct EntryMeta {
     term: u64,
     bytes: u32,
 }
@@ -32,7 +32,7 @@ struct Noted {
 pub(super) struct Directory {
     /// The index of `noted[0]`.
     first: u64,
-    noted: VecDeque<Noted>,
+    noted: VecDeque<EntryMeta>,
     bytes: u64,
     /// The newest entries, without a gap, up to the last.
     recent: VecDeque<Entry>,
@@ -58,14 +58,14 @@ impl Directory {
         self.bytes
     }
 
-    fn noted(&self, index: u64) -> Option<Noted> {
+    fn noted(&self, index: u64) -> Option<EntryMeta> {
         let at = index.checked_sub(self.first)?;
         self.noted.get(usize::try_from(at).ok()?).copied()
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
         let bytes = size(&entry);
-        self.noted.push_back(Noted {
+        self.noted.push_back(EntryMeta {
             term: entry.term,
             // Entries are far smaller than 4 GiB.
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::AUDIT_MAX;
-use crate::rows::Audited;
+use crate::rows::AuditRecord;
 
-type Tamper = fn(&mut Audited);
+type Tamper = fn(&mut AuditRecord);
 
 fn trail(bench: &Bench) -> Vec<String> {
     bench

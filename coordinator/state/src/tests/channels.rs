@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::channels::{
-    CHANNELS_MAX, Cause, ChannelSpec, DigestSpec, Message, NOTES_MAX, Note, SendOutcome, Target, Telling, Thing, Told,
-    ToldOf, WAITING_MAX,
+    CHANNELS_MAX, Cause, ChannelSpec, DigestSpec, Message, MessageEntry, NOTES_MAX, NotificationBatch, NotifiedKind,
+    ReportKey, ReportRecord, SendOutcome, Target, WAITING_MAX,
 };
 
 pub(super) fn webhook(name: &str) -> ChannelSpec {
@@ -48,8 +48,8 @@ pub(super) fn message(name: &str) -> Message {
     Message {
         cause: Cause::Failure,
         at: Time(1),
-        notes: vec![Note {
-            thing: Thing::Item,
+        notes: vec![MessageEntry {
+            thing: NotifiedKind::Item,
             name: name.to_owned(),
             vault: String::from("main"),
             policy: String::from("gold"),
@@ -65,8 +65,8 @@ pub(super) fn message(name: &str) -> Message {
     }
 }
 
-fn telling(bench: &Bench, messages: Vec<(String, Message)>) -> Telling {
-    Telling {
+fn telling(bench: &Bench, messages: Vec<(String, Message)>) -> NotificationBatch {
+    NotificationBatch {
         seen: bench.state.told_newest(),
         told: Vec::new(),
         messages,
@@ -216,8 +216,8 @@ fn a_channel_takes_what_waits_for_it_along_and_the_last_one_what_was_told() {
     bench.does(Command::AddChannel(webhook("chat")));
     let mut both = telling(&bench, vec![to("ops"), to("chat")]);
     both.told = vec![
-        (ToldOf::Cause(Cause::Failure), Some(Told::default())),
-        (ToldOf::Failing(ItemId([0xee; 16])), Some(Told::default())),
+        (ReportKey::Cause(Cause::Failure), Some(ReportRecord::default())),
+        (ReportKey::Failing(ItemId([0xee; 16])), Some(ReportRecord::default())),
     ];
     bench.by(Actor::Cluster, Command::Tell(both));
     assert_eq!(bench.state.told().len(), 2, "what is not there is not remembered");
@@ -226,8 +226,8 @@ fn a_channel_takes_what_waits_for_it_along_and_the_last_one_what_was_told() {
     assert_eq!(waiting(&bench).len(), 1);
     bench.does(remove("chat"));
     assert!(waiting(&bench).is_empty());
-    let told: Vec<ToldOf> = bench.state.told().iter().map(|(of, _)| *of).collect();
-    assert_eq!(told, [ToldOf::Newest], "numbers of entries are never told anew");
+    let told: Vec<ReportKey> = bench.state.told().iter().map(|(of, _)| *of).collect();
+    assert_eq!(told, [ReportKey::Newest], "numbers of entries are never told anew");
     let nobody = telling(&bench, vec![to("ops")]);
     bench.refuses(Actor::Cluster, Command::Tell(nobody));
 }

@@ -10,7 +10,7 @@ const WEB: MachineId = MachineId([0x51; 16]);
 const DB: MachineId = MachineId([0x52; 16]);
 
 fn machine(uuid: MachineId) -> MachineSpec {
-    MachineSpec::new(MachineAt::Libvirt(uuid))
+    MachineSpec::new(VmLocator::Libvirt(uuid))
 }
 
 /// An item whose disks nobody names.
@@ -42,14 +42,14 @@ fn made(bench: &Bench, item: u64, point: u64) -> MachinePoint {
     MachinePoint {
         item: item_id(item),
         point: committed(&bench.state, point_id(point)),
-        note: Note::default(),
+        note: PointNote::default(),
         read_all: false,
         lied: false,
     }
 }
 
-fn done(made: Vec<MachinePoint>) -> MachinesDone {
-    MachinesDone {
+fn done(made: Vec<MachinePoint>) -> GroupBackupResult {
+    GroupBackupResult {
         made,
         failed: Vec::new(),
         retry_at: None,
@@ -378,7 +378,7 @@ fn a_job_goes_on_with_the_machines_that_failed_and_has_a_moment_of_its_own_then(
     let (mut bench, worker) = two();
     let job = bench.queue(together(&[1, 2]));
     let leased = bench.lease(job, worker);
-    let report = MachinesDone {
+    let report = GroupBackupResult {
         failed: vec![(item_id(2), failure(failure::Kind::Full))],
         retry_at: Some(bench.now.plus(SECOND)),
         ..done(vec![made(&bench, 1, 1)])
@@ -429,7 +429,7 @@ fn each_machine_of_a_job_was_backed_up_by_the_worker_that_made_its_point() {
     let made_by = |bench: &Bench| bench.state.backed_up(bench.state.jobs().get(&job).unwrap());
     let leased = bench.lease(job, first);
     assert!(made_by(&bench).is_empty());
-    let report = MachinesDone {
+    let report = GroupBackupResult {
         failed: vec![(item_id(2), failure(failure::Kind::Full))],
         retry_at: Some(bench.now.plus(SECOND)),
         ..done(vec![made(&bench, 1, 1)])
@@ -450,7 +450,7 @@ fn machines_that_failed_for_good_each_keep_their_reason() {
     bench.does(protect(3, "mail", MachineId([0x53; 16])));
     let job = bench.queue(together(&[1, 2, 3]));
     let leased = bench.lease(job, worker);
-    let report = MachinesDone {
+    let report = GroupBackupResult {
         failed: vec![
             (item_id(2), failure(failure::Kind::Full)),
             (item_id(3), failure(failure::Kind::Missing)),
@@ -540,10 +540,10 @@ fn a_policy_says_with_one_entry_that_its_machines_belong_together() {
         together,
     };
     assert!(matches!(
-        bench.refuses(PERSON, set(None, Some(Together::Freeze))),
+        bench.refuses(PERSON, set(None, Some(GroupQuiesce::Freeze))),
         Refusal::Exists { .. }
     ));
-    bench.does(set(Some(0), Some(Together::Freeze)));
+    bench.does(set(Some(0), Some(GroupQuiesce::Freeze)));
     // Programs of earlier versions change the policy without a word about it.
     bench.does(Command::UpdatePolicy {
         policy: POLICY,

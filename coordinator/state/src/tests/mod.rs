@@ -102,8 +102,8 @@ fn item_id(number: u64) -> ItemId {
     ItemId(id)
 }
 
-fn founding() -> Founding {
-    Founding {
+fn founding() -> BootstrapSpec {
+    BootstrapSpec {
         cluster: [9; 16],
         name: String::from("test"),
         ca_certificate: vec![1, 2, 3],
@@ -158,13 +158,13 @@ fn item_spec(name: &str, vault: VaultId) -> ItemSpec {
     }
 }
 
-fn facts(permits: u32) -> WorkerFacts {
-    WorkerFacts {
+fn facts(permits: u32) -> WorkerCapabilities {
+    WorkerCapabilities {
         host: String::from("host"),
         version: String::from("0.1.0"),
         permits,
         serves: String::from("host:7430"),
-        ..WorkerFacts::default()
+        ..WorkerCapabilities::default()
     }
 }
 

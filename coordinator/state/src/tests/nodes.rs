@@ -132,23 +132,23 @@ fn what_a_worker_says_of_itself_is_bounded() {
     let (mut bench, worker) = Bench::ready();
     let long = "x".repeat(5000);
     let cases = [
-        WorkerFacts {
+        WorkerCapabilities {
             host: long.clone(),
             ..facts(1)
         },
-        WorkerFacts {
+        WorkerCapabilities {
             version: long.clone(),
             ..facts(1)
         },
-        WorkerFacts {
+        WorkerCapabilities {
             stores: vec![long.clone()],
             ..facts(1)
         },
-        WorkerFacts {
+        WorkerCapabilities {
             stores: vec![String::new(); 65],
             ..facts(1)
         },
-        WorkerFacts {
+        WorkerCapabilities {
             labels: BTreeMap::from([(long, String::new())]),
             ..facts(1)
         },
@@ -231,7 +231,7 @@ fn nothing_happens_before_the_cluster_is_founded_and_it_is_founded_once() {
         },
     );
     assert_eq!(refusal.to_string(), "the cluster does not exist yet");
-    let wrong = Founding {
+    let wrong = BootstrapSpec {
         name: String::new(),
         ..founding()
     };

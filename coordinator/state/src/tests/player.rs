@@ -6,7 +6,7 @@ mod sweeps;
 
 use super::samples::{Dice, KINDS};
 use super::*;
-use crate::channels::{SendOutcome, Telling, Told, ToldOf};
+use crate::channels::{NotificationBatch, ReportKey, ReportRecord, SendOutcome};
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::work::{BackupJob, FilesJob, GroupBackupJob, StoreJob, SweepJob};
 use tresor_vocabulary::ids::TokenId;
@@ -157,9 +157,9 @@ impl Player {
     }
 
     fn telling(&mut self) -> Command {
-        let told = Told {
+        let told = ReportRecord {
             at: self.bench.now,
-            ..Told::default()
+            ..ReportRecord::default()
         };
         let item = self.bench.state.items().iter().map(|(id, _)| *id).collect::<Vec<_>>();
         let item = self.dice.pick(&item).unwrap_or(ItemId([9; 16]));
@@ -172,9 +172,9 @@ impl Player {
         } else {
             self.bench.state.told_newest()
         };
-        Command::Tell(Telling {
+        Command::Tell(NotificationBatch {
             seen,
-            told: vec![(ToldOf::Failing(item), told)],
+            told: vec![(ReportKey::Failing(item), told)],
             messages: vec![(String::from("ops"), super::channels::message("web")); 2],
             digests: Vec::new(),
         })
@@ -272,7 +272,7 @@ impl Player {
                     .plus(self.dice.below(2_000_000).cast_signed() - 1_000_000);
                 Outcome::Backup(point)
             }
-            Some(Work::Verify(_)) if self.dice.one_in(2) => Outcome::Examined(Examination {
+            Some(Work::Verify(_)) if self.dice.one_in(2) => Outcome::Examined(VerifyOutcome {
                 counts: counts(0),
                 harmed: if self.dice.one_in(3) { self.points() } else { Vec::new() },
                 findings: self.dice.below(2),
@@ -465,7 +465,7 @@ impl Player {
                 let register = Command::Register {
                     worker,
                     life: self.dice.pick(&LIVES).unwrap(),
-                    facts: WorkerFacts {
+                    facts: WorkerCapabilities {
                         serves: if self.dice.one_in(6) {
                             String::new()
                         } else {

@@ -1,14 +1,14 @@
 //! A cluster that begins again from what is left of a lost one.
 
 use super::*;
-use crate::refound::GAP;
+use crate::recover_cluster::GAP;
 use crate::rows::VaultState;
-use crate::{FOUNDED_AGAIN, NODES_MAX, Refounding};
+use crate::{FOUNDED_AGAIN, NODES_MAX, RecoverySpec};
 
 const LATER: i64 = START + 40 * DAY;
 
-pub(super) fn refounding() -> Refounding {
-    Refounding {
+pub(super) fn refounding() -> RecoverySpec {
+    RecoverySpec {
         cluster: [8; 16],
         name: None,
         ca_certificate: vec![11],
@@ -179,7 +179,7 @@ fn nodes_of_the_lost_cluster_count_against_no_bound_and_those_before_it_are_forg
     let newcomer = after.worker("w1", 2);
     assert_eq!(after.state.workers().len() as u64, NODES_MAX + 1);
     let mut state = reread(&after);
-    let again = Refounding {
+    let again = RecoverySpec {
         admin: None,
         ..refounding()
     };

@@ -7,7 +7,8 @@ mod work;
 use super::*;
 use crate::SLOTS;
 use crate::channels::{
-    Cause, ChannelSpec, DigestSpec, Message, Note as ItemNote, SendOutcome, Target, Telling, Thing, Told, ToldOf,
+    Cause, ChannelSpec, DigestSpec, Message, MessageEntry as ItemNote, NotificationBatch, NotifiedKind, ReportKey,
+    ReportRecord, SendOutcome, Target,
 };
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::rules::RuleSpec;
@@ -217,12 +218,12 @@ impl Dice {
 
     fn machine_spec(&mut self) -> MachineSpec {
         let at = match self.one_in(3) {
-            true => MachineAt::Qmp(self.text()),
-            false => MachineAt::Libvirt(MachineId(self.bytes())),
+            true => VmLocator::Qmp(self.text()),
+            false => VmLocator::Libvirt(MachineId(self.bytes())),
         };
         MachineSpec {
             at,
-            hold: self.pick(&Hold::ALL).unwrap(),
+            hold: self.pick(&QuiesceMode::ALL).unwrap(),
             mounts: self.some(Self::text),
             hook: self.maybe(|dice| Hook {
                 name: dice.text(),
@@ -239,11 +240,11 @@ impl Dice {
             7 => Outcome::Swept(self.swept()),
             8 => Outcome::Adopted(self.adoption()),
             0 => Outcome::Backup(self.committed()),
-            6 => Outcome::Machines(MachinesDone {
+            6 => Outcome::Machines(GroupBackupResult {
                 made: self.some(|dice| MachinePoint {
                     item: ItemId(dice.bytes()),
                     point: dice.committed(),
-                    note: Note {
+                    note: PointNote {
                         less: dice.text().into(),
                         moment: dice.below(3),
                         lease: Epoch(dice.below(3)),
@@ -264,7 +265,7 @@ impl Dice {
                 is_all: true,
             },
             3 => Outcome::Claimed(self.vault_claim()),
-            4 => Outcome::Examined(Examination {
+            4 => Outcome::Examined(VerifyOutcome {
                 counts: self.counts(),
                 harmed: self.some(Self::point),
                 findings: self.next(),
@@ -323,18 +324,18 @@ impl Dice {
         }
     }
 
-    fn told_of(&mut self) -> ToldOf {
+    fn told_of(&mut self) -> ReportKey {
         match self.below(5) {
-            0 => ToldOf::Cause(self.cause()),
-            1 => ToldOf::Failing(ItemId(self.bytes())),
-            2 => ToldOf::Late(ItemId(self.bytes())),
-            3 => ToldOf::Finding(VaultId(self.bytes())),
-            _ => ToldOf::Newest,
+            0 => ReportKey::Cause(self.cause()),
+            1 => ReportKey::Failing(ItemId(self.bytes())),
+            2 => ReportKey::Late(ItemId(self.bytes())),
+            3 => ReportKey::Finding(VaultId(self.bytes())),
+            _ => ReportKey::Newest,
         }
     }
 
-    fn told(&mut self) -> Told {
-        Told {
+    fn told(&mut self) -> ReportRecord {
+        ReportRecord {
             at: self.time(),
             number: self.next(),
             count: self.next(),
@@ -346,7 +347,11 @@ impl Dice {
             cause: self.cause(),
             at: self.time(),
             notes: self.some(|dice| ItemNote {
-                thing: if dice.one_in(2) { Thing::Item } else { Thing::Vault },
+                thing: if dice.one_in(2) {
+                    NotifiedKind::Item
+                } else {
+                    NotifiedKind::Vault
+                },
                 name: dice.text(),
                 vault: dice.text(),
                 policy: dice.text(),
@@ -373,7 +378,7 @@ impl Dice {
         let policy = PolicyId(self.bytes());
         let token = TokenId(self.bytes());
         match kind {
-            0 => Command::Found(Founding {
+            0 => Command::Found(BootstrapSpec {
                 cluster: self.bytes(),
                 name: self.text(),
                 ca_certificate: self.blob(),
@@ -479,7 +484,7 @@ impl Dice {
             28 => Command::Register {
                 worker,
                 life: self.bytes(),
-                facts: WorkerFacts {
+                facts: WorkerCapabilities {
                     host: self.text(),
                     version: self.text(),
                     labels: self.labels(),
@@ -539,7 +544,7 @@ impl Dice {
             },
             39 => Command::AddChannel(self.channel()),
             40 => Command::RemoveChannel { name: self.text() },
-            41 => Command::Tell(Telling {
+            41 => Command::Tell(NotificationBatch {
                 seen: self.next(),
                 told: self.some(|dice| (dice.told_of(), dice.maybe(Self::told))),
                 messages: self.some(|dice| (dice.text(), dice.message())),
@@ -593,7 +598,7 @@ impl Dice {
                 policy,
                 version: self.maybe(Self::next),
                 spec: self.policy_spec(),
-                together: self.maybe(|dice| dice.pick(&Together::ALL).unwrap()),
+                together: self.maybe(|dice| dice.pick(&GroupQuiesce::ALL).unwrap()),
             },
             53 => Command::AddRule {
                 name: self.text(),
@@ -612,7 +617,7 @@ impl Dice {
             },
             56..63 => self.sweep_command(kind, vault),
             63..71 => self.store_command(kind, vault),
-            71 => Command::StartVisit(VisitSpec {
+            71 => Command::StartVisit(SignInSpec {
                 visit: TokenId(self.bytes()),
                 of: TokenId(self.bytes()),
                 hash: self.bytes(),

@@ -1,14 +1,14 @@
 //! Browsers that are signed in.
 
 use super::*;
-use crate::sign_ins::Visit;
+use crate::sign_ins::BrowserSignIn;
 use tresor_vocabulary::ids::TokenId;
 
 pub(super) const VISIT: TokenId = TokenId([0x91; 16]);
 const TOKEN: TokenId = TokenId([0x90; 16]);
 
 pub(super) fn signs_in(bench: &Bench, of: TokenId, visit: TokenId) -> Command {
-    Command::StartVisit(VisitSpec {
+    Command::StartVisit(SignInSpec {
         visit,
         of,
         hash: [3; 32],
@@ -42,7 +42,7 @@ impl Bench {
         self.by(Actor::Token(TOKEN), command);
     }
 
-    fn visit(&self, visit: TokenId) -> Option<&Visit> {
+    fn visit(&self, visit: TokenId) -> Option<&BrowserSignIn> {
         let found = self.state.visits().get(&visit);
         found.filter(|visit| !visit.is_over(self.now))
     }

@@ -67,7 +67,7 @@ fn slots_go_to_workers_that_live_and_serve_and_only_those_there_are() {
     let register = Command::Register {
         worker: closed,
         life: LIFE,
-        facts: WorkerFacts {
+        facts: WorkerCapabilities {
             serves: String::new(),
             ..facts(4)
         },
@@ -182,7 +182,7 @@ fn a_worker_that_is_removed_or_serves_no_more_has_no_slots_from_then_on() {
     let closed = Command::Register {
         worker,
         life: [2; 16],
-        facts: WorkerFacts {
+        facts: WorkerCapabilities {
             serves: String::new(),
             ..facts(4)
         },
@@ -203,7 +203,7 @@ fn an_address_that_nobody_can_reach_is_refused() {
         let command = Command::Register {
             worker,
             life: [2; 16],
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 serves: String::from(serves),
                 ..facts(4)
             },
@@ -219,7 +219,7 @@ fn an_address_that_nobody_can_reach_is_refused() {
         let command = Command::Register {
             worker,
             life: [2; 16],
-            facts: WorkerFacts {
+            facts: WorkerCapabilities {
                 serves: String::from(serves),
                 ..facts(4)
             },
@@ -235,7 +235,7 @@ fn a_worker_that_runs_no_jobs_gets_none() {
     let command = Command::Register {
         worker,
         life: LIFE,
-        facts: WorkerFacts {
+        facts: WorkerCapabilities {
             jobs: false,
             ..facts(4)
         },
@@ -304,7 +304,7 @@ fn history(seed: u64) -> usize {
                 let command = Command::Register {
                     worker: id,
                     life: [lives; 16],
-                    facts: WorkerFacts {
+                    facts: WorkerCapabilities {
                         serves: String::new(),
                         ..facts(1)
                     },

@@ -2,7 +2,7 @@
 
 use super::stores::{BOTH, SECOND_STORE, copied, doubt, put_in, set, store_spec};
 use super::*;
-use crate::stores::Standing;
+use crate::stores::ReplicaState;
 
 fn turn(to: &[u16], waits: bool) -> Command {
     Command::TurnStores {
@@ -145,7 +145,7 @@ fn after_a_loss_of_the_log_only_the_store_counts_from_which_it_was_read() {
     assert!(bench.store(FIRST_STORE).heard.is_some(), "nobody makes its folder");
     assert_eq!(
         bench.store(third).standing,
-        Standing::Drained,
+        ReplicaState::Drained,
         "a person has to look first"
     );
 }

@@ -5,7 +5,7 @@ mod keys;
 mod left_out;
 
 use super::*;
-use crate::backlog::Behind;
+use crate::backlog::ReplicationLag;
 use crate::stores::{Store, Stores};
 use crate::work::StoreJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
@@ -22,10 +22,10 @@ pub(super) fn store_spec(name: &str) -> StoreSpec {
 }
 
 /// What a session says that put one pack.
-pub(super) fn placed(whole_in: &[u16]) -> Placed {
-    Placed {
+pub(super) fn placed(whole_in: &[u16]) -> ObjectPlacement {
+    ObjectPlacement {
         whole_in: whole_in.to_vec(),
-        parts: vec![PartPut {
+        parts: vec![PartUpload {
             part: 9,
             packs: 1,
             segments: 1,
@@ -42,11 +42,11 @@ pub(super) fn job_in(store: u16, task: StoreTask) -> JobSpec {
 }
 
 /// What a copy job says that has done everything up to there.
-pub(super) fn copied(done: u64) -> Copied {
-    Copied {
+pub(super) fn copied(done: u64) -> CopyProgress {
+    CopyProgress {
         done,
         level: done,
-        ..Copied::default()
+        ..CopyProgress::default()
     }
 }
 
@@ -116,14 +116,14 @@ impl Bench {
         u16::try_from(self.made(PERSON, Command::AddStore { vault: VAULT, spec })).unwrap()
     }
 
-    pub(super) fn copies(&mut self, store: u16, worker: WorkerId, copied: Copied) {
+    pub(super) fn copies(&mut self, store: u16, worker: WorkerId, copied: CopyProgress) {
         let job = self.queue(job_in(store, StoreTask::Copy));
         let leased = self.lease(job, worker);
         self.ends_copy(leased, copied);
     }
 
     /// It has read the keys of all stores that answer.
-    fn ends_copy(&mut self, leased: Leased, copied: Copied) {
+    fn ends_copy(&mut self, leased: Leased, copied: CopyProgress) {
         let stores = self.state.stores().get(&VAULT).unwrap().stores.iter();
         let read: Vec<u16> = stores
             .filter(|(_, store)| store.away.is_none())
@@ -149,7 +149,7 @@ impl Bench {
     /// A copy job compares a store and finds everything.
     pub(super) fn compares(&mut self, store: u16, worker: WorkerId) {
         let done = self.store(store).done;
-        let copied = Copied {
+        let copied = CopyProgress {
             is_compared: true,
             ..copied(done)
         };
@@ -241,7 +241,7 @@ fn a_new_store_shows_points_when_it_was_compared_and_then_gets_what_it_is_owed()
     assert_eq!(bench.state.behind(VAULT, number).points, 1);
     bench.copies(number, worker, copied(second));
     assert!(bench.state.is_whole_in(VAULT, number, point_id(2)));
-    assert_eq!(bench.state.behind(VAULT, number), Behind::default());
+    assert_eq!(bench.state.behind(VAULT, number), ReplicationLag::default());
     assert!(bench.owed(FIRST_STORE).is_empty());
 }
 
@@ -253,7 +253,7 @@ fn a_compare_that_began_before_the_newest_doubt_says_nothing_of_it() {
     let leased = bench.lease(job, worker);
     // Somebody sets the store back while it is compared.
     bench.by(Actor::Worker(worker), doubt(SECOND_STORE));
-    let copied = Copied {
+    let copied = CopyProgress {
         is_compared: true,
         ..copied(bench.index)
     };
@@ -305,12 +305,12 @@ fn a_store_that_passed_over_a_pack_shows_nothing_before_the_list_that_let_it_go(
     let job = bench.queue(job_in(SECOND_STORE, StoreTask::Copy));
     let Leased { epoch, .. } = bench.lease(job, worker);
     let note = |copied| Command::NoteCopied { job, epoch, copied };
-    let passed = Copied {
+    let passed = CopyProgress {
         level: bench.store(SECOND_STORE).level,
         passed: third,
         ..copied(second)
     };
-    let early = Copied {
+    let early = CopyProgress {
         level: second,
         ..passed.clone()
     };
@@ -331,7 +331,7 @@ fn whoever_passed_over_a_pack_waits_for_the_newest_list_because_that_has_what_wa
     bench.sweeps_in(begin, SweepPart::Delete, worker, &[FIRST_STORE]);
     assert_eq!(bench.store(FIRST_STORE).swept, first);
     let before = bench.store(SECOND_STORE).level;
-    let passed = Copied {
+    let passed = CopyProgress {
         level: before,
         passed: first,
         ..copied(first - 1)
@@ -402,7 +402,7 @@ fn a_main_store_that_passed_over_packs_looks_for_them_again_if_their_heirs_may_b
     let second = bench.backs_up(2, worker, &[FIRST_STORE]);
     let (_, list) = bench.lists(worker, &[FIRST_STORE]);
     let level = bench.store(SECOND_STORE).level;
-    let passed = Copied {
+    let passed = CopyProgress {
         level,
         passed: list,
         ..copied(second)
@@ -574,7 +574,7 @@ fn a_verify_that_finds_damage_in_one_store_harms_no_point_and_a_copy_job_mends_i
     let job = bench.queue(job_in(SECOND_STORE, task));
     let leased = bench.lease(job, worker);
     let damage = pack_of(SessionId(5)).with(&pack_of(SessionId(9)));
-    let found = Examination {
+    let found = VerifyOutcome {
         counts: counts(0),
         harmed: vec![point_id(1)],
         findings: 2,
@@ -586,7 +586,7 @@ fn a_verify_that_finds_damage_in_one_store_harms_no_point_and_a_copy_job_mends_i
     assert!(!bench.state.points().get(&point_id(1)).unwrap().harmed);
     assert_eq!(bench.store(SECOND_STORE).damage, damage);
     assert!(bench.store(SECOND_STORE).counts());
-    let mended = Copied {
+    let mended = CopyProgress {
         mended: pack_of(SessionId(5)),
         lost: pack_of(SessionId(9)),
         harmed: vec![point_id(1)],
@@ -609,7 +609,7 @@ fn what_a_verify_finds_in_one_store_is_told_until_that_is_mended() {
         StoreTask::Verify(tresor_vocabulary::level::Level::All),
     ));
     let leased = bench.lease(job, worker);
-    let found = Examination {
+    let found = VerifyOutcome {
         counts: counts(0),
         harmed: Vec::new(),
         findings: 1,
@@ -620,7 +620,7 @@ fn what_a_verify_finds_in_one_store_is_told_until_that_is_mended() {
     bench.completes(leased, Outcome::Examined(found));
     let findings = |bench: &Bench| bench.state.found_wrong(VAULT).map(|verified| verified.findings);
     assert_eq!(findings(&bench), Some(1));
-    let mended = Copied {
+    let mended = CopyProgress {
         mended: pack_of(SessionId(5)),
         ..copied(0)
     };
@@ -633,7 +633,7 @@ fn if_a_pack_is_lost_that_a_cycle_has_put_nobody_deletes_by_the_newest_list() {
     let (mut bench, worker) = Bench::with_two_stores();
     bench.lists(worker, &[FIRST_STORE]);
     let (index, row) = bench.state.owed_to(VAULT, SECOND_STORE, 0).next().unwrap();
-    let lost = Copied {
+    let lost = CopyProgress {
         lost: pack_of(row.session),
         ..copied(index)
     };
@@ -678,7 +678,7 @@ fn data_are_gone_when_no_store_has_them() {
     let (begin, list) = bench.lists(worker, &BOTH);
     bench.sweeps_in(begin, SweepPart::Delete, worker, &BOTH);
     assert_eq!(bench.state.forgotten().len(), 1);
-    let swept = Copied {
+    let swept = CopyProgress {
         swept: list,
         ..copied(list)
     };

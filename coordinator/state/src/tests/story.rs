@@ -17,7 +17,7 @@ pub(super) use sign_ins::visits;
 use tresor_vocabulary::ids::{MachineId, TokenId, VaultId};
 
 use super::*;
-use crate::channels::{SendOutcome, Telling, Told, ToldOf};
+use crate::channels::{NotificationBatch, ReportKey, ReportRecord, SendOutcome};
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::rules::RuleSpec;
 use crate::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
@@ -33,7 +33,7 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
     let join = TokenId([0x62; 16]);
     bench.by(
         Actor::Founder,
-        Command::Found(Founding {
+        Command::Found(BootstrapSpec {
             admin: Some(ApiTokenSpec {
                 token: admin,
                 name: String::from("admin"),
@@ -96,7 +96,7 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
             Command::Register {
                 worker,
                 life: LIFE,
-                facts: WorkerFacts {
+                facts: WorkerCapabilities {
                     labels: BTreeMap::from([(String::from("rack"), String::from("7"))]),
                     stores: vec![String::from("s3://bucket")],
                     region: String::from("eu"),
@@ -332,16 +332,16 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
             name: String::from("chat"),
         },
     );
-    let told = Told {
+    let told = ReportRecord {
         at: bench.now,
         number: 7,
         count: 3,
     };
     let of = [
-        ToldOf::Cause(crate::channels::Cause::Failure),
-        ToldOf::Finding(vault_of_story(&bench.state)),
+        ReportKey::Cause(crate::channels::Cause::Failure),
+        ReportKey::Finding(vault_of_story(&bench.state)),
     ];
-    let telling = Telling {
+    let telling = NotificationBatch {
         seen: 0,
         told: of.into_iter().map(|of| (of, Some(told))).collect(),
         messages: vec![
@@ -391,7 +391,7 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
     let leased = bench.lease(job, worker);
     bench.completes(
         leased,
-        Outcome::Examined(Examination {
+        Outcome::Examined(VerifyOutcome {
             counts: counts(3),
             harmed: vec![point_id(5)],
             findings: 2,
@@ -459,8 +459,8 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
         },
         together,
     };
-    bench.by(PERSON, policy(None, "daily 03:00", Some(Together::Freeze)));
-    bench.by(PERSON, policy(Some(0), "daily 04:00", Some(Together::Suspend)));
+    bench.by(PERSON, policy(None, "daily 03:00", Some(GroupQuiesce::Freeze)));
+    bench.by(PERSON, policy(Some(0), "daily 04:00", Some(GroupQuiesce::Suspend)));
     for name in ["everything", "nothing"] {
         let spec = RuleSpec {
             pattern: String::from("web-*"),
@@ -485,7 +485,7 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
             may_fail: true,
             limit_ms: 30_000,
         }),
-        ..MachineSpec::new(MachineAt::Libvirt(MachineId([number; 16])))
+        ..MachineSpec::new(VmLocator::Libvirt(MachineId([number; 16])))
     };
     let spec = |name: &str| ItemSpec {
         policy: Some(group),
@@ -512,7 +512,7 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
         },
     );
     let socket = String::from("/run/web-2.qmp");
-    for at in [MachineAt::Qmp(socket), MachineAt::Libvirt(MachineId([2; 16]))] {
+    for at in [VmLocator::Qmp(socket), VmLocator::Libvirt(MachineId([2; 16]))] {
         bench.by(
             PERSON,
             Command::SetMachine {
@@ -521,7 +521,7 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
                 spec: spec("web-two"),
                 machine: MachineSpec {
                     at,
-                    hold: Hold::Nothing,
+                    hold: QuiesceMode::Nothing,
                     ..machine(2)
                 },
             },
@@ -542,17 +542,17 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
         let point = MachinePoint {
             item: item_id(70 + made),
             point: committed(&bench.state, point_id(70 + made)),
-            note: Note {
+            note: PointNote {
                 less: "the guest agent does not answer".into(),
                 moment: if failed.is_some() { 7 } else { 0 },
                 more: "vdb was read in full: it is a new disk\nvdc is not in the point".into(),
-                ..Note::default()
+                ..PointNote::default()
             },
             read_all: failed.is_some(),
             lied: failed.is_none(),
         };
         let failed = failed.map(|number: u64| (item_id(70 + number), failure(failure::Kind::Retry)));
-        let done = MachinesDone {
+        let done = GroupBackupResult {
             made: vec![point],
             failed: failed.into_iter().collect(),
             retry_at: Some(bench.now),

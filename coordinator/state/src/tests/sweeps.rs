@@ -2,30 +2,30 @@
 
 use super::*;
 use crate::rows::Session;
-use crate::sweeps::{Cycle, Sweep};
+use crate::sweeps::{Sweep, SweepRun};
 use crate::work::SweepJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 
 /// What a worker says at the end of a part.
 pub(super) fn swept(part: SweepPart) -> Outcome {
-    let said = ListSaid {
+    let said = PackListSummary {
         stored: 1000,
         needed: 700,
-        struck: vec![Struck {
+        struck: vec![CondemnedBatch {
             at: 0,
             packs: 3,
             bytes: 300,
         }],
         has_marks: true,
-        ..ListSaid::default()
+        ..PackListSummary::default()
     };
-    let freed = Freed {
+    let freed = FreedTotals {
         packs: 3,
         bytes: 300,
         points: 1,
         damage: Damage::default(),
     };
-    Outcome::Swept(Swept {
+    Outcome::Swept(SweepPartResult {
         counts: counts(0),
         list: matches!(part, SweepPart::Alone | SweepPart::List).then_some(said),
         freed: (part == SweepPart::Delete).then_some(freed),
@@ -52,7 +52,7 @@ impl Bench {
         self.state.sweeps().get(&VAULT).unwrap()
     }
 
-    fn cycle(&self) -> &Cycle {
+    fn cycle(&self) -> &SweepRun {
         self.sweep().cycle.as_ref().unwrap()
     }
 
@@ -284,7 +284,7 @@ fn a_worker_that_finds_points_alone_says_no_more_and_the_cycle_begins_anew() {
     let (mut bench, worker) = Bench::ready();
     let begin = bench.begins(SweepSpec::default());
     let nothing = || {
-        Outcome::Swept(Swept {
+        Outcome::Swept(SweepPartResult {
             counts: counts(0),
             list: None,
             freed: None,
@@ -535,7 +535,7 @@ fn damage_in_packs_that_are_gone_is_forgotten() {
     let leased = bench.lease(job, worker);
     bench.completes(
         leased,
-        Outcome::Examined(Examination {
+        Outcome::Examined(VerifyOutcome {
             counts: counts(0),
             harmed: Vec::new(),
             findings: 2,
@@ -550,12 +550,12 @@ fn damage_in_packs_that_are_gone_is_forgotten() {
     let gone: Damage = [Span::of_frame(at(5))].into_iter().collect();
     bench.completes(
         leased,
-        Outcome::Swept(Swept {
+        Outcome::Swept(SweepPartResult {
             counts: counts(0),
             list: None,
-            freed: Some(Freed {
+            freed: Some(FreedTotals {
                 damage: gone,
-                ..Freed::default()
+                ..FreedTotals::default()
             }),
         }),
     );

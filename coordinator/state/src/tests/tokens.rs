@@ -189,7 +189,7 @@ fn the_number_of_a_token_is_used_once() {
 fn the_first_administrators_token_comes_with_the_cluster() {
     let mut bench = Bench::empty();
     let admin = api_token(TOKEN, None);
-    let bad = Founding {
+    let bad = BootstrapSpec {
         admin: Some(ApiTokenSpec {
             name: String::new(),
             ..admin.clone()
@@ -197,7 +197,7 @@ fn the_first_administrators_token_comes_with_the_cluster() {
         ..founding()
     };
     bench.refuses(Actor::Founder, Command::Found(bad));
-    let good = Founding {
+    let good = BootstrapSpec {
         admin: Some(admin),
         ..founding()
     };

@@ -32,8 +32,8 @@ fn begins(bench: &mut Bench, worker: WorkerId, point: Option<PointId>, level: Le
     bench.lease(job, worker)
 }
 
-fn found(packs: &[u32], is_all: bool) -> Examination {
-    Examination {
+fn found(packs: &[u32], is_all: bool) -> VerifyOutcome {
+    VerifyOutcome {
         counts: counts(0),
         harmed: Vec::new(),
         findings: packs.len() as u64,

@@ -5,10 +5,12 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::item_name;
-use crate::command::{DiskSpec, MachineAt, Outcome, Together};
+use crate::command::{DiskSpec, GroupQuiesce, Outcome, VmLocator};
 use crate::entry::Time;
 use crate::machines::Machine;
 use crate::reply::Refusal;
@@ -28,7 +30,7 @@ impl JobKind for BackupJob {
             log_version: 1,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Written,
+            reach: StoreRequirement::Written,
             point: None,
             writes_packs: true,
             notice: None,
@@ -43,7 +45,7 @@ impl JobKind for BackupJob {
         ("start backup", item_name(state, self.item))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("backs up {} into vault {}", names.item, names.vault)
     }
 
@@ -56,7 +58,7 @@ impl JobKind for BackupJob {
         })
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let Outcome::Backup(point) = done.outcome else {
             return complete_machines(state, done, true);
         };
@@ -64,7 +66,7 @@ impl JobKind for BackupJob {
         state.commit_point(self.item, self.keep_until, done.started, point);
         done.owe(state, vec![point.point], point.counts);
         state.catalogue_falls_behind(done.vault);
-        Ok(Ending::Point(point.counts, point.point))
+        Ok(AttemptEnding::Point(point.counts, point.point))
     }
 }
 
@@ -77,7 +79,7 @@ pub struct GroupBackupJob {
     /// How many jobs the group has.
     pub jobs: u32,
     /// The VMs that got their points in earlier attempts. They have left `items`.
-    pub made: Vec<Made>,
+    pub made: Vec<MemberBackupCounts>,
 }
 
 impl JobKind for GroupBackupJob {
@@ -87,7 +89,7 @@ impl JobKind for GroupBackupJob {
             log_version: 5,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Written,
+            reach: StoreRequirement::Written,
             point: None,
             writes_packs: true,
             notice: None,
@@ -103,7 +105,7 @@ impl JobKind for GroupBackupJob {
         ("start backup", items.join(", "))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("backs up {} into vault {}", names.item, names.vault)
     }
 
@@ -120,14 +122,14 @@ impl JobKind for GroupBackupJob {
         }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         complete_machines(state, done, false)
     }
 }
 
 /// The byte counts of one VM's point in a group backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
+pub struct MemberBackupCounts {
     pub item: ItemId,
     /// The size of the VM's disks.
     pub bytes_logical: u64,
@@ -139,7 +141,7 @@ pub struct Made {
     pub bytes_stored: u64,
 }
 
-fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> Result<Ending, Refusal> {
+fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> Result<AttemptEnding, Refusal> {
     let Outcome::Machines(machines) = done.outcome else {
         return Err(Completed::mismatch());
     };
@@ -152,11 +154,11 @@ fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> R
     if !machines.failed.is_empty() {
         state.add_stored(done.vault, machines.counts);
         state.go_on_with_failed(done.job, machines);
-        return Ok(Ending::Settled);
+        return Ok(AttemptEnding::Settled);
     }
     Ok(match machines.made.first() {
-        Some(made) if is_one => Ending::Point(machines.counts, made.point.point),
-        _ => Ending::Done(machines.counts),
+        Some(made) if is_one => AttemptEnding::Point(machines.counts, made.point.point),
+        _ => AttemptEnding::Done(machines.counts),
     })
 }
 
@@ -219,12 +221,12 @@ fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v
     })
 }
 
-fn machine(row: &Machine, together: Option<Together>, moment: u64) -> v1::MachineWork {
+fn machine(row: &Machine, together: Option<GroupQuiesce>, moment: u64) -> v1::MachineWork {
     let spec = &row.spec;
     let hook = spec.hook.as_ref();
     let (uuid, qmp) = match &spec.at {
-        MachineAt::Libvirt(machine) => (machine.0.to_vec(), String::new()),
-        MachineAt::Qmp(socket) => (Vec::new(), socket.clone()),
+        VmLocator::Libvirt(machine) => (machine.0.to_vec(), String::new()),
+        VmLocator::Qmp(socket) => (Vec::new(), socket.clone()),
     };
     let read_all = match row.distrusted {
         Some(_) => "distrusted",

@@ -3,7 +3,9 @@
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::vault_name;
 use crate::reply::Refusal;
@@ -17,7 +19,7 @@ impl JobKind for CatalogueJob {
             log_version: 1,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Main,
+            reach: StoreRequirement::Main,
             point: None,
             writes_packs: false,
             notice: None,
@@ -33,7 +35,7 @@ impl JobKind for CatalogueJob {
         ("start catalogue", vault_name(state, vault))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("writes the catalogue of vault {}", names.vault)
     }
 
@@ -43,10 +45,10 @@ impl JobKind for CatalogueJob {
         Ok(Message::Catalogue(v1::CatalogueWork { index }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let counts = done.counts()?;
         let written = Some((state.clock.now, done.session));
         state.vaults.change(&done.vault, |vault| vault.catalogue = written);
-        Ok(Ending::Done(counts))
+        Ok(AttemptEnding::Done(counts))
     }
 }

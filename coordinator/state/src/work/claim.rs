@@ -4,7 +4,9 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::vault_name;
 use crate::command::{Outcome, VaultClaim, VaultOrigin};
@@ -20,7 +22,7 @@ impl JobKind for ClaimJob {
             log_version: 1,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Main,
+            reach: StoreRequirement::Main,
             point: None,
             writes_packs: false,
             notice: None,
@@ -36,7 +38,7 @@ impl JobKind for ClaimJob {
         ("claim vault", vault_name(state, vault))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("makes or claims vault {}", names.vault)
     }
 
@@ -47,7 +49,7 @@ impl JobKind for ClaimJob {
         }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let vault = done.vault;
         // ◆ The attempt claimed the store that was main when it started. The current one may lack this claim and the points that were read.
         if state.is_of_former_main(vault, done.session) {
@@ -65,7 +67,7 @@ impl JobKind for ClaimJob {
         }
         state.sweep_under_claim(vault, list);
         state.find_stores_again(vault, done.inherited);
-        Ok(Ending::Done(Counts::default()))
+        Ok(AttemptEnding::Done(Counts::default()))
     }
 }
 

@@ -4,9 +4,11 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, VaultId};
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
-use crate::audit::{Described, vault_name};
+use crate::audit::{AuditDescription, vault_name};
 use crate::reply::{Refusal, Reply};
 use crate::rows::VaultState;
 
@@ -19,7 +21,7 @@ impl JobKind for DeleteJob {
             log_version: 4,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Main,
+            reach: StoreRequirement::Main,
             point: None,
             writes_packs: false,
             notice: None,
@@ -35,7 +37,7 @@ impl JobKind for DeleteJob {
         ("delete data", vault_name(state, vault))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("deletes the data of vault {}", names.vault)
     }
 
@@ -44,13 +46,13 @@ impl JobKind for DeleteJob {
         Ok(Message::Delete(v1::DeleteWork { is_empty }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let counts = done.counts()?;
         if state.goes_on_deleting(done.vault) {
-            return Ok(Ending::Again(counts));
+            return Ok(AttemptEnding::Again(counts));
         }
         state.note_deletion(done.job, counts);
-        Ok(Ending::Done(counts))
+        Ok(AttemptEnding::Done(counts))
     }
 }
 
@@ -69,7 +71,7 @@ impl State {
                 what.push_str("; their old versions stay in the bucket");
             }
             let by = job.by.clone();
-            self.remember(Described::new("data deleted", &what), &by, &Reply::Done);
+            self.remember(AuditDescription::new("data deleted", &what), &by, &Reply::Done);
         }
     }
 }

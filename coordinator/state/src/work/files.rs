@@ -5,7 +5,9 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 use super::kind::pinned;
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::point_name;
 use crate::reply::Refusal;
@@ -24,7 +26,7 @@ impl JobKind for FilesJob {
             log_version: 8,
             mode: Mode::Export,
             host: Some(&self.host),
-            reach: Reach::Any,
+            reach: StoreRequirement::Any,
             point: Some(self.point),
             writes_packs: false,
             notice: None,
@@ -40,7 +42,7 @@ impl JobKind for FilesJob {
         ("open files", what)
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("reads files of point {} of {} on {}", self.point, names.item, self.host)
     }
 
@@ -54,7 +56,7 @@ impl JobKind for FilesJob {
         }))
     }
 
-    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
-        done.counts().map(Ending::Done)
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
+        done.counts().map(AttemptEnding::Done)
     }
 }

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::vault_name;
 use crate::reply::Refusal;
@@ -29,7 +31,7 @@ impl JobKind for KeysJob {
             log_version: 4,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Main,
+            reach: StoreRequirement::Main,
             point: None,
             writes_packs: false,
             notice: None,
@@ -46,7 +48,7 @@ impl JobKind for KeysJob {
         ("change keys", format!("{}: {}", vault_name(state, vault), self.what))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("changes the keys of vault {}: {}", names.vault, self.what)
     }
 
@@ -57,7 +59,7 @@ impl JobKind for KeysJob {
         }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let counts = done.counts()?;
         if !self.key.is_empty() {
             state
@@ -67,6 +69,6 @@ impl JobKind for KeysJob {
             state.clock.vaults = state.clock.applied;
         }
         state.owe_keys(done.vault, done.placed);
-        Ok(Ending::Done(counts))
+        Ok(AttemptEnding::Done(counts))
     }
 }

@@ -6,7 +6,7 @@ use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId};
 
 use super::{JobSpec, Work};
 use crate::State;
-use crate::command::{Outcome, Placed, StoreSpec, StoreTask};
+use crate::command::{ObjectPlacement, Outcome, StoreSpec, StoreTask};
 use crate::entry::Time;
 use crate::reply::Refusal;
 use crate::rows::{Point, Session, Vault};
@@ -22,13 +22,13 @@ pub trait JobKind {
     fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String);
 
     /// Continues the sentence "Job 7 …".
-    fn describe(&self, state: &State, names: &Names) -> String;
+    fn describe(&self, state: &State, names: &JobSubjectNames) -> String;
 
     /// Builds the worker's message. The API adds secrets, which the state does not have.
     fn lease(&self, grant: &Grant<'_>) -> Result<v1::lease::Work, LeaseError>;
 
     /// Applies the result of an attempt whose lease is valid. Every refusal must come before the first change.
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal>;
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal>;
 }
 
 /// The facts that the log, placement and notifications need about a job.
@@ -41,7 +41,7 @@ pub struct JobProfile<'a> {
     pub mode: Mode,
     /// The name of the only worker that may run the job.
     pub host: Option<&'a str>,
-    pub reach: Reach,
+    pub reach: StoreRequirement,
     /// ◆ The one point that the job reads. Its session pins that point.
     pub point: Option<PointId>,
     /// ◆ Whether the job writes packs. Garbage collection waits for such sessions before it deletes a condemned pack.
@@ -73,7 +73,7 @@ pub enum Notice {
 
 /// Which stores of a replicated vault a job needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum StoreRequirement {
     /// One of the stores that backups write to. Only backups use this.
     Written,
     Main,
@@ -83,7 +83,7 @@ pub enum Reach {
     One(u16, StoreTask),
 }
 
-impl Reach {
+impl StoreRequirement {
     /// Whether the job must unlock the vault. Comparing checksums needs no key.
     pub fn needs_key(self) -> bool {
         match self {
@@ -95,7 +95,7 @@ impl Reach {
 
 /// The display names of a job's subjects.
 #[derive(Debug)]
-pub struct Names {
+pub struct JobSubjectNames {
     pub vault_id: VaultId,
     pub vault: String,
     /// The items that the job backs up, or the item of its point.
@@ -141,7 +141,7 @@ pub struct Completed<'a> {
     pub started: Time,
     pub outcome: &'a Outcome,
     /// Where the attempt wrote, in a replicated vault.
-    pub placed: Option<&'a Placed>,
+    pub placed: Option<&'a ObjectPlacement>,
     /// The stores that have all packs of the attempt.
     pub whole_in: Vec<u16>,
     /// The other stores that the catalogue of a claimed vault names.
@@ -174,7 +174,7 @@ impl Completed<'_> {
 
 /// What follows a successful attempt.
 #[derive(Debug)]
-pub enum Ending {
+pub enum AttemptEnding {
     Done(Counts),
     /// The job is done, and made this one point.
     Point(Counts, PointId),

@@ -18,11 +18,11 @@ use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
 use super::entry::Time;
 
-pub use backup::{BackupJob, GroupBackupJob, Made};
+pub use backup::{BackupJob, GroupBackupJob, MemberBackupCounts};
 pub use files::FilesJob;
 pub use keys::KeysJob;
-pub(crate) use kind::{Completed, Ending};
-pub use kind::{Grant, JobKind, JobProfile, LeaseError, Mode, Names, Notice, Reach};
+pub(crate) use kind::{AttemptEnding, Completed};
+pub use kind::{Grant, JobKind, JobProfile, JobSubjectNames, LeaseError, Mode, Notice, StoreRequirement};
 pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
 pub use serve::ServeJob;
 pub use store::StoreJob;
@@ -147,7 +147,7 @@ impl Work {
         self.profile().point
     }
 
-    pub fn reach(&self) -> Reach {
+    pub fn reach(&self) -> StoreRequirement {
         self.profile().reach
     }
 
@@ -182,7 +182,7 @@ impl Work {
     }
 
     /// The VMs of a group backup that already have their points.
-    pub fn made(&self) -> &[Made] {
+    pub fn made(&self) -> &[MemberBackupCounts] {
         match self {
             Self::Together(GroupBackupJob { made, .. }) => made,
             _ => &[],

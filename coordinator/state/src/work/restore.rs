@@ -7,7 +7,10 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 use super::kind::pinned;
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Notice, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, Notice,
+    StoreRequirement,
+};
 use crate::State;
 use crate::audit::point_name;
 use crate::reply::Refusal;
@@ -28,7 +31,7 @@ impl JobKind for RestoreJob {
             log_version: 1,
             mode: Mode::Awaited,
             host: Some(&self.host),
-            reach: Reach::Any,
+            reach: StoreRequirement::Any,
             point: Some(self.point),
             writes_packs: false,
             notice: Some(Notice::RestoreFailed),
@@ -43,7 +46,7 @@ impl JobKind for RestoreJob {
         audit(state, self.point, &self.host, &self.target)
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         let Self { point, host, target } = self;
         format!("restores point {point} of {} to {host}:{}", names.item, target.path)
     }
@@ -52,8 +55,8 @@ impl JobKind for RestoreJob {
         self.target.message(grant.state, self.point).map(Message::Restore)
     }
 
-    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
-        done.counts().map(Ending::Done)
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
+        done.counts().map(AttemptEnding::Done)
     }
 }
 
@@ -74,7 +77,7 @@ impl JobKind for MachineRestoreJob {
             log_version: 5,
             mode: Mode::Awaited,
             host: Some(&self.host),
-            reach: Reach::Any,
+            reach: StoreRequirement::Any,
             point: Some(self.point),
             writes_packs: false,
             notice: Some(Notice::RestoreFailed),
@@ -90,7 +93,7 @@ impl JobKind for MachineRestoreJob {
         audit(state, self.point, &self.host, &self.target)
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         let Self { point, host, .. } = self;
         let (item, path, machine) = (&names.item, &self.target.path, (names.shorten)(&self.machine.name));
         format!("restores point {point} of {item} to {host}:{path}, and defines machine {machine} there")
@@ -103,8 +106,8 @@ impl JobKind for MachineRestoreJob {
         }))
     }
 
-    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
-        done.counts().map(Ending::Done)
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
+        done.counts().map(AttemptEnding::Done)
     }
 }
 
@@ -125,7 +128,7 @@ impl JobKind for InstantRestoreJob {
             log_version: 8,
             mode: Mode::Detached,
             host: Some(&self.host),
-            reach: Reach::Any,
+            reach: StoreRequirement::Any,
             point: Some(self.point),
             writes_packs: false,
             notice: Some(Notice::RestoreFailed),
@@ -141,7 +144,7 @@ impl JobKind for InstantRestoreJob {
         audit(state, self.point, &self.host, &self.target)
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         let Self { point, host, .. } = self;
         let (item, path, machine) = (&names.item, &self.target.path, (names.shorten)(&self.machine.name));
         format!(
@@ -156,8 +159,8 @@ impl JobKind for InstantRestoreJob {
         }))
     }
 
-    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
-        done.counts().map(Ending::Done)
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
+        done.counts().map(AttemptEnding::Done)
     }
 }
 

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::store_name;
 use crate::command::{Outcome, StoreTask};
@@ -31,7 +33,7 @@ impl JobKind for StoreJob {
             log_version,
             mode: Mode::Background,
             host: None,
-            reach: Reach::One(self.store, self.task),
+            reach: StoreRequirement::One(self.store, self.task),
             point: None,
             writes_packs: false,
             notice: None,
@@ -51,7 +53,7 @@ impl JobKind for StoreJob {
         (action, store_name(state, vault, self.store))
     }
 
-    fn describe(&self, state: &State, names: &Names) -> String {
+    fn describe(&self, state: &State, names: &JobSubjectNames) -> String {
         let row = state
             .stores
             .get(&names.vault_id)
@@ -71,9 +73,9 @@ impl JobKind for StoreJob {
         store_work(grant.state, grant.vault_id, self.store, self.task).map(Message::Store)
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let (vault, store) = (done.vault, self.store);
-        Ok(Ending::Done(match (done.outcome, self.task) {
+        Ok(AttemptEnding::Done(match (done.outcome, self.task) {
             (Outcome::Copied { counts, copied }, StoreTask::Copy) => {
                 state.take_copied(done.index, (vault, store), done.session, copied)?;
                 let read = done.placed.map_or(&[][..], |placed| &placed.whole_in);

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+};
 use crate::State;
 use crate::audit::vault_name;
 use crate::command::{Outcome, SweepKind, SweepPart};
@@ -26,7 +28,7 @@ impl JobKind for SweepJob {
             log_version: 6,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Main,
+            reach: StoreRequirement::Main,
             point: None,
             writes_packs: self.part.writes_packs(),
             notice: None,
@@ -47,7 +49,7 @@ impl JobKind for SweepJob {
         ("free space", what)
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         format!("{} vault {}", sweep_text(self.part), names.vault)
     }
 
@@ -55,13 +57,13 @@ impl JobKind for SweepJob {
         sweep(grant.state, grant.vault_id, self.begin, self.part).map(Message::Sweep)
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let Outcome::Swept(swept) = done.outcome else {
             return Err(Completed::mismatch());
         };
         state.take_part(done.index, done.session, done.vault, (self.begin, self.part), swept)?;
         done.owe(state, Vec::new(), swept.counts);
-        Ok(Ending::Done(swept.counts))
+        Ok(AttemptEnding::Done(swept.counts))
     }
 }
 

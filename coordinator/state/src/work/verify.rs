@@ -6,13 +6,16 @@ use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::level::Level;
 
 use super::kind::pinned;
-use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Notice, Reach};
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, Notice,
+    StoreRequirement,
+};
 use crate::State;
 use crate::audit::{point_name, vault_name};
 use crate::command::Outcome;
 use crate::reply::Refusal;
 use crate::texts::check_batch;
-use crate::verify_results::Said;
+use crate::verify_results::VerifyFindings;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VerifyJob {
@@ -29,7 +32,7 @@ impl JobKind for VerifyJob {
             log_version: 1,
             mode: Mode::Background,
             host: None,
-            reach: Reach::Any,
+            reach: StoreRequirement::Any,
             point: self.point,
             writes_packs: false,
             notice: Some(Notice::VerifyFailed),
@@ -51,7 +54,7 @@ impl JobKind for VerifyJob {
         ("start verify", format!("{what}, {}", self.level))
     }
 
-    fn describe(&self, _: &State, names: &Names) -> String {
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         match self.point {
             Some(point) => format!("verifies the {} of point {point} of {}", self.level, names.item),
             None => format!("verifies the {} of vault {}", self.level, names.vault),
@@ -68,7 +71,7 @@ impl JobKind for VerifyJob {
         }))
     }
 
-    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
         let (counts, said) = match done.outcome {
             Outcome::Verified {
                 counts,
@@ -77,7 +80,7 @@ impl JobKind for VerifyJob {
                 is_all,
             } => (
                 *counts,
-                Said {
+                VerifyFindings {
                     harmed,
                     is_all: *is_all,
                     findings: *findings,
@@ -86,7 +89,7 @@ impl JobKind for VerifyJob {
             ),
             Outcome::Examined(found) => (
                 found.counts,
-                Said {
+                VerifyFindings {
                     harmed: &found.harmed,
                     is_all: found.is_all,
                     findings: found.findings,
@@ -104,6 +107,6 @@ impl JobKind for VerifyJob {
             (done.vault, self.point, level),
             &said,
         );
-        Ok(Ending::Done(counts))
+        Ok(AttemptEnding::Done(counts))
     }
 }

@@ -4,16 +4,16 @@ use tresor_vocabulary::ids::ItemId;
 
 use super::Explanation;
 use super::job::explain_job;
-use crate::compliance::Board;
+use crate::compliance::ComplianceEvaluator;
 use crate::convert;
 use crate::error::{RequestError, found};
 use crate::state::rows::VaultState;
-use crate::status::{Seen, failing_because, never_because, unscheduled_because};
+use crate::status::{ClusterView, failing_because, never_because, unscheduled_because};
 
-pub(crate) fn explain_item(seen: Seen<'_>, id: ItemId) -> Result<Explanation, RequestError> {
+pub(crate) fn explain_item(seen: ClusterView<'_>, id: ItemId) -> Result<Explanation, RequestError> {
     let state = seen.state;
     let item = found(state.items().get(&id), "item", id)?;
-    let board = Board::new(state, seen.plans, seen.now);
+    let board = ComplianceEvaluator::new(state, seen.plans, seen.now);
     let standing = board.item(state, id, item);
     let vault = convert::vault_name(state, item.spec.vault);
     let mut because = Vec::new();

@@ -6,15 +6,15 @@ use tresor_vocabulary::ids::JobId;
 use super::Explanation;
 use crate::convert;
 use crate::error::{RequestError, found, shown};
-use crate::lead::placement::{Unfit, Waiting, explain};
-use crate::lead::presence::LastHeard;
+use crate::lead::placement::{Unfit, WaitReason, explain};
+use crate::lead::presence::LastProgress;
 use crate::lead::relays::relays;
 use crate::policy::span_in_words;
 use crate::state::entry::Time;
 use crate::state::rows::{Attempt, Job, JobState};
-use crate::state::work::Names;
+use crate::state::work::JobSubjectNames;
 use crate::state::{State, logs};
-use crate::status::Seen;
+use crate::status::ClusterView;
 
 /// How long after an attempt's end its log may still arrive, milliseconds. Workers give up sooner.
 const ON_ITS_WAY_MS: i64 = 15_000;
@@ -28,7 +28,7 @@ fn what(state: &State, id: JobId, job: &Job) -> String {
         None if items.is_empty() => String::from("?"),
         None => convert::items_text(state, &items),
     };
-    let names = Names {
+    let names = JobSubjectNames {
         vault_id: job.spec.vault,
         vault: convert::vault_name(state, job.spec.vault),
         item,
@@ -38,7 +38,7 @@ fn what(state: &State, id: JobId, job: &Job) -> String {
     format!("job {id} {does}; it is {}", convert::job_state_text(job.state))
 }
 
-pub fn explain_job(seen: Seen<'_>, id: JobId) -> Result<Explanation, RequestError> {
+pub fn explain_job(seen: ClusterView<'_>, id: JobId) -> Result<Explanation, RequestError> {
     let state = seen.state;
     let job = found(state.jobs().get(&id), "job", id)?;
     let mut because = match job.state {
@@ -63,7 +63,7 @@ pub fn explain_job(seen: Seen<'_>, id: JobId) -> Result<Explanation, RequestErro
     })
 }
 
-fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
+fn waits(seen: ClusterView<'_>, id: JobId, job: &Job) -> Vec<String> {
     let mut because = Vec::new();
     if job.cancel_requested {
         because.push(String::from(
@@ -72,13 +72,13 @@ fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
     }
     let waiting = explain(seen.state, seen.presence, seen.plans, id, seen.now, seen.now_ms);
     match &waiting {
-        Some(Waiting::Next) => because.push(String::from("It is about to begin.")),
+        Some(WaitReason::Next) => because.push(String::from("It is about to begin.")),
         Some(waiting) => because.push(format!("It waits: {waiting}.")),
         None => {}
     }
     match waiting {
-        Some(Waiting::NoWorker(workers)) => because.extend(unfit(&workers)),
-        Some(Waiting::Next) => {
+        Some(WaitReason::NoWorker(workers)) => because.extend(unfit(&workers)),
+        Some(WaitReason::Next) => {
             because.extend(match before(seen, id, job) {
                 0 => None,
                 1 => Some(String::from("One more job of the same or a higher priority waits.")),
@@ -91,7 +91,7 @@ fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
 }
 
 /// Counts the jobs that could be chosen before this one.
-fn before(seen: Seen<'_>, id: JobId, job: &Job) -> usize {
+fn before(seen: ClusterView<'_>, id: JobId, job: &Job) -> usize {
     let others = seen.state.open_jobs().filter(|other| *other != id);
     others
         .filter_map(|other| seen.state.jobs().get(&other))
@@ -137,7 +137,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
     told.collect()
 }
 
-fn runs(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
+fn runs(seen: ClusterView<'_>, id: JobId, job: &Job) -> Vec<String> {
     let Some(attempt) = job.running() else {
         return Vec::new();
     };
@@ -224,7 +224,7 @@ fn attempts(state: &State, job: &Job) -> Vec<String> {
 }
 
 /// Explains why an attempt has no log, and adds its last known progress.
-pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastHeard)>, now: Time) -> String {
+pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastProgress)>, now: Time) -> String {
     let last = match heard {
         Some((at, heard)) => {
             let progress = &heard.progress;

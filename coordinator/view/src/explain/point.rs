@@ -9,9 +9,9 @@ use crate::schedule::plan;
 use crate::state::UNDO_MS;
 use crate::state::entry::Time;
 use crate::state::rows::{Item, Point};
-use crate::status::Seen;
+use crate::status::ClusterView;
 
-pub(crate) fn explain_point(seen: Seen<'_>, id: PointId) -> Result<Explanation, RequestError> {
+pub(crate) fn explain_point(seen: ClusterView<'_>, id: PointId) -> Result<Explanation, RequestError> {
     let state = seen.state;
     let point = found(state.points().get(&id), "point", id)?;
     let item = found(state.items().get(&point.item), "item", point.item)?;
@@ -43,7 +43,7 @@ pub(crate) fn explain_point(seen: Seen<'_>, id: PointId) -> Result<Explanation, 
     })
 }
 
-fn hidden(seen: Seen<'_>, id: PointId, point: &Point, at: Time) -> Vec<String> {
+fn hidden(seen: ClusterView<'_>, id: PointId, point: &Point, at: Time) -> Vec<String> {
     let until = at.plus(UNDO_MS);
     let mut because = vec![format!("It was removed at {at}.")];
     if let Some(reason) = point.held.as_deref() {
@@ -57,7 +57,7 @@ fn hidden(seen: Seen<'_>, id: PointId, point: &Point, at: Time) -> Vec<String> {
     because
 }
 
-fn stopped(seen: Seen<'_>) -> Option<String> {
+fn stopped(seen: ClusterView<'_>) -> Option<String> {
     let marks = seen.state.marks();
     marks.expiry_stopped.map(|_| {
         String::from(if seen.presence.is_of_home() && marks.clock_is_doubted() {
@@ -70,7 +70,7 @@ fn stopped(seen: Seen<'_>) -> Option<String> {
     })
 }
 
-fn visible(seen: Seen<'_>, id: PointId, point: &Point, item: &Item) -> Vec<String> {
+fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Vec<String> {
     let Some(policy) = item.spec.policy.and_then(|policy| seen.state.policies().get(&policy)) else {
         let mut because = vec![String::from(
             "Its item has no policy, so it stays until somebody removes it.",

@@ -1,9 +1,9 @@
 use super::*;
 use crate::lead::plans::Plans;
-use crate::lead::presence::{JobProgress, Presence, SaidLease};
+use crate::lead::presence::{JobProgress, Presence, ReportedLease};
 use crate::policy::built_in;
 use crate::state::command::{
-    Command, CommittedPoint, Failure, MachineAt, MachinePoint, MachineSpec, MachinesDone, Note, Outcome,
+    Command, CommittedPoint, Failure, GroupBackupResult, MachinePoint, MachineSpec, Outcome, PointNote, VmLocator,
 };
 use crate::state::entry::Actor;
 use crate::state::{State, UNDO_MS};
@@ -31,10 +31,10 @@ fn present(story: &Story) -> Presence {
     presence
 }
 
-fn seen<T>(story: &Story, presence: &Presence, look: impl FnOnce(Seen<'_>) -> T) -> T {
+fn seen<T>(story: &Story, presence: &Presence, look: impl FnOnce(ClusterView<'_>) -> T) -> T {
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    look(Seen {
+    look(ClusterView {
         state: &story.state,
         plans: &plans,
         presence,
@@ -156,7 +156,7 @@ fn a_job_that_runs_says_where_and_how_far_it_is() {
         &story.state,
         story.worker,
         LIFE,
-        &[SaidLease {
+        &[ReportedLease {
             job: id,
             epoch,
             progress,
@@ -382,7 +382,7 @@ fn a_machine_whose_record_of_changes_was_wrong_says_why_all_of_it_is_read() {
     story.does(Command::ProtectMachine {
         item: web,
         spec: item_spec("web", MAIN, None),
-        machine: MachineSpec::new(MachineAt::Qmp(String::from("/run/web.qmp"))),
+        machine: MachineSpec::new(VmLocator::Qmp(String::from("/run/web.qmp"))),
         also: false,
     });
     let says_so = |story: &Story| {
@@ -405,11 +405,11 @@ fn a_machine_whose_record_of_changes_was_wrong_says_why_all_of_it_is_read() {
             findings_seen: 0,
             counts: Counts::default(),
         },
-        note: Note::default(),
+        note: PointNote::default(),
         read_all: true,
         lied: true,
     };
-    let done = MachinesDone {
+    let done = GroupBackupResult {
         made: vec![made],
         failed: Vec::new(),
         retry_at: None,

@@ -6,7 +6,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 
-use super::{CLOCK_MS, Items, Notes, Seen, space, stores, unfinished};
+use super::{CLOCK_MS, ClusterView, Items, Notes, space, stores, unfinished};
 use crate::convert;
 use crate::error::shown;
 use crate::lead::placement;
@@ -43,7 +43,7 @@ pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
 
 /// The topic of a warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum About {
+pub(super) enum WarningTopic {
     /// [`Causes`](super::causes::Causes) merges these into one cause per vault.
     Damage,
     /// A store that makes the verdict "not safe".
@@ -58,35 +58,35 @@ pub(super) enum About {
 }
 
 /// All warnings, each with its topic.
-pub(super) fn told(seen: Seen<'_>, items: &Items) -> Vec<(About, String)> {
+pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, String)> {
     let mut all = Vec::new();
-    let mut tell = |about: About, say: &dyn Fn(&mut Vec<String>)| {
+    let mut tell = |about: WarningTopic, say: &dyn Fn(&mut Vec<String>)| {
         let mut said = Vec::new();
         say(&mut said);
         all.extend(said.into_iter().map(|sentence| (about, sentence)));
     };
-    tell(About::Damage, &|said| damage(seen, items, said));
-    tell(About::Damage, &|said| verified(seen, said));
-    tell(About::Danger, &|said| stores::dangers(seen, said));
-    tell(About::Vault, &|said| many_places(seen, said));
-    tell(About::Cluster, &|said| clock(seen, said));
-    tell(About::Vault, &|said| vaults(seen, said));
-    tell(About::Store, &|said| stores::sentences(seen, said));
-    tell(About::Vault, &|said| space::sentences(seen, said));
-    tell(About::Cluster, &|said| coordinators(seen, said));
-    tell(About::Cluster, &|said| workers(seen, items, said));
-    tell(About::Host, &|said| hosts_away(seen, items, said));
-    tell(About::Cluster, &|said| machines(seen, said));
-    tell(About::Cluster, &|said| unfinished::sentences(seen, said));
-    tell(About::Wait, &|said| waiting(seen, said));
-    tell(About::Cluster, &|said| policies(seen, said));
-    tell(About::Cluster, &|said| channels(seen, said));
-    tell(About::Cluster, &|said| bounds(seen, said));
-    tell(About::Cluster, &|said| key_copy(seen, said));
+    tell(WarningTopic::Damage, &|said| damage(seen, items, said));
+    tell(WarningTopic::Damage, &|said| verified(seen, said));
+    tell(WarningTopic::Danger, &|said| stores::dangers(seen, said));
+    tell(WarningTopic::Vault, &|said| many_places(seen, said));
+    tell(WarningTopic::Cluster, &|said| clock(seen, said));
+    tell(WarningTopic::Vault, &|said| vaults(seen, said));
+    tell(WarningTopic::Store, &|said| stores::sentences(seen, said));
+    tell(WarningTopic::Vault, &|said| space::sentences(seen, said));
+    tell(WarningTopic::Cluster, &|said| coordinators(seen, said));
+    tell(WarningTopic::Cluster, &|said| workers(seen, items, said));
+    tell(WarningTopic::Host, &|said| hosts_away(seen, items, said));
+    tell(WarningTopic::Cluster, &|said| machines(seen, said));
+    tell(WarningTopic::Cluster, &|said| unfinished::sentences(seen, said));
+    tell(WarningTopic::Wait, &|said| waiting(seen, said));
+    tell(WarningTopic::Cluster, &|said| policies(seen, said));
+    tell(WarningTopic::Cluster, &|said| channels(seen, said));
+    tell(WarningTopic::Cluster, &|said| bounds(seen, said));
+    tell(WarningTopic::Cluster, &|said| key_copy(seen, said));
     all
 }
 
-pub(super) fn sentences(told: Vec<(About, String)>, items: &Items) -> Vec<String> {
+pub(super) fn sentences(told: Vec<(WarningTopic, String)>, items: &Items) -> Vec<String> {
     let mut said: Vec<String> = told.into_iter().map(|(_, sentence)| sentence).collect();
     for (what, notes) in [
         ("late", &items.late),
@@ -129,7 +129,7 @@ fn counted(notes: &Notes) -> String {
     format!("{} item{plural} ({}{more})", notes.count, names.join(", "))
 }
 
-fn damage(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
+fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
     if items.harmed.count > 0 {
         said.push(format!(
             "The newest point of {} is damaged. Back up these items again, and check the store.",
@@ -152,7 +152,7 @@ fn damage(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of verify errors that no later verify has cleared.
-fn verified(seen: Seen<'_>, said: &mut Vec<String>) {
+fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
         if let Some(verified) = seen.state.found_wrong(id) {
             let things = if verified.findings == 1 { "thing" } else { "things" };
@@ -164,7 +164,7 @@ fn verified(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn many_places(seen: Seen<'_>, said: &mut Vec<String>) {
+fn many_places(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
         if !seen.state.known_damage(id).is_exact() {
             said.push(format!(
@@ -174,7 +174,7 @@ fn many_places(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn clock(seen: Seen<'_>, said: &mut Vec<String>) {
+fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let stopped = seen.state.marks().expiry_stopped;
     if stopped == Some(FOUNDED_AGAIN) {
         said.push(String::from(
@@ -207,7 +207,7 @@ fn clock(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn vaults(seen: Seen<'_>, said: &mut Vec<String>) {
+fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let state = seen.state;
     for (name, id) in state.vaults_by_name() {
         let Some(vault) = state.vaults().get(&id) else {
@@ -286,7 +286,7 @@ fn failed_claim(state: &State, vault: VaultId) -> Option<(JobId, String)> {
     Some((*id, why))
 }
 
-fn coordinators(seen: Seen<'_>, said: &mut Vec<String>) {
+fn coordinators(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let silent: Vec<&v1::Coordinator> = seen.coordinators.iter().filter(|node| !node.reachable).collect();
     if !silent.is_empty() {
         let voters = seen.coordinators.iter().filter(|node| node.role == "voter").count();
@@ -322,8 +322,8 @@ fn clock_is_off(what: &str, name: &str, clock_ms: i64) -> String {
     )
 }
 
-fn workers(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
-    let Seen { state, presence, .. } = seen;
+fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+    let ClusterView { state, presence, .. } = seen;
     let mut ready = 0;
     for (name, id) in state.workers_by_name() {
         let Some(row) = state.workers().get(&id) else {
@@ -353,8 +353,8 @@ fn workers(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of offline workers, and of disks on hosts without a worker.
-fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
-    let Seen { state, presence, .. } = seen;
+fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+    let ClusterView { state, presence, .. } = seen;
     let is_silent = |id: &WorkerId| {
         let row = state.workers().get(id);
         row.is_some_and(|row| convert::worker_state(state, presence, *id, row, seen.now_ms) == "silent")
@@ -373,7 +373,7 @@ fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of instant recoveries that failed to finish writing their disks.
-fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
+fn machines(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let jobs = seen.state.open_jobs();
     for (id, job) in jobs.filter_map(|id| Some((id, seen.state.jobs().get(&id)?))) {
         let Work::StartMachine(InstantRestoreJob { host, machine, .. }) = &job.spec.work else {
@@ -391,7 +391,7 @@ fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn waiting(seen: Seen<'_>, said: &mut Vec<String>) {
+fn waiting(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let mut waiting = seen.state.open_jobs().filter(|id| {
         let job = seen.state.jobs().get(id);
         let since = job.and_then(|job| placement::kept_waiting_since(seen.state, seen.plans, job, seen.now));
@@ -407,7 +407,7 @@ fn waiting(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn policies(seen: Seen<'_>, said: &mut Vec<String>) {
+fn policies(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.policies_by_name() {
         if let Some(Err(error)) = seen.plans.get(id) {
             said.push(format!(
@@ -418,7 +418,7 @@ fn policies(seen: Seen<'_>, said: &mut Vec<String>) {
 }
 
 /// Warns of notification channels that fail to deliver.
-fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
+fn channels(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, channel) in seen.state.channels().iter() {
         let trouble = channel.trouble.as_ref();
         if let Some(trouble) = trouble.filter(|trouble| seen.now.since(trouble.since) >= CHANNEL_MS) {
@@ -432,7 +432,7 @@ fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
 }
 
 /// Warns if no copy of the cluster key was confirmed. Standalone mode has recovery kits instead.
-fn key_copy(seen: Seen<'_>, said: &mut Vec<String>) {
+fn key_copy(seen: ClusterView<'_>, said: &mut Vec<String>) {
     if !seen.presence.is_of_home() && !seen.state.vaults().is_empty() && !seen.state.has_key_copy() {
         said.push(String::from(
             "Without the file cluster.key of a coordinator, no vault and no backup of the cluster opens. Keep a copy elsewhere, then run: tresor cluster confirm-key",
@@ -440,7 +440,7 @@ fn key_copy(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn bounds(seen: Seen<'_>, said: &mut Vec<String>) {
+fn bounds(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (what, count, max) in [
         ("points", seen.state.points().len() as u64, POINTS_MAX),
         ("items", seen.state.items().len() as u64, ITEMS_MAX),

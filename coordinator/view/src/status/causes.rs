@@ -7,13 +7,13 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
 use tresor_vocabulary::{failure, human, shell};
 
-use super::attention::About;
-use super::census::{Wanted, is_unsafe, rank};
-use super::{Seen, failing_because, never_because};
-use crate::compliance::{Board, ItemStanding, ItemState};
+use super::attention::WarningTopic;
+use super::census::{ItemStateFilter, is_unsafe, rank};
+use super::{ClusterView, failing_because, never_because};
+use crate::compliance::{ComplianceEvaluator, ItemCompliance, ItemState};
 use crate::convert;
 use crate::error::shown;
-use crate::lead::placement::{Unfit, Waiting, explain};
+use crate::lead::placement::{Unfit, WaitReason, explain};
 use crate::state::State;
 use crate::state::rows::{Item, JobState};
 use crate::verdict::is_damaged;
@@ -25,7 +25,7 @@ const WARNING: &str = "warning";
 
 /// The cause that unsafe items share. The first variant that applies wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Why {
+enum CauseKey {
     /// The worker that reaches their disks is offline.
     Silent(WorkerId),
     /// No worker runs where their disks are.
@@ -54,12 +54,12 @@ struct Group {
 
 /// Collects causes, item by item.
 pub(super) struct Causes<'s> {
-    seen: Seen<'s>,
-    board: &'s Board<'s>,
+    seen: ClusterView<'s>,
+    board: &'s ComplianceEvaluator<'s>,
     /// Workers by their own name and by their host name.
     workers: BTreeMap<&'s str, Vec<WorkerId>>,
     silent: Vec<WorkerId>,
-    groups: BTreeMap<Why, Group>,
+    groups: BTreeMap<CauseKey, Group>,
     /// How many items have a damaged newest point in each vault.
     damaged: BTreeMap<VaultId, u64>,
     /// How many protected items depend on each offline worker, including items that are still safe.
@@ -67,8 +67,8 @@ pub(super) struct Causes<'s> {
 }
 
 impl<'s> Causes<'s> {
-    pub(super) fn new(seen: Seen<'s>, board: &'s Board<'s>) -> Self {
-        let Seen { state, presence, .. } = seen;
+    pub(super) fn new(seen: ClusterView<'s>, board: &'s ComplianceEvaluator<'s>) -> Self {
+        let ClusterView { state, presence, .. } = seen;
         let present = state.workers().iter().filter(|(_, worker)| !worker.removed);
         let mut workers: BTreeMap<&str, Vec<WorkerId>> = BTreeMap::new();
         let mut silent = Vec::new();
@@ -96,10 +96,10 @@ impl<'s> Causes<'s> {
         self.silent.len() as u64
     }
 
-    pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemStanding) {
+    pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemCompliance) {
         if item.protected
             && !self.silent.is_empty()
-            && let Why::Silent(worker) = self.why(id, item, standing, None)
+            && let CauseKey::Silent(worker) = self.why(id, item, standing, None)
         {
             *self.stranded.entry(worker).or_default() += 1;
         }
@@ -131,8 +131,8 @@ impl<'s> Causes<'s> {
         matches!(row.state, JobState::Queued { not_before } if not_before <= self.seen.now).then_some(job)
     }
 
-    fn why(&self, id: ItemId, item: &Item, standing: &ItemStanding, job: Option<JobId>) -> Why {
-        let Seen { state, presence, .. } = self.seen;
+    fn why(&self, id: ItemId, item: &Item, standing: &ItemCompliance, job: Option<JobId>) -> CauseKey {
+        let ClusterView { state, presence, .. } = self.seen;
         let vault = item.spec.vault;
         let machine = state.machines().get(&id).and_then(|row| row.spec.at.id());
         let at = machine.and_then(|machine| presence.machines().place(machine));
@@ -146,10 +146,10 @@ impl<'s> Causes<'s> {
             .first()
             .filter(|_| there.iter().all(|id| self.silent.contains(id)))
         {
-            return Why::Silent(*first);
+            return CauseKey::Silent(*first);
         }
         if there.is_empty() && !host.is_empty() {
-            return Why::NoWorker(host.to_owned());
+            return CauseKey::NoWorker(host.to_owned());
         }
         let failed = item.last_failure.as_ref().filter(|_| standing.failing);
         let failed = failed.map(|failed| &failed.failure);
@@ -158,33 +158,33 @@ impl<'s> Causes<'s> {
             .of(vault)
             .is_some_and(|room| room.free == 0 && room.total > 0);
         match failed {
-            Some(failed) if failed.kind == failure::Kind::Full || is_full => Why::Full(vault),
-            Some(failed) => Why::Failed(vault, shown(&failed.message)),
-            None if job.is_some() => Why::Waits(vault),
-            None if standing.state == ItemState::Never && standing.late_since.is_none() => Why::New,
-            None => Why::Own(id),
+            Some(failed) if failed.kind == failure::Kind::Full || is_full => CauseKey::Full(vault),
+            Some(failed) => CauseKey::Failed(vault, shown(&failed.message)),
+            None if job.is_some() => CauseKey::Waits(vault),
+            None if standing.state == ItemState::Never && standing.late_since.is_none() => CauseKey::New,
+            None => CauseKey::Own(id),
         }
     }
 
     /// All causes, the worst first. Includes the `warnings` that no other cause covers.
-    pub(super) fn told(mut self, warnings: &[(About, String)]) -> Vec<v1::Cause> {
+    pub(super) fn told(mut self, warnings: &[(WarningTopic, String)]) -> Vec<v1::Cause> {
         // A failure of a single item is reported as that item's own cause.
         let alone = self
             .groups
-            .extract_if(.., |why, group| matches!(why, Why::Failed(..)) && group.items == 1);
+            .extract_if(.., |why, group| matches!(why, CauseKey::Failed(..)) && group.items == 1);
         let alone: Vec<Group> = alone.map(|(_, group)| group).collect();
         self.groups
-            .extend(alone.into_iter().map(|group| (Why::Own(group.first), group)));
+            .extend(alone.into_iter().map(|group| (CauseKey::Own(group.first), group)));
 
-        let mut groups: Vec<(Why, Group)> = std::mem::take(&mut self.groups).into_iter().collect();
+        let mut groups: Vec<(CauseKey, Group)> = std::mem::take(&mut self.groups).into_iter().collect();
         groups.sort_by_cached_key(|(_, group)| {
             let name = convert::item_name(self.seen.state, group.first);
             (rank(group.state), Reverse(group.items), name)
         });
-        let has_waiting = groups.iter().any(|(why, _)| matches!(why, Why::Waits(_)));
+        let has_waiting = groups.iter().any(|(why, _)| matches!(why, CauseKey::Waits(_)));
         let vaults = self.seen.state.vaults_by_name();
         let mut told: Vec<v1::Cause> = vaults.filter_map(|(name, id)| self.damage(name, id)).collect();
-        let dangers = warnings.iter().filter(|(about, _)| *about == About::Danger);
+        let dangers = warnings.iter().filter(|(about, _)| *about == WarningTopic::Danger);
         told.extend(dangers.map(|(_, sentence)| v1::Cause {
             kind: String::from("store"),
             state: ItemState::Failing.text().to_owned(),
@@ -193,28 +193,28 @@ impl<'s> Causes<'s> {
         }));
         let (mut others, mut own) = (Vec::new(), 0);
         for (why, group) in &groups {
-            own += usize::from(matches!(why, Why::Own(_)));
+            own += usize::from(matches!(why, CauseKey::Own(_)));
             match why {
-                Why::Own(_) if own > OWN_MAX => others.push(group.state),
+                CauseKey::Own(_) if own > OWN_MAX => others.push(group.state),
                 _ => told.push(self.cause(why, group)),
             }
         }
         told.extend(others.first().map(|state| more(*state, others.len() as u64)));
-        let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == Why::Silent(*id));
+        let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == CauseKey::Silent(*id));
         let idle = self.silent.iter().filter(|id| !has_items(id));
         told.extend(idle.map(|id| self.silent_worker(*id, WARNING)));
-        let is_news = |about: About| match about {
-            About::Host | About::Damage | About::Danger => false,
-            About::Wait => !has_waiting,
+        let is_news = |about: WarningTopic| match about {
+            WarningTopic::Host | WarningTopic::Damage | WarningTopic::Danger => false,
+            WarningTopic::Wait => !has_waiting,
             _ => true,
         };
         let warnings = warnings.iter().filter(|(about, _)| is_news(*about));
         told.extend(warnings.map(|(about, sentence)| v1::Cause {
             kind: String::from(match about {
-                About::Vault | About::Damage => "vault",
-                About::Store | About::Danger => "store",
-                About::Wait => "limit",
-                About::Cluster | About::Host => "cluster",
+                WarningTopic::Vault | WarningTopic::Damage => "vault",
+                WarningTopic::Store | WarningTopic::Danger => "store",
+                WarningTopic::Wait => "limit",
+                WarningTopic::Cluster | WarningTopic::Host => "cluster",
             }),
             state: WARNING.to_owned(),
             what: sentence.clone(),
@@ -258,7 +258,7 @@ impl<'s> Causes<'s> {
         })
     }
 
-    fn cause(&self, why: &Why, group: &Group) -> v1::Cause {
+    fn cause(&self, why: &CauseKey, group: &Group) -> v1::Cause {
         let state = self.seen.state;
         let items = items_text(group.items);
         let vault = |id: &VaultId| convert::vault_name(state, *id);
@@ -268,8 +268,8 @@ impl<'s> Causes<'s> {
             ..v1::ListItemsRequest::default()
         };
         let cause = match why {
-            Why::Silent(worker) => return self.silent_worker(*worker, group.state.text()),
-            Why::NoWorker(host) => v1::Cause {
+            CauseKey::Silent(worker) => return self.silent_worker(*worker, group.state.text()),
+            CauseKey::NoWorker(host) => v1::Cause {
                 kind: String::from("host"),
                 name: host.clone(),
                 what: format!("No worker runs on {host}"),
@@ -278,7 +278,7 @@ impl<'s> Causes<'s> {
                 hint: String::from("tresor worker list"),
                 ..v1::Cause::default()
             },
-            Why::Full(id) => v1::Cause {
+            CauseKey::Full(id) => v1::Cause {
                 kind: String::from("store"),
                 name: vault(id),
                 what: match self.seen.presence.rooms.of(*id) {
@@ -290,8 +290,8 @@ impl<'s> Causes<'s> {
                 hint: format!("tresor vault show {}", shell::word(&vault(id))),
                 ..v1::Cause::default()
             },
-            Why::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
-            Why::Failed(id, message) => v1::Cause {
+            CauseKey::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
+            CauseKey::Failed(id, message) => v1::Cause {
                 kind: String::from("vault"),
                 name: vault(id),
                 what: format!("{items} failed for the same reason: {message}"),
@@ -300,7 +300,7 @@ impl<'s> Causes<'s> {
                 hint: explain_item(state, group.first),
                 ..v1::Cause::default()
             },
-            Why::New => v1::Cause {
+            CauseKey::New => v1::Cause {
                 kind: String::from("item"),
                 name: match group.items {
                     1 => convert::item_name(state, group.first),
@@ -315,7 +315,7 @@ impl<'s> Causes<'s> {
                 hint: explain_item(state, group.first),
                 ..v1::Cause::default()
             },
-            Why::Own(id) => v1::Cause {
+            CauseKey::Own(id) => v1::Cause {
                 kind: String::from("item"),
                 name: convert::item_name(state, *id),
                 what: format!("{} is not safe", convert::item_name(state, *id)),
@@ -382,7 +382,7 @@ impl<'s> Causes<'s> {
 
     /// Explains why a vault's jobs wait, using the first one's reason.
     fn wait(&self, vault: &str, group: &Group, which: v1::ListItemsRequest) -> v1::Cause {
-        let Seen {
+        let ClusterView {
             state, presence, plans, ..
         } = self.seen;
         let waiting = group.job.and_then(|job| {
@@ -390,14 +390,14 @@ impl<'s> Causes<'s> {
             Some((job, waiting))
         });
         let limit = match &waiting {
-            Some((_, Waiting::NoWorker(workers))) => workers.iter().find_map(|(_, unfit)| match unfit {
+            Some((_, WaitReason::NoWorker(workers))) => workers.iter().find_map(|(_, unfit)| match unfit {
                 Unfit::Limited { limit, max } => Some(format!("{limit} is limited to {max} jobs at a time")),
                 Unfit::Busy => Some(String::from("all workers are busy")),
                 _ => None,
             }),
             _ => None,
         };
-        let is_limit = limit.is_some() || matches!(waiting, Some((_, Waiting::VaultBusy)));
+        let is_limit = limit.is_some() || matches!(waiting, Some((_, WaitReason::VaultBusy)));
         let why = limit.or_else(|| waiting.as_ref().map(|(_, waiting)| waiting.to_string()));
         v1::Cause {
             kind: String::from(if is_limit { "limit" } else { "vault" }),
@@ -421,7 +421,7 @@ fn with_state(state: &str) -> v1::ListItemsRequest {
 fn on_host(host: &str) -> v1::ListItemsRequest {
     v1::ListItemsRequest {
         host: host.to_owned(),
-        ..with_state(Wanted::NOT_SAFE)
+        ..with_state(ItemStateFilter::NOT_SAFE)
     }
 }
 
@@ -432,7 +432,7 @@ fn more(worst: ItemState, count: u64) -> v1::Cause {
         state: worst.text().to_owned(),
         what: format!("{count} more are not safe, each for its own reason"),
         items: count,
-        which: Some(with_state(Wanted::NOT_SAFE)),
+        which: Some(with_state(ItemStateFilter::NOT_SAFE)),
         ..v1::Cause::default()
     }
 }

@@ -10,8 +10,8 @@ use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
 use super::causes::Causes;
 use super::history::History;
-use super::{Items, Seen, attention};
-use crate::compliance::{Board, ItemState, count};
+use super::{ClusterView, Items, attention};
+use crate::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::lead::presence::Presence;
 use crate::machine::machine_at;
 use crate::state::State;
@@ -47,11 +47,11 @@ pub struct Census {
 
 impl Census {
     /// `before` is an earlier snapshot, whose history is reused while it is fresh.
-    pub fn of(seen: Seen<'_>, zone: &TimeZone, before: Option<&Self>) -> Self {
-        let Seen { state, now, .. } = seen;
+    pub fn of(seen: ClusterView<'_>, zone: &TimeZone, before: Option<&Self>) -> Self {
+        let ClusterView { state, now, .. } = seen;
         let history = before.map(|before| &before.history).filter(|known| known.is_good(now));
         let history = history.map_or_else(|| Arc::new(History::of(state, zone, now)), Arc::clone);
-        let board = Board::new(state, seen.plans, now);
+        let board = ComplianceEvaluator::new(state, seen.plans, now);
         let hosts = attention::hosts(state);
         let (mut items, mut causes) = (Items::default(), Causes::new(seen, &board));
         let mut rows = Vec::with_capacity(state.items().len());
@@ -95,7 +95,7 @@ impl Census {
     }
 
     /// Searches items. The order reflects the time of the snapshot.
-    pub fn find(&self, state: &State, presence: &Presence, search: &Search<'_>) -> Found {
+    pub fn find(&self, state: &State, presence: &Presence, search: &Search<'_>) -> ItemSearchResult {
         let hosts = hosts_meant(state, search.host);
         let words: Vec<String> = search.text.split_whitespace().map(str::to_lowercase).collect();
         let takes_all = !search.narrows();
@@ -121,7 +121,7 @@ impl Census {
             Order::Age => found.sort_by_key(|row| row.newest),
             Order::Size => found.sort_by_cached_key(|row| Reverse(self.history.size_of(row.item))),
         }
-        Found {
+        ItemSearchResult {
             items: found.into_iter().map(|row| row.item).collect(),
             counts,
         }
@@ -151,13 +151,13 @@ pub(super) fn is_unsafe(state: ItemState) -> bool {
 
 /// A search's filter on item states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ItemStateFilter {
     All,
     NotSafe,
     Only(ItemState),
 }
 
-impl Wanted {
+impl ItemStateFilter {
     pub const NOT_SAFE: &str = "not safe";
 
     pub fn read(text: &str) -> Option<Self> {
@@ -211,7 +211,7 @@ pub struct Search<'m> {
     pub vault: Option<VaultId>,
     pub policy: Option<PolicyId>,
     pub labels: &'m BTreeMap<String, String>,
-    pub wanted: Wanted,
+    pub wanted: ItemStateFilter,
     pub order: Order,
 }
 
@@ -248,7 +248,7 @@ impl Search<'_> {
     }
 }
 
-pub struct Found {
+pub struct ItemSearchResult {
     /// In the requested order.
     pub items: Vec<ItemId>,
     /// The counts ignore the state filter.

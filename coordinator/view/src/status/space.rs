@@ -4,11 +4,11 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
-use super::Seen;
+use super::ClusterView;
 use super::attention::listed;
 use crate::error::shown;
-use crate::lead::capabilities::Skills;
-use crate::lead::capacity::Room;
+use crate::lead::capabilities::Capabilities;
+use crate::lead::capacity::VaultSpace;
 use crate::lead::sweeps;
 use crate::policy::span_in_words;
 use crate::state::sweeps::Sweep;
@@ -16,7 +16,7 @@ use crate::state::sweeps::Sweep;
 /// Warn when a run lasts longer, or waits longer for a job, milliseconds.
 const LONG_MS: i64 = 2 * 24 * 3600 * 1000;
 
-pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
     versions(seen, said);
     let nothing = Sweep::default();
     for (name, id) in seen.state.vaults_by_name() {
@@ -31,9 +31,9 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
 }
 
 /// Warns of outdated nodes. They block the first garbage collection run, and after it outdated workers get no jobs.
-fn versions(seen: Seen<'_>, said: &mut Vec<String>) {
-    let Seen { state, presence, .. } = seen;
-    if Skills::used(state) != Skills::default() {
+fn versions(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let ClusterView { state, presence, .. } = seen;
+    if Capabilities::used(state) != Capabilities::default() {
         let old = state
             .workers_by_name()
             .filter(|(_, id)| presence.is_outdated(state, *id));
@@ -71,7 +71,7 @@ fn failed(name: &str, row: &Sweep) -> Option<String> {
 }
 
 /// Warns of a failed part that has not ended the run yet. In standalone mode nothing happens until the next command.
-fn failing(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
+fn failing(seen: ClusterView<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
     let waiting = row.due().into_iter().filter_map(|part| seen.state.open_part(id, part));
     let attempts =
         waiting.filter_map(|job| Some((job, seen.state.jobs().get(&job)?.attempts.last()?.failure.as_ref()?)));
@@ -90,7 +90,7 @@ fn failing(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<S
     ))
 }
 
-fn lasts(seen: Seen<'_>, name: &str, row: &Sweep) -> Option<String> {
+fn lasts(seen: ClusterView<'_>, name: &str, row: &Sweep) -> Option<String> {
     let cycle = row.cycle.as_ref().filter(|_| !row.is_paused)?;
     let lasted = seen.now.since(cycle.begun);
     (lasted >= LONG_MS).then(|| {
@@ -102,7 +102,7 @@ fn lasts(seen: Seen<'_>, name: &str, row: &Sweep) -> Option<String> {
 }
 
 /// Warns of condemned packs whose deletion waits for a job that has run for days.
-fn waits(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
+fn waits(seen: ClusterView<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
     let (newest, _) = row.strikes.last()?;
     let (oldest, job) = seen.state.writing_in(id).next()?;
     let attempt = seen.state.jobs().get(&job)?.running()?;
@@ -120,7 +120,7 @@ fn waits(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<Str
 }
 
 /// Suggests a remedy for a nearly full store.
-fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -> String {
+fn short(seen: ClusterView<'_>, (name, id): (&str, VaultId), row: &Sweep, room: VaultSpace) -> String {
     let goes: u64 = row
         .list
         .iter()

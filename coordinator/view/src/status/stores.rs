@@ -3,12 +3,12 @@
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
-use super::Seen;
+use super::ClusterView;
 use super::attention::listed;
 use crate::convert;
 use crate::error::shown;
 use crate::policy::span_in_words;
-use crate::state::stores::{Standing, Store, Stores};
+use crate::state::stores::{ReplicaState, Store, Stores};
 use crate::stores::fault_of;
 use crate::verdict;
 
@@ -17,7 +17,7 @@ const DOUBT_MS: i64 = 3600 * 1000;
 /// Warn when the replication lag is greater, milliseconds.
 const BEHIND_MS: i64 = 24 * 3600 * 1000;
 
-pub(super) fn dangers(seen: Seen<'_>, said: &mut Vec<String>) {
+pub(super) fn dangers(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
         for danger in verdict::dangers(seen.state, id) {
             let lasted = danger
@@ -37,7 +37,7 @@ pub(super) fn dangers(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
         let Some(row) = seen.state.stores().get(&id).filter(|row| !row.is_alone()) else {
             continue;
@@ -53,7 +53,7 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
 }
 
 /// A store's worst problem, as the rest of a sentence.
-fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option<String> {
+fn problem(seen: ClusterView<'_>, vault: VaultId, number: u16, store: &Store) -> Option<String> {
     if store.stays() && fault_of(seen.state, vault, number).is_some() {
         // `dangers` reports this.
         return None;
@@ -71,11 +71,13 @@ fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option
     }
     let behind = seen.state.behind(vault, number);
     match &store.standing {
-        Standing::Doubted { why, since, .. } if !why.is_empty() && seen.now.since(*since) >= DOUBT_MS => Some(format!(
-            "has to be compared with the others, because {}. Until then garbage collection frees no space in this vault",
-            shown(why)
-        )),
-        Standing::Counts { .. } if behind.since.is_some_and(|since| seen.now.since(since) >= BEHIND_MS) => Some(
+        ReplicaState::Doubted { why, since, .. } if !why.is_empty() && seen.now.since(*since) >= DOUBT_MS => {
+            Some(format!(
+                "has to be compared with the others, because {}. Until then garbage collection frees no space in this vault",
+                shown(why)
+            ))
+        }
+        ReplicaState::Counts { .. } if behind.since.is_some_and(|since| seen.now.since(since) >= BEHIND_MS) => Some(
             format!("lacks {}, the oldest for more than a day", points(behind.points)),
         ),
         _ => None,
@@ -83,7 +85,7 @@ fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option
 }
 
 /// Warns that removed keys may still open a store.
-fn old_keys(seen: Seen<'_>, vault: VaultId, number: u16) -> Option<String> {
+fn old_keys(seen: ClusterView<'_>, vault: VaultId, number: u16) -> Option<String> {
     let since = seen.state.old_keys_since(vault, number)?;
     Some(format!(
         "does not have the keys that were changed at {since}. Until it gets them, removed keys still open it, and new ones do not"
@@ -91,7 +93,7 @@ fn old_keys(seen: Seen<'_>, vault: VaultId, number: u16) -> Option<String> {
 }
 
 /// Warns of points that only unreachable stores have.
-fn only_away(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
+fn only_away(seen: ClusterView<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
     let state = seen.state;
     let counting = row.stores.iter().filter(|(_, store)| store.counts());
     let (present, away): (Vec<_>, Vec<_>) = counting.partition(|(_, store)| store.is_present());
@@ -123,7 +125,7 @@ fn only_away(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Optio
 }
 
 /// Warns that backups wait for a failover.
-fn turning(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
+fn turning(seen: ClusterView<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
     let missing = row.turning.iter().map(|number| seen.state.behind(id, *number).points);
     let missing = missing.max()?;
     Some(format!(

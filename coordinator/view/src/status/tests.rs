@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::lead::presence::{JobProgress, SILENT_MS, SaidLease};
+use crate::lead::presence::{JobProgress, ReportedLease, SILENT_MS};
 use crate::policy::built_in;
 use crate::state::command::{
     Command, Failure, JobSpec, MachineTarget, Outcome, RestoreTarget, VaultClaim, VaultOrigin, VaultSpec, Work,
@@ -36,7 +36,7 @@ fn reported(story: &Story) -> v1::StatusReport {
 fn reported_with(story: &Story, presence: &Presence, coordinators: &[v1::Coordinator]) -> v1::StatusReport {
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    report(Seen {
+    report(ClusterView {
         state: &story.state,
         plans: &plans,
         presence,
@@ -126,7 +126,7 @@ fn running_jobs_have_their_progress_and_the_others_are_counted() {
     let (epoch, _) = story.leases(job, story.worker);
     let mut presence = Presence::default();
     presence.hear(story.worker, LIFE, 0, 5_000);
-    let said = SaidLease {
+    let said = ReportedLease {
         job,
         epoch,
         progress: JobProgress {
@@ -177,7 +177,7 @@ fn nobody_there_to_work_is_told() {
     presence.hear(story.worker, LIFE, 0, 0);
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    let later = report(Seen {
+    let later = report(ClusterView {
         state: &story.state,
         plans: &plans,
         presence: &presence,
@@ -263,13 +263,13 @@ fn a_vault_that_is_not_made_is_told() {
 
 #[test]
 fn a_vault_that_is_claimed_anew_is_told_from_then_on_and_not_since_it_was_made() {
-    use crate::state::Refounding;
+    use crate::state::RecoverySpec;
     use crate::state::command::MemberSpec;
 
     let mut story = story();
     story.advance(40 * 24 * HOUR);
     let applied = story.state.marks().applied;
-    let refounding = Refounding {
+    let refounding = RecoverySpec {
         cluster: [8; 16],
         name: None,
         ca_certificate: vec![11],
@@ -598,7 +598,7 @@ fn what_a_verify_found_and_a_certificate_that_is_not_renewed_are_told() {
 
 #[test]
 fn a_channel_that_takes_no_notifications_needs_a_person() {
-    use crate::state::channels::{Cause, ChannelSpec, Message, SendOutcome, Target, Telling};
+    use crate::state::channels::{Cause, ChannelSpec, Message, NotificationBatch, SendOutcome, Target};
     let mut story = story();
     story.does(Command::AddChannel(ChannelSpec {
         name: String::from("ops"),
@@ -617,7 +617,7 @@ fn a_channel_that_takes_no_notifications_needs_a_person() {
         more: 1,
         counts: Vec::new(),
     };
-    story.does(Command::Tell(Telling {
+    story.does(Command::Tell(NotificationBatch {
         seen: 0,
         told: Vec::new(),
         messages: vec![(String::from("ops"), message)],

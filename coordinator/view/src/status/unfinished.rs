@@ -2,14 +2,14 @@
 
 use tresor_vocabulary::shell;
 
-use super::Seen;
+use super::ClusterView;
 use crate::lead::unfinished::UnfinishedDisk;
 use crate::state::State;
 
 /// Most disks that are named per host. The rest are only counted.
 const NAMED_MAX: usize = 5;
 
-pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
     // In standalone mode the CLI checks the disks itself, because the worker may not be running.
     if seen.presence.is_of_home() {
         return;
@@ -123,7 +123,7 @@ mod tests {
         fn attention(&self) -> Vec<String> {
             let mut plans = Plans::default();
             plans.refresh(&self.story.state);
-            let report = report(Seen {
+            let report = report(ClusterView {
                 state: &self.story.state,
                 plans: &plans,
                 presence: &self.presence,

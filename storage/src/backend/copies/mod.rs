@@ -2,7 +2,7 @@
 //!
 //! Each attempt has its own [`Copies`], which records what was written where.
 //! Packs and index segments go to all synchronous stores, from the same buffers.
-//! A store that fails, or delays the attempt too long (`holdup`), is dropped from the attempt. A copy job resyncs it later.
+//! A store that fails, or delays the attempt too long (`delay_budget`), is dropped from the attempt. A copy job resyncs it later.
 //!
 //! All other objects go to the **main store** only. Callers replicate manifests and catalogues store by store ([`Copies::each`]).
 //!
@@ -10,10 +10,10 @@
 //!
 //! The **anchor** is the store where the attempt's point is sure to be complete. Index hits count only for its packs ([`Copies::rely_on`]).
 
+mod delay_budget;
 mod errors;
-mod holdup;
+mod fanout;
 mod placed;
-mod question;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,18 +30,18 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::rule::{Rule, holds};
 
+use self::delay_budget::{DelayTracker, PATIENCE};
 use self::errors::{is_silence, nowhere, of_all, of_backend, together};
-use self::holdup::{Holdup, PATIENCE};
+use self::fanout::FanoutRequest;
 use self::placed::PackSet;
-use self::question::Question;
 use super::retry::equals;
-use super::{Backend, BackendError, Listed};
+use super::{Backend, BackendError, ListedObject};
 use crate::error::{Error, Result};
 use crate::ids::{PackId, Writer};
 use crate::pack::TRAILER;
 use crate::vault::names;
 
-pub use placed::{Harm, KnownPacks, PackRun, PartPut, Placed};
+pub use placed::{AttemptPlacement, KnownPacks, PackDamage, PackRun, WriterOutput};
 
 /// Delay before a read is hedged to the next store. Each MiB adds one second.
 const BESIDE: Duration = Duration::from_secs(2);
@@ -82,8 +82,8 @@ struct State {
     relies: PackSet,
     /// Packs that some of the stores lacked when they were asked.
     scattered: BTreeSet<PackId>,
-    harms: BTreeSet<Harm>,
-    holdup: Holdup,
+    harms: BTreeSet<PackDamage>,
+    holdup: DelayTracker,
     /// When each store last failed to answer a read.
     silent: BTreeMap<u16, Instant>,
     /// Stores that answered the latest listing.
@@ -111,7 +111,7 @@ impl Copies {
                 relies: PackSet::default(),
                 scattered: BTreeSet::new(),
                 harms: BTreeSet::new(),
-                holdup: Holdup::default(),
+                holdup: DelayTracker::default(),
                 silent: BTreeMap::new(),
                 listed: Vec::new(),
             }),
@@ -221,7 +221,7 @@ impl Copies {
     where
         R: Future<Output = Result<T>> + Send,
     {
-        let mut question = Question::new(self, &members);
+        let mut question = FanoutRequest::new(self, &members);
         let asked = members.into_iter().map(|member| {
             let (number, left) = (member.number, &self.left[&member.number]);
             let answer = ask(member);
@@ -247,9 +247,9 @@ impl Copies {
     }
 
     /// Marks the attempt as blocked on requests in flight, until the guard is dropped.
-    pub(crate) fn wait(&self) -> Waits<'_> {
+    pub(crate) fn wait(&self) -> WaitGuard<'_> {
         self.state().holdup.begin_to_wait(Instant::now());
-        Waits(self)
+        WaitGuard(self)
     }
 
     /// ◆ Returns those of `packs` that the anchor has, so the attempt may rely on them. Other stores that lack one of those lack the point, too.
@@ -354,12 +354,12 @@ impl Copies {
     }
 
     /// Merges what a helper wrote for the same session. The point is complete in the stores where both parts are.
-    pub fn join(&self, other: &Placed) {
+    pub fn join(&self, other: &AttemptPlacement) {
         let mut state = self.state();
         let lacking = self.members.iter().map(|member| member.number);
         let lacking = lacking.filter(|number| !other.whole_in.contains(number));
         state.lacking.extend(lacking);
-        for PartPut {
+        for WriterOutput {
             writer,
             packs,
             segments,
@@ -372,15 +372,15 @@ impl Copies {
     }
 
     /// Returns what the attempt has written so far, and which stores have all of it.
-    pub fn placed(&self) -> Placed {
+    pub fn placed(&self) -> AttemptPlacement {
         let state = self.state();
-        let parts = state.parts.iter().map(|(writer, (packs, segments))| PartPut {
+        let parts = state.parts.iter().map(|(writer, (packs, segments))| WriterOutput {
             writer: *writer,
             packs: *packs,
             segments: *segments,
         });
         let relies = state.relies.runs();
-        Placed {
+        AttemptPlacement {
             whole_in: self.whole(&state).collect(),
             parts: parts.collect(),
             relies: relies
@@ -390,7 +390,7 @@ impl Copies {
     }
 
     /// Corruption that reads found in individual stores.
-    pub fn harms(&self) -> Vec<Harm> {
+    pub fn harms(&self) -> Vec<PackDamage> {
         self.state().harms.iter().copied().collect()
     }
 
@@ -468,7 +468,7 @@ impl Copies {
             async move {
                 let answer = answer.await;
                 if answer.as_ref().is_err_and(|error| error.kind() == Kind::Corrupt) {
-                    self.state().harms.insert(Harm { store, pack, frame });
+                    self.state().harms.insert(PackDamage { store, pack, frame });
                 }
                 answer
             }
@@ -477,28 +477,28 @@ impl Copies {
     }
 
     /// Puts a pack or an index segment into all stores to which the attempt still writes.
-    async fn put(&self, name: &str, buffers: &[Bytes], object: Shared) -> Result<(), BackendError> {
+    async fn put(&self, name: &str, buffers: &[Bytes], object: ReplicatedObject) -> Result<(), BackendError> {
         let putting = |member: Member| async move {
             let backend = member.backend.as_ref();
             backend.create(name, buffers).await?;
             match object {
-                Shared::Pack(_) => read_back(backend, name, buffers).await,
-                Shared::Segment(_) => Ok(()),
+                ReplicatedObject::Pack(_) => read_back(backend, name, buffers).await,
+                ReplicatedObject::Segment(_) => Ok(()),
             }
         };
         let (put, why) = self.each_or_why(putting).await;
         if !self.are_enough(put.len()) {
             return Err(of_all("put", name, why));
         }
-        let (Shared::Pack(id) | Shared::Segment(id)) = object;
-        if let Shared::Pack(_) = object {
+        let (ReplicatedObject::Pack(id) | ReplicatedObject::Segment(id)) = object;
+        if let ReplicatedObject::Pack(_) = object {
             put.iter().for_each(|(store, ())| self.known.add(*store, [id]));
         }
         let mut state = self.state();
         let (packs, segments) = state.parts.entry(id.writer).or_default();
         let count = match object {
-            Shared::Pack(_) => packs,
-            Shared::Segment(_) => segments,
+            ReplicatedObject::Pack(_) => packs,
+            ReplicatedObject::Segment(_) => segments,
         };
         *count = (*count).max(id.seq.saturating_add(1));
         Ok(())
@@ -509,9 +509,9 @@ impl Copies {
         self.state().listed.clone()
     }
 
-    async fn list_all(&self, prefix: &str) -> Result<Vec<Listed>, BackendError> {
+    async fn list_all(&self, prefix: &str) -> Result<Vec<ListedObject>, BackendError> {
         let listing = |member: Member| async move {
-            let listed: Result<Vec<Listed>, BackendError> = member.backend.list(prefix).try_collect().await;
+            let listed: Result<Vec<ListedObject>, BackendError> = member.backend.list(prefix).try_collect().await;
             listed.map_err(Error::from)
         };
         let _waits = self.wait();
@@ -520,7 +520,7 @@ impl Copies {
             match listed {
                 Ok(listed) => {
                     answered.push(store);
-                    listed.into_iter().for_each(|Listed { name, length }| {
+                    listed.into_iter().for_each(|ListedObject { name, length }| {
                         all.entry(name).or_insert(length);
                     });
                 }
@@ -531,14 +531,17 @@ impl Copies {
             return Err(of_all("list", prefix, why));
         }
         self.state().listed = answered;
-        Ok(all.into_iter().map(|(name, length)| Listed { name, length }).collect())
+        Ok(all
+            .into_iter()
+            .map(|(name, length)| ListedObject { name, length })
+            .collect())
     }
 }
 
 /// Guard of a caller that is blocked on requests in flight.
-pub(crate) struct Waits<'a>(&'a Copies);
+pub(crate) struct WaitGuard<'a>(&'a Copies);
 
-impl Drop for Waits<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.state().holdup.go_on(Instant::now());
     }
@@ -546,12 +549,12 @@ impl Drop for Waits<'_> {
 
 /// An object that is replicated to all stores.
 #[derive(Debug, Clone, Copy)]
-enum Shared {
+enum ReplicatedObject {
     Pack(PackId),
     Segment(PackId),
 }
 
-impl Shared {
+impl ReplicatedObject {
     fn of(name: &str) -> Option<Self> {
         let segment = || names::parse_index_segment(name).map(Self::Segment);
         names::parse_pack(name).map(Self::Pack).or_else(segment)
@@ -572,9 +575,9 @@ async fn read_back(backend: &dyn Backend, name: &str, buffers: &[Bytes]) -> Resu
 #[async_trait]
 impl Backend for Copies {
     async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        match Shared::of(name) {
+        match ReplicatedObject::of(name) {
             // Packs upload in the background. A caller that blocks on one calls `wait` itself.
-            Some(object @ Shared::Pack(_)) => self.put(name, buffers, object).await,
+            Some(object @ ReplicatedObject::Pack(_)) => self.put(name, buffers, object).await,
             Some(object) => {
                 let _waits = self.wait();
                 self.put(name, buffers, object).await
@@ -606,7 +609,7 @@ impl Backend for Copies {
     }
 
     /// Merges the listings of all stores that answer. Use it for small prefixes only: packs are listed store by store.
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let prefix = prefix.to_owned();
         let listing = async move { self.list_all(&prefix).await };
         let listed = stream::once(listing).map_ok(|all| stream::iter(all.into_iter().map(Ok::<_, BackendError>)));
@@ -615,7 +618,7 @@ impl Backend for Copies {
 
     /// Deletes from all stores that answer. Refuses packs and index segments, because each store deletes those on its own schedule.
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
-        if Shared::of(name).is_some() {
+        if ReplicatedObject::of(name).is_some() {
             return Err(BackendError::refused(
                 "delete",
                 name,

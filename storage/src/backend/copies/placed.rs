@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::ids::{PackId, Writer};
-use crate::sweep::Places;
+use crate::sweep::PlaceRanges;
 
 /// Where the objects of an attempt are.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Placed {
+pub struct AttemptPlacement {
     /// Stores that have everything that the attempt wrote or relies on.
     pub whole_in: BTreeSet<u16>,
     /// The attempt's own objects, by writer.
-    pub parts: Vec<PartPut>,
+    pub parts: Vec<WriterOutput>,
     /// Packs of other writers to which new leaves and nodes may refer.
     pub relies: Vec<PackRun>,
 }
 
 /// The objects that one writer uploaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PartPut {
+pub struct WriterOutput {
     /// The writer of these objects.
     pub writer: Writer,
     /// The writer's packs are numbered `0..packs`.
@@ -39,7 +39,7 @@ pub struct PackRun {
 
 /// Corruption in one store's copy of a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Harm {
+pub struct PackDamage {
     /// The store's number.
     pub store: u16,
     /// The damaged pack.
@@ -49,7 +49,7 @@ pub struct Harm {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct PackSet(BTreeMap<Writer, Places>);
+pub(super) struct PackSet(BTreeMap<Writer, PlaceRanges>);
 
 impl PackSet {
     pub(super) fn add(&mut self, run: PackRun) {

@@ -4,9 +4,9 @@ use tresor_vocabulary::ids::SessionId;
 
 use super::*;
 use crate::backend::Memory;
-use crate::backend::faulty::{Fault, Faulty, On, Rule as When};
+use crate::backend::faulty::{CallKind, Fault, Faulty, Rule as When};
 use crate::ids::{ClusterId, PartId};
-use crate::sweep::stage::Stage;
+use crate::sweep::test_vault::TestVault;
 use crate::vault::VaultReader;
 
 fn pack(session: u64, seq: u32) -> PackId {
@@ -50,7 +50,7 @@ async fn packs_and_segments_go_to_all_stores_and_all_else_to_the_main_one() {
     assert_eq!((a.objects().len(), b.objects().len()), (5, 4));
     let placed = copies.placed();
     assert_eq!(placed.whole_in, BTreeSet::from([0, 1]));
-    let part = PartPut {
+    let part = WriterOutput {
         writer: pack(5, 0).writer,
         packs: 3,
         segments: 1,
@@ -67,7 +67,7 @@ async fn packs_and_segments_go_to_all_stores_and_all_else_to_the_main_one() {
 #[tokio::test]
 async fn a_store_that_fails_or_loses_a_pack_gets_nothing_more() {
     for fault in [Fault::Full, Fault::Short] {
-        let (a, (b, failing)) = (Memory::new(), faulty(When::call(1, fault).on(On::Put)));
+        let (a, (b, failing)) = (Memory::new(), faulty(When::call(1, fault).on(CallKind::Put)));
         let copies = copies(&[Arc::new(a.clone()), failing]);
         for seq in 0..3 {
             put(&copies, pack(5, seq)).await;
@@ -75,7 +75,7 @@ async fn a_store_that_fails_or_loses_a_pack_gets_nothing_more() {
         assert_eq!(copies.placed().whole_in, BTreeSet::from([0]), "{fault:?}");
         assert!(a.objects().len() == 3 && !b.objects().contains_key(&names::pack(pack(5, 2))));
     }
-    let (_, failing) = faulty(When::always(Fault::Full).on(On::Put));
+    let (_, failing) = faulty(When::always(Fault::Full).on(CallKind::Put));
     let alone = copies(&[failing]);
     let error = alone.create(&names::pack(pack(5, 0)), &bytes(100)).await.unwrap_err();
     assert!(matches!(error, BackendError::Full(..)), "{error:?}");
@@ -86,7 +86,7 @@ async fn a_store_that_fails_or_loses_a_pack_gets_nothing_more() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_hangs_holds_an_attempt_up_for_ten_seconds_in_all() {
-    let (_, hanging) = faulty(When::always(Fault::Hang).on(On::Put));
+    let (_, hanging) = faulty(When::always(Fault::Hang).on(CallKind::Put));
     let copies = copies(&[Arc::new(Memory::new()), hanging]);
     let start = Instant::now();
     let _waits = copies.wait();
@@ -114,12 +114,12 @@ async fn a_store_that_gets_nothing_more_holds_no_reader_up_again() {
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_waits_for_a_slow_store_and_fails_with_a_full_one_if_it_does_not_count_without_it() {
-    let (_, slow) = faulty(When::always(Fault::Slow(2 * PATIENCE)).on(On::Put));
+    let (_, slow) = faulty(When::always(Fault::Slow(2 * PATIENCE)).on(CallKind::Put));
     let both = copies(&[Arc::new(Memory::new()), slow]).needing(2);
     let _waits = both.wait();
     put(&both, pack(5, 0)).await;
     assert_eq!(both.placed().whole_in, BTreeSet::from([0, 1]));
-    let (_, full) = faulty(When::always(Fault::Full).on(On::Put));
+    let (_, full) = faulty(When::always(Fault::Full).on(CallKind::Put));
     let one_full = copies(&[Arc::new(Memory::new()), full]).needing(2);
     let error = one_full.create(&names::pack(pack(5, 0)), &bytes(100)).await;
     assert!(matches!(error, Err(BackendError::Full(..))), "{error:?}");
@@ -140,8 +140,8 @@ async fn an_attempt_that_has_to_be_in_two_stores_relies_only_on_what_both_have()
 #[tokio::test(start_paused = true)]
 async fn a_store_that_is_only_slower_stays() {
     let (slow, slower) = (
-        faulty(When::always(Fault::Slow(Duration::from_millis(700))).on(On::Put)).1,
-        faulty(When::always(Fault::Slow(Duration::from_millis(1300))).on(On::Put)).1,
+        faulty(When::always(Fault::Slow(Duration::from_millis(700))).on(CallKind::Put)).1,
+        faulty(When::always(Fault::Slow(Duration::from_millis(1300))).on(CallKind::Put)).1,
     );
     let copies = Arc::new(copies(&[slow, slower]));
     // The second store is late for 0.6 s with each pack. But two packs are on their way at any time, so nobody has to wait for it.
@@ -205,13 +205,13 @@ async fn a_listing_has_what_the_stores_have_that_answer() {
     let some = copies(&[Arc::new(a), away, Arc::new(b)]);
     let start = Instant::now();
     for _ in 0..2 {
-        let listed: Vec<Listed> = some.list("keys/").try_collect().await.unwrap();
+        let listed: Vec<ListedObject> = some.list("keys/").try_collect().await.unwrap();
         let listed: Vec<_> = listed.into_iter().map(|listed| (listed.name, listed.length)).collect();
         assert_eq!(listed, [(String::from("keys/one"), 1), (String::from("keys/two"), 2)]);
     }
     assert_eq!(start.elapsed().as_secs(), PATIENCE.as_secs());
     let (_, failing) = faulty(When::always(Fault::Denied));
-    let none: Result<Vec<Listed>, _> = copies(&[failing]).list("keys/").try_collect().await;
+    let none: Result<Vec<ListedObject>, _> = copies(&[failing]).list("keys/").try_collect().await;
     assert!(matches!(none, Err(BackendError::Denied(..))), "{none:?}");
 }
 
@@ -312,7 +312,7 @@ async fn a_point_is_whole_only_where_that_is_from_which_it_inherits() {
 async fn what_a_helper_put_is_whole_where_both_have_everything() {
     let copies = copies(&[Arc::new(Memory::new()), Arc::new(Memory::new())]);
     put(&copies, pack(5, 0)).await;
-    let helper = PartPut {
+    let helper = WriterOutput {
         writer: Writer {
             part: PartId(2),
             ..pack(5, 0).writer
@@ -320,7 +320,7 @@ async fn what_a_helper_put_is_whole_where_both_have_everything() {
         packs: 7,
         segments: 1,
     };
-    copies.join(&Placed {
+    copies.join(&AttemptPlacement {
         whole_in: BTreeSet::from([1]),
         parts: vec![helper],
         relies: vec![PackRun {
@@ -336,7 +336,7 @@ async fn what_a_helper_put_is_whole_where_both_have_everything() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_hangs_keeps_no_pack_from_readers() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let point = stage.back_up(1, &[1], None).await;
     let (part, (_, hanging)) = (&point.attachments[0], faulty(When::always(Fault::Hang)));
     let copies = Arc::new(copies(&[hanging, Arc::new(stage.store.clone())]));
@@ -349,7 +349,7 @@ async fn a_store_that_hangs_keeps_no_pack_from_readers() {
 
 #[tokio::test]
 async fn damage_in_one_store_is_read_around_and_noted() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let point = stage.back_up(1, &[1], None).await;
     let (part, harmed) = (&point.attachments[0], Memory::new());
     for (name, object) in stage.store.objects() {
@@ -363,7 +363,7 @@ async fn damage_in_one_store_is_read_around_and_noted() {
     let vault = stage.vault.in_store(Arc::new(Memory::new()));
     let reader = VaultReader::new(Arc::new(vault.in_copies(Arc::clone(&copies))), None);
     reader.chunk(part.id, part.hint).await.unwrap();
-    let harm = Harm {
+    let harm = PackDamage {
         store: 0,
         pack: part.hint.pack,
         frame: Some(part.hint.frame_offset),

@@ -42,8 +42,8 @@ use self::opening::OPENING_MAX;
 use self::threads::Threads;
 use self::transfer::Buffers;
 use self::walk::LIST_BATCHES;
-use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
-use crate::throttle::Pace;
+use super::{Backend, BackendError, ListedObject, check_name, check_prefix, range_length};
+use crate::throttle::ThrottleChain;
 
 /// Directory of staged objects. No object name contains `#`.
 const STAGING: &str = "#staging";
@@ -52,7 +52,7 @@ const STAGING: &str = "#staging";
 #[derive(Debug, Clone)]
 pub struct FileBackend {
     root: Arc<Root>,
-    pace: Pace,
+    pace: ThrottleChain,
     buffers: Arc<Buffers>,
 }
 
@@ -74,7 +74,7 @@ impl FileBackend {
         let root = opening::in_time(path, OPENING_MAX, move |path| Root::open(path, create))?;
         Ok(Self {
             root: Arc::new(root),
-            pace: Pace::default(),
+            pace: ThrottleChain::default(),
             buffers: Buffers::new(),
         })
     }
@@ -87,7 +87,7 @@ impl FileBackend {
         self.root.threads.run(differs).await.unwrap_or(true)
     }
 
-    pub(super) fn paced(&self, pace: Pace) -> Self {
+    pub(super) fn paced(&self, pace: ThrottleChain) -> Self {
         Self {
             root: Arc::clone(&self.root),
             pace,
@@ -314,7 +314,7 @@ impl Backend for FileBackend {
         .await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         if let Err(error) = check_prefix(prefix) {
             return futures::stream::iter([Err(error)]).boxed();
         }

@@ -20,7 +20,7 @@ const DIRECT_MIN: usize = 1 << 20;
 const BLOCK: usize = 4096;
 
 #[derive(Debug)]
-pub(super) struct Writing {
+pub(super) struct PendingPut {
     /// The object's directory; `None` is the root.
     folder: Option<OwnedFd>,
     file: File,
@@ -44,7 +44,7 @@ impl Drop for Staged {
     }
 }
 
-impl Writing {
+impl PendingPut {
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Errno> {
         let written = self.write_past_cache(bytes)?;
         self.file
@@ -85,7 +85,7 @@ impl Writing {
     }
 }
 
-pub(super) enum Failed {
+pub(super) enum PutFailure {
     /// Restart the put: the directory vanished, or the file system lacks `O_TMPFILE`.
     Again,
     Error(BackendError),
@@ -93,12 +93,12 @@ pub(super) enum Failed {
 
 impl Root {
     /// Opens the temporary file for a new object.
-    pub(super) fn begin(&self, name: &str, overwrites: bool) -> Result<Writing, Failed> {
+    pub(super) fn begin(&self, name: &str, overwrites: bool) -> Result<PendingPut, PutFailure> {
         let begun = self.try_begin(name, overwrites);
         begun.map_err(|errno| self.failed(name, errno))
     }
 
-    fn try_begin(&self, name: &str, overwrites: bool) -> Result<Writing, Errno> {
+    fn try_begin(&self, name: &str, overwrites: bool) -> Result<PendingPut, Errno> {
         let (folder, leaf) = split(name);
         let folder = self.make_folder(folder)?;
         let at = folder.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
@@ -111,7 +111,7 @@ impl Root {
             let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
             match rustix::fs::openat(at, ".", flags, FILE_MODE) {
                 Ok(fd) => {
-                    return Ok(Writing {
+                    return Ok(PendingPut {
                         folder,
                         file: File::from(fd),
                         staged: None,
@@ -124,7 +124,7 @@ impl Root {
             }
         }
         let (file, staged) = self.stage()?;
-        Ok(Writing {
+        Ok(PendingPut {
             folder,
             file,
             staged: Some(staged),
@@ -148,7 +148,7 @@ impl Root {
     }
 
     /// Syncs a completely written object and gives it its name, durably.
-    pub(super) fn end(&self, name: &str, writing: &Writing) -> Result<(), Failed> {
+    pub(super) fn end(&self, name: &str, writing: &PendingPut) -> Result<(), PutFailure> {
         let (_, leaf) = split(name);
         match &writing.staged {
             Some(staged) => self.move_staged(writing, staged, leaf),
@@ -156,7 +156,7 @@ impl Root {
                 // The file cannot get a name here (no /proc, no links), so use staged files from now on.
                 Err(errno) if is_unable(errno) || (errno == Errno::NOENT && !Path::new("/proc/self/fd").is_dir()) => {
                     self.unnamed.store(false, Relaxed);
-                    return Err(Failed::Again);
+                    return Err(PutFailure::Again);
                 }
                 result => result,
             },
@@ -164,7 +164,7 @@ impl Root {
         .map_err(|errno| self.failed(name, errno))
     }
 
-    fn link_unnamed(&self, writing: &Writing, leaf: &str) -> Result<(), Errno> {
+    fn link_unnamed(&self, writing: &PendingPut, leaf: &str) -> Result<(), Errno> {
         sync(&writing.file)?;
         let folder = writing.folder(self);
         let unnamed = format!("/proc/self/fd/{}", writing.file.as_raw_fd());
@@ -176,7 +176,7 @@ impl Root {
     }
 
     /// Renames a staged file to the object's name. Replaces an existing object only for an overwrite.
-    fn move_staged(&self, writing: &Writing, staged: &Staged, leaf: &str) -> Result<(), Errno> {
+    fn move_staged(&self, writing: &PendingPut, staged: &Staged, leaf: &str) -> Result<(), Errno> {
         sync(&writing.file)?;
         let folder = writing.folder(self);
         let flags = match writing.overwrites {
@@ -202,16 +202,16 @@ impl Root {
     }
 
     /// Classifies a put's error. Between two steps, another process may have removed the emptied directory, or our staged file.
-    pub(super) fn failed(&self, name: &str, errno: Errno) -> Failed {
+    pub(super) fn failed(&self, name: &str, errno: Errno) -> PutFailure {
         if errno == Errno::NOENT && !self.is_removed() {
             self.synced.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            return Failed::Again;
+            return PutFailure::Again;
         }
-        Failed::Error(match errno {
+        PutFailure::Error(match errno {
             Errno::EXIST => BackendError::Exists(name.into()),
             // For a file that could be written, only linking and renaming return these errors.
             Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::MLINK => {
-                BackendError::refused("put", name, crate::backend::Reason::NoLinks)
+                BackendError::refused("put", name, crate::backend::RefusalCause::NoLinks)
             }
             errno => self.error("put", name, errno),
         })
@@ -234,12 +234,12 @@ fn sync(file: &File) -> Result<(), Errno> {
 
 /// The write position in an object's buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct At {
+pub(super) struct BufferCursor {
     pub(super) buffer: usize,
     pub(super) byte: usize,
 }
 
-impl At {
+impl BufferCursor {
     /// Returns the next bytes, at most `max`, and the position after them. `None` at the end.
     pub(super) fn next(self, buffers: &[Bytes], max: usize) -> Option<(&[u8], Self)> {
         let mut at = self;

@@ -144,7 +144,7 @@ fn a_name_that_was_given_and_whose_answer_was_lost_is_ours() {
     let late = begin(&backend, "taken");
     std::fs::write(path("taken"), "xyz").unwrap();
     let error = match backend.root.end("taken", &late) {
-        Err(super::put::Failed::Error(error)) => error,
+        Err(super::put::PutFailure::Error(error)) => error,
         _ => panic!("it was replaced, or is tried again"),
     };
     assert!(matches!(error, BackendError::Exists(..)), "{error}");
@@ -305,7 +305,7 @@ async fn a_large_object_goes_past_the_page_cache_and_is_whole_wherever_its_buffe
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
 
-    use crate::buffers::{Aligned, Reused as _};
+    use crate::buffers::{Aligned, ReusableBuffer as _};
 
     const MIB: usize = 1 << 20;
     let mut memory = Aligned::with_capacity(11 * MIB);

@@ -90,8 +90,8 @@ impl Threads {
     }
 
     /// Wraps a value whose drop is a file system call, too.
-    pub(super) fn keep<T: Send + 'static>(&self, what: T) -> Kept<T> {
-        Kept {
+    pub(super) fn keep<T: Send + 'static>(&self, what: T) -> BlockingDrop<T> {
+        BlockingDrop {
             what: Some(what),
             is_of_share: matches!(self, Self::Own(_)),
         }
@@ -118,18 +118,18 @@ fn begin<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> impl F
 }
 
 /// A value held between calls, such as a half-written file. On a share, a separate thread drops it, because that may hang.
-pub(super) struct Kept<T: Send + 'static> {
+pub(super) struct BlockingDrop<T: Send + 'static> {
     what: Option<T>,
     is_of_share: bool,
 }
 
-impl<T: Send + 'static> Kept<T> {
+impl<T: Send + 'static> BlockingDrop<T> {
     pub(super) fn take(mut self) -> Option<T> {
         self.what.take()
     }
 }
 
-impl<T: Send + 'static> Drop for Kept<T> {
+impl<T: Send + 'static> Drop for BlockingDrop<T> {
     fn drop(&mut self) {
         if let Some(what) = self.what.take().filter(|_| self.is_of_share) {
             // If spawning fails, the value is dropped here.

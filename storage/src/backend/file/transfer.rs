@@ -12,12 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 
-use super::put::{At, Failed, Writing};
-use super::threads::{Kept, Threads};
+use super::put::{BufferCursor, PendingPut, PutFailure};
+use super::threads::{BlockingDrop, Threads};
 use super::{BackendError, FileBackend, Root, check_name, map_errno, range_length};
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::buffers::{Aligned, Pool};
-use crate::throttle::{Direction, Pace};
+use crate::throttle::{Direction, ThrottleChain};
 
 /// Reads of at least this length use pooled buffers.
 const LARGE: usize = 1 << 20;
@@ -61,12 +61,12 @@ impl Buffers {
 
 /// Bytes of the object already charged to the throttles, over all tries. A retry is not charged again.
 #[derive(Debug, Clone, Copy, Default)]
-struct Paid(usize);
+struct ChargedBytes(usize);
 
-enum Put {
+enum PutStep {
     Done,
     /// The put must wait until the throttles admit this many bytes.
-    Wait(Box<Writing>, At, usize),
+    Wait(Box<PendingPut>, BufferCursor, usize),
     Again,
 }
 
@@ -75,16 +75,16 @@ impl FileBackend {
         check_name("put", name)?;
         let buffers: Arc<[Bytes]> = buffers.into();
         let pace = self.pace.of_request();
-        let mut paid = Paid::default();
+        let mut paid = ChargedBytes::default();
         for _ in 0..FOLDER_TRIES {
-            let mut begun: Option<Kept<(Box<Writing>, At)>> = None;
+            let mut begun: Option<BlockingDrop<(Box<PendingPut>, BufferCursor)>> = None;
             let mut written = 0;
             loop {
                 let (buffers, pace_there) = (Arc::clone(&buffers), pace.clone());
                 let (put, now_written, now_paid) = self
                     .run("put", name, move |root, name| {
                         let mut count = (written, paid);
-                        let begun = match begun.and_then(Kept::take) {
+                        let begun = match begun.and_then(BlockingDrop::take) {
                             Some(begun) => Ok(begun),
                             None => begin(root, name, overwrites),
                         };
@@ -97,9 +97,9 @@ impl FileBackend {
                     .await?;
                 (written, paid) = (now_written, now_paid);
                 match put {
-                    Put::Done => return Ok(()),
-                    Put::Again => break,
-                    Put::Wait(writing, at, bytes) => {
+                    PutStep::Done => return Ok(()),
+                    PutStep::Again => break,
+                    PutStep::Wait(writing, at, bytes) => {
                         begun = Some(self.root.threads.keep((writing, at)));
                         pace.take(Direction::Upload, bytes).await;
                         paid.0 += bytes;
@@ -126,7 +126,7 @@ impl FileBackend {
             .run("read", name, move |root, name| {
                 let (fd, range) = open(root, name)?;
                 let length = range_length(name, &range)?;
-                let mut fetched = Fetching {
+                let mut fetched = PendingRead {
                     file: fd.into(),
                     bytes: match buffers.of(length) {
                         Some(pool) => pool.take(),
@@ -157,15 +157,15 @@ impl FileBackend {
     }
 }
 
-fn begin(root: &Root, name: &str, overwrites: bool) -> Result<(Box<Writing>, At), Failed> {
+fn begin(root: &Root, name: &str, overwrites: bool) -> Result<(Box<PendingPut>, BufferCursor), PutFailure> {
     let writing = root.begin(name, overwrites)?;
-    Ok((Box::new(writing), At::default()))
+    Ok((Box::new(writing), BufferCursor::default()))
 }
 
-fn again(failed: Failed) -> Result<Put, BackendError> {
+fn again(failed: PutFailure) -> Result<PutStep, BackendError> {
     match failed {
-        Failed::Again => Ok(Put::Again),
-        Failed::Error(error) => Err(error),
+        PutFailure::Again => Ok(PutStep::Again),
+        PutFailure::Error(error) => Err(error),
     }
 }
 
@@ -174,10 +174,10 @@ fn step(
     root: &Root,
     name: &str,
     buffers: &[Bytes],
-    (mut writing, mut at): (Box<Writing>, At),
-    pace: &Pace,
-    (written, paid): &mut (usize, Paid),
-) -> Result<Put, BackendError> {
+    (mut writing, mut at): (Box<PendingPut>, BufferCursor),
+    pace: &ThrottleChain,
+    (written, paid): &mut (usize, ChargedBytes),
+) -> Result<PutStep, BackendError> {
     let slice = || match root.threads {
         Threads::Common if pace.is_open(Direction::Upload) => WRITE_MAX,
         // A share needs the page cache to keep the network busy.
@@ -187,7 +187,7 @@ fn step(
         let unpaid = (*written + bytes.len()).saturating_sub(paid.0);
         if unpaid > 0 {
             if !pace.try_take(Direction::Upload, unpaid) {
-                return Ok(Put::Wait(writing, at, unpaid));
+                return Ok(PutStep::Wait(writing, at, unpaid));
             }
             paid.0 += unpaid;
         }
@@ -198,12 +198,12 @@ fn step(
         at = next;
     }
     match root.end(name, &writing) {
-        Ok(()) => Ok(Put::Done),
+        Ok(()) => Ok(PutStep::Done),
         Err(why) => again(why),
     }
 }
 
-struct Fetching {
+struct PendingRead {
     file: File,
     range: Range<u64>,
     bytes: Aligned,
@@ -211,20 +211,20 @@ struct Fetching {
     paid: usize,
 }
 
-impl Fetching {
+impl PendingRead {
     fn length(&self) -> usize {
         // The caller validated the range.
         (self.range.end - self.range.start) as usize
     }
 
     /// Bytes to request from the throttles next. `None` at the end.
-    fn waits_for(&self, pace: &Pace) -> Option<usize> {
+    fn waits_for(&self, pace: &ThrottleChain) -> Option<usize> {
         let left = self.length() - self.bytes.len();
         (left > 0).then(|| left.min(pace.slice(Direction::Download)))
     }
 
     /// Reads as much as the throttles allow, which is everything if there is no limit.
-    fn step(&mut self, name: &str, pace: &Pace) -> Result<(), BackendError> {
+    fn step(&mut self, name: &str, pace: &ThrottleChain) -> Result<(), BackendError> {
         let length = self.length();
         let left = length - self.bytes.len();
         if left > 0 && self.paid == self.bytes.len() && pace.try_take(Direction::Download, left) {

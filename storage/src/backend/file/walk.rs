@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 
 use super::{FOLDER, Root};
-use crate::backend::{BackendError, Listed, is_name};
+use crate::backend::{BackendError, ListedObject, is_name};
 
 /// Maximum depth of a listing. The format has four directory levels, and a symlink to an ancestor would loop forever.
 const DEPTH_MAX: usize = 16;
@@ -15,7 +15,7 @@ pub(super) const LIST_BATCHES: usize = 2;
 
 impl Root {
     /// Sends all objects below `prefix`. Stops when the receiver is dropped.
-    pub(super) fn walk(&self, prefix: &str, out: &mpsc::Sender<Result<Vec<Listed>, BackendError>>) {
+    pub(super) fn walk(&self, prefix: &str, out: &mpsc::Sender<Result<Vec<ListedObject>, BackendError>>) {
         let mut batch = Vec::with_capacity(LIST_BATCH);
         let mut folders = vec![prefix.to_owned()];
         while let Some(folder) = folders.pop() {
@@ -37,8 +37,8 @@ impl Root {
         &self,
         folder: &str,
         folders: &mut Vec<String>,
-        batch: &mut Vec<Listed>,
-        out: &mpsc::Sender<Result<Vec<Listed>, BackendError>>,
+        batch: &mut Vec<ListedObject>,
+        out: &mpsc::Sender<Result<Vec<ListedObject>, BackendError>>,
     ) -> Result<bool, BackendError> {
         let fail = |errno| self.error("list", folder, errno);
         let path = if folder.is_empty() { "." } else { folder };
@@ -70,7 +70,7 @@ impl Root {
                 }
                 FileType::RegularFile => {
                     let length = u64::try_from(stat.st_size).unwrap_or_default();
-                    batch.push(Listed {
+                    batch.push(ListedObject {
                         name: format!("{folder}{name}"),
                         length,
                     });

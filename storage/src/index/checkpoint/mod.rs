@@ -20,7 +20,7 @@ use futures::TryStreamExt;
 
 use super::slot::GROUP;
 use crate::backend::delete_if_allowed;
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::{CheckpointId, ClusterId};
 use crate::vault::{Vault, names};
 
@@ -36,7 +36,7 @@ pub const GROWTH_MIN: u64 = crate::bounds::INDEX_SEGMENT_PACKS_MAX as u64;
 
 /// The listing of a group's checkpoints.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct CheckpointListing {
     /// Checkpoints that have a head, the newest first.
     pub whole: Vec<CheckpointId>,
     /// The listed pieces by checkpoint. It includes checkpoints without a head: interrupted, or being written or deleted.
@@ -45,7 +45,7 @@ pub struct Listed {
     pub strange: Vec<String>,
 }
 
-impl Listed {
+impl CheckpointListing {
     fn of(listed: impl IntoIterator<Item = String>, group: u8) -> Self {
         let mut found = Self::default();
         for name in listed {
@@ -68,7 +68,7 @@ fn age(id: &CheckpointId) -> (u64, u32, CheckpointId) {
 }
 
 /// Lists the checkpoints of a group: one listing.
-pub async fn list(vault: &Vault, group: u8) -> Result<Listed> {
+pub async fn list(vault: &Vault, group: u8) -> Result<CheckpointListing> {
     let listed = vault
         .backend
         .list(&names::checkpoints(group))
@@ -77,7 +77,7 @@ pub async fn list(vault: &Vault, group: u8) -> Result<Listed> {
         .try_collect()
         .await
         .doing(|| format!("list checkpoints of slot group {group}"))?;
-    Ok(Listed::of(listed, group))
+    Ok(CheckpointListing::of(listed, group))
 }
 
 /// The newest checkpoints of a group that a cluster wrote, the newest first.
@@ -107,7 +107,7 @@ pub fn plan_reads(newest_first: &[CheckpointId], slots: u64) -> Vec<(CheckpointI
 /// Returns the deletable checkpoints: for each of their slots there are [`KEPT`] newer ones of the same cluster.
 ///
 /// If a group has two owners, a checkpoint of one does not count for the other's slots. So the last checkpoint with a slot is never deleted.
-pub fn plan_deletes(listed: &Listed) -> Vec<CheckpointId> {
+pub fn plan_deletes(listed: &CheckpointListing) -> Vec<CheckpointId> {
     let is_superseded = |id: &CheckpointId| {
         (0..GROUP).filter(|slot| id.slots >> slot & 1 == 1).all(|slot| {
             let newer = listed.whole.iter().filter(|other| {
@@ -162,12 +162,12 @@ mod tests {
         })
     }
 
-    fn listed(checkpoints: &BTreeMap<CheckpointId, bool>) -> Listed {
+    fn listed(checkpoints: &BTreeMap<CheckpointId, bool>) -> CheckpointListing {
         let names = checkpoints.iter().flat_map(|(id, has_head)| {
             let head = has_head.then(|| names::checkpoint(*id, 0));
             head.into_iter().chain([names::checkpoint(*id, 1)])
         });
-        Listed::of(names, 5)
+        CheckpointListing::of(names, 5)
     }
 
     proptest! {
@@ -224,7 +224,7 @@ mod tests {
             number: 0,
             slots: 1,
         };
-        let found = Listed::of([names::checkpoint(id, 0), "slots/05/x".into()], 5);
+        let found = CheckpointListing::of([names::checkpoint(id, 0), "slots/05/x".into()], 5);
         assert_eq!((found.whole.len(), found.strange.len()), (0, 2));
     }
 }

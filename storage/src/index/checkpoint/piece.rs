@@ -13,7 +13,7 @@
 use crate::bounds::{CHECKPOINT_ENTRIES_MAX, CHECKPOINT_PIECE_MAX, CHECKPOINT_PIECES_MAX};
 use crate::error::FormatError;
 use crate::ids::{ChunkId, Location, PackId, Writer};
-use crate::index::Found;
+use crate::index::RebuiltEntry;
 use crate::index::runs::{Runs, encode_writer, take, take_u32, take_u64, take_writer};
 use crate::index::slot::{GROUP, slot_of};
 
@@ -83,7 +83,7 @@ impl PackSet {
 
 /// Index entries, sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Entries(pub Vec<Found>);
+pub struct Entries(pub Vec<RebuiltEntry>);
 
 /// One stored object of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +176,7 @@ fn decode_head(rest: &mut &[u8]) -> Result<Head, FormatError> {
     })
 }
 
-fn encode_entries(entries: &[Found], bytes: &mut Vec<u8>) {
+fn encode_entries(entries: &[RebuiltEntry], bytes: &mut Vec<u8>) {
     assert!(entries.len() <= CHECKPOINT_ENTRIES_MAX, "a piece has its bound");
     let mut writers: Vec<Writer> = entries.iter().map(|found| found.location.pack.writer).collect();
     writers.sort_unstable();
@@ -209,7 +209,7 @@ fn encode_entries(entries: &[Found], bytes: &mut Vec<u8>) {
     bytes.extend(entries.iter().map(|found| u8::from(found.is_lost)));
 }
 
-fn decode_entries(rest: &mut &[u8]) -> Result<Vec<Found>, FormatError> {
+fn decode_entries(rest: &mut &[u8]) -> Result<Vec<RebuiltEntry>, FormatError> {
     let count = take_u32(rest, WHAT)? as usize;
     FormatError::check_bound("entries of a piece of a checkpoint", count, CHECKPOINT_ENTRIES_MAX)?;
     if count == 0 {
@@ -231,7 +231,7 @@ fn decode_entries(rest: &mut &[u8]) -> Result<Vec<Found>, FormatError> {
         *column = take(rest, count as u64 * 4, WHAT)?.as_chunks::<4>().0;
     }
     let lost = take(rest, count as u64, WHAT)?;
-    let mut entries: Vec<Found> = Vec::with_capacity(count);
+    let mut entries: Vec<RebuiltEntry> = Vec::with_capacity(count);
     for at in 0..count {
         let [number, seq, frame_offset, frame_length, place] = columns.map(|column| u32::from_le_bytes(column[at]));
         let id = ChunkId(ids[at]);
@@ -250,7 +250,7 @@ fn decode_entries(rest: &mut &[u8]) -> Result<Vec<Found>, FormatError> {
             frame_length,
             place,
         };
-        entries.push(Found { id, location, is_lost });
+        entries.push(RebuiltEntry { id, location, is_lost });
     }
     Ok(entries)
 }
@@ -258,7 +258,7 @@ fn decode_entries(rest: &mut &[u8]) -> Result<Vec<Found>, FormatError> {
 impl Entries {
     /// The slots of the first entry and the last, within their group.
     pub fn span(&self) -> Option<(u8, u8)> {
-        let slot = |found: &Found| (slot_of(&found.id) % GROUP) as u8;
+        let slot = |found: &RebuiltEntry| (slot_of(&found.id) % GROUP) as u8;
         Some((slot(self.0.first()?), slot(self.0.last()?)))
     }
 }
@@ -278,12 +278,12 @@ mod tests {
         PackId { writer, seq }
     }
 
-    fn entries() -> impl Strategy<Value = Vec<Found>> {
+    fn entries() -> impl Strategy<Value = Vec<RebuiltEntry>> {
         let numbers = any::<(u32, u32, u32, u32)>();
         proptest::collection::btree_map(any::<[u8; 32]>(), (0..4u64, numbers, any::<bool>()), 1..30).prop_map(|found| {
             let found =
                 found.into_iter().map(
-                    |(id, (part, (seq, frame_offset, frame_length, place), is_lost))| Found {
+                    |(id, (part, (seq, frame_offset, frame_length, place), is_lost))| RebuiltEntry {
                         id: ChunkId(id),
                         location: Location {
                             pack: pack(part, seq),
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn contradictions_are_refused() {
-        let found = |n: u8| Found {
+        let found = |n: u8| RebuiltEntry {
             id: ChunkId([n; 32]),
             location: Location {
                 pack: pack(1, 2),

@@ -2,9 +2,9 @@
 
 use super::piece::{CheckpointPiece, Entries, Head, PackSet, malformed};
 use crate::bounds::CHECKPOINT_PIECE_MAX;
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{CheckpointId, PackId};
-use crate::index::Found;
+use crate::index::RebuiltEntry;
 use crate::index::slot::{SlotSet, slot_of, slots_of};
 use crate::seal::{FRAME_OVERHEAD, OBJECT_HEADER, ObjectKind, open_object};
 use crate::vault::{Vault, names};
@@ -21,7 +21,7 @@ pub struct CheckpointReader<'a> {
     pub read: u64,
     last_pack: Option<PackId>,
     packs: u64,
-    last_entry: Option<Found>,
+    last_entry: Option<RebuiltEntry>,
     entries: u64,
     passed_over: bool,
 }
@@ -84,7 +84,7 @@ impl<'a> CheckpointReader<'a> {
     }
 
     /// Returns all entries of the next piece that covers any of `slots`, including those of other slots. `None` at the end.
-    pub async fn next_entries(&mut self, slots: &SlotSet) -> Result<Option<Vec<Found>>> {
+    pub async fn next_entries(&mut self, slots: &SlotSet) -> Result<Option<Vec<RebuiltEntry>>> {
         self.next = self.next.max(self.head.pack_pieces + 1);
         let wanted = slots.group(self.id.group) & self.head.slots;
         loop {
@@ -111,7 +111,7 @@ impl<'a> CheckpointReader<'a> {
         piece: CheckpointPiece,
         span: (u8, u8),
         is_last: bool,
-    ) -> Result<Vec<Found>, FormatError> {
+    ) -> Result<Vec<RebuiltEntry>, FormatError> {
         let CheckpointPiece::Entries(entries) = piece else {
             return Err(malformed("a piece of another kind"));
         };

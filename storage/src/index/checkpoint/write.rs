@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::piece::{CheckpointPiece, Entries, Head, PackSet};
 use crate::bounds::{CHECKPOINT_ENTRIES_MAX, CHECKPOINT_PIECES_MAX};
-use crate::error::{Doing, FormatError, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::{CheckpointId, Writer};
 use crate::index::rocks::GroupMessage;
 use crate::index::slot::SlotSet;
@@ -61,7 +61,7 @@ pub async fn write(
         number,
         slots: complete,
     };
-    let mut writing = Writing {
+    let mut writing = CheckpointWriter {
         vault,
         id,
         next: 1,
@@ -111,14 +111,14 @@ pub async fn write(
     }))
 }
 
-struct Writing<'a> {
+struct CheckpointWriter<'a> {
     vault: &'a Arc<Vault>,
     id: CheckpointId,
     next: u32,
     bytes: u64,
 }
 
-impl Writing<'_> {
+impl CheckpointWriter<'_> {
     async fn put_packs(&mut self, head: &mut Head, set: PackSet) -> Result<()> {
         if set.is_empty() {
             return Ok(());

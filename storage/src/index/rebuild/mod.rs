@@ -31,11 +31,11 @@ use super::segment::{self, IndexSegmentEntry};
 use super::{ChunkIndex, IndexError, MemoryIndex};
 use crate::backend::{self, BackendError};
 use crate::bounds::{INDEX_SEGMENT_MAX, PACK_MAX};
-use crate::error::{Doing, Error, FormatError, Result};
+use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId, Writer};
 use crate::pack::{Footer, TRAILER};
 use crate::seal::{ObjectKind, open_object};
-use crate::sweep::Absences;
+use crate::sweep::ExpectedAbsences;
 use crate::tasks::finished;
 use crate::vault::{Vault, names};
 
@@ -68,7 +68,7 @@ impl Target for MemoryIndex {
 
 #[cfg(feature = "rocks")]
 #[async_trait]
-impl Target for super::rocks::Load {
+impl Target for super::rocks::BulkLoad {
     async fn add(&self, entries: Vec<(ChunkId, Location)>) -> Result<(), IndexError> {
         Self::add(self, entries).await
     }
@@ -162,12 +162,12 @@ pub async fn rebuild(
     // Keep this order. A segment is written after its packs, so a pack that is missing in the later listing is gone.
     let segments = list_segments(vault, &mut report).await?;
     let (mut packs, is_all) = list_packs(vault, &mut report).await?;
-    let mut absences = match Absences::read(vault).await {
+    let mut absences = match ExpectedAbsences::read(vault).await {
         Ok(absences) => absences,
         Err(error) if stops(&error) => return Err(error),
         Err(error) => {
             report.find(names::LISTS.to_owned(), error, Loss::Nothing);
-            Absences::default()
+            ExpectedAbsences::default()
         }
     };
     progress(&report);
@@ -227,7 +227,7 @@ pub async fn rebuild(
 }
 
 /// Whether garbage collection has deleted a pack since packs were listed.
-async fn went_meanwhile(vault: &Vault, absences: &mut Absences, pack: PackId, error: &Error) -> bool {
+async fn went_meanwhile(vault: &Vault, absences: &mut ExpectedAbsences, pack: PackId, error: &Error) -> bool {
     if !error.is_missing() || absences.explain(pack) {
         return error.is_missing();
     }
@@ -260,15 +260,15 @@ async fn add(target: &dyn Target, report: &mut Report, entries: Vec<(ChunkId, Lo
 
 /// The packs of a store, grouped by writer, so that a writer's 24 bytes are stored once.
 #[derive(Default)]
-struct Packs(BTreeMap<Writer, BTreeMap<u32, Listed>>);
+struct Packs(BTreeMap<Writer, BTreeMap<u32, ListedPack>>);
 
-struct Listed {
+struct ListedPack {
     length: u32,
     done: bool,
 }
 
 impl Packs {
-    fn get(&mut self, id: PackId) -> Option<&mut Listed> {
+    fn get(&mut self, id: PackId) -> Option<&mut ListedPack> {
         self.0.get_mut(&id.writer)?.get_mut(&id.seq)
     }
 
@@ -282,7 +282,7 @@ impl Packs {
     }
 
     fn into_rest(self) -> impl Iterator<Item = (PackId, u64)> + Send {
-        let of_writer = |(writer, packs): (Writer, BTreeMap<u32, Listed>)| {
+        let of_writer = |(writer, packs): (Writer, BTreeMap<u32, ListedPack>)| {
             let rest = packs.into_iter().filter(|(_, listed)| !listed.done);
             rest.map(move |(seq, listed)| (PackId { writer, seq }, u64::from(listed.length)))
         };
@@ -292,7 +292,7 @@ impl Packs {
 
 async fn list_segments(vault: &Vault, report: &mut Report) -> Result<Vec<PackId>> {
     let mut segments = Vec::new();
-    let note = |listed: backend::Listed| match names::parse_index_segment(&listed.name) {
+    let note = |listed: backend::ListedObject| match names::parse_index_segment(&listed.name) {
         Some(id) => segments.push(id),
         None => report.find(listed.name, no_name("index segment"), Loss::Nothing),
     };
@@ -306,7 +306,7 @@ async fn list_segments(vault: &Vault, report: &mut Report) -> Result<Vec<PackId>
 /// Lists the packs, and returns whether all stores answered.
 async fn list_packs(vault: &Vault, report: &mut Report) -> Result<(Packs, bool)> {
     let mut packs = Packs::default();
-    let note = |listed: backend::Listed| {
+    let note = |listed: backend::ListedObject| {
         let Some(id) = names::parse_pack(&listed.name) else {
             return report.find(listed.name, no_name("pack"), Loss::Nothing);
         };
@@ -315,7 +315,7 @@ async fn list_packs(vault: &Vault, report: &mut Report) -> Result<(Packs, bool)>
         let of_writer = packs.0.entry(id.writer).or_default();
         let pack = of_writer.entry(id.seq).or_insert_with(|| {
             report.packs_listed += 1;
-            Listed { length, done: false }
+            ListedPack { length, done: false }
         });
         // One of several copies may be truncated.
         pack.length = length.max(pack.length);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::backend::Listed;
+use crate::backend::ListedObject;
 use crate::error::{FormatError, Result};
 use crate::ids::{PackId, Writer};
 use crate::index::runs::{Runs, take, take_u32};
@@ -26,7 +26,7 @@ impl PackList {
     pub async fn list(vault: &Vault) -> Result<Self> {
         let mut found: BTreeMap<Writer, BTreeMap<u32, u32>> = BTreeMap::new();
         let mut strange = Vec::new();
-        let note = |listed: Listed| match names::parse_pack(&listed.name) {
+        let note = |listed: ListedObject| match names::parse_pack(&listed.name) {
             // Of an oversized object only the trailer is read, and its check rejects the object.
             Some(id) => {
                 let length = u32::try_from(listed.length).unwrap_or(u32::MAX);

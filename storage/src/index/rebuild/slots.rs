@@ -33,16 +33,16 @@ use tokio::sync::Semaphore;
 use self::checkpoints::{Checkpoints, GROUPS_AHEAD};
 use super::packs::PackList;
 use super::{
-    FOOTERS_AHEAD, Listed, Loss, Packs, Report, SEGMENTS_AHEAD, Target, add, check_inside, read_segment, stops,
+    FOOTERS_AHEAD, ListedPack, Loss, Packs, Report, SEGMENTS_AHEAD, Target, add, check_inside, read_segment, stops,
     take_frames, take_segment, went_meanwhile,
 };
-use crate::error::{Doing, Result};
+use crate::error::{ErrorContext, Result};
 use crate::ids::{ChunkId, Location, PackId, Writer};
 use crate::index::checkpoint::PackSet;
-use crate::index::rocks::Filling;
+use crate::index::rocks::SlotRebuild;
 use crate::index::slot::{SlotSet, groups_in, slot_of};
-use crate::index::{ChunkIndex, Found, IndexError};
-use crate::sweep::Absences;
+use crate::index::{ChunkIndex, IndexError, RebuiltEntry};
+use crate::sweep::ExpectedAbsences;
 use crate::vault::{Vault, names};
 
 /// Read a writer's segments if they have at most this many packs per needed one. A footer costs requests; a segment costs bytes for all its packs.
@@ -89,7 +89,7 @@ impl SlotReport {
     }
 }
 
-/// Fills new slots from the store. After a success, [`Filling::complete`] must complete them.
+/// Fills new slots from the store. After a success, [`SlotRebuild::complete`] must complete them.
 /// After an error, they are rebuilt with another listing, and the entries added so far do no harm.
 ///
 /// ◆ `packs` must be listed after `filling` was issued. Then it has all packs that nobody will insert here any more, or the slots have restarted.
@@ -105,7 +105,7 @@ impl SlotReport {
 /// Store errors other than missing or incomplete objects, index errors, and [`Kind::Unsupported`](tresor_vocabulary::failure::Kind::Unsupported).
 pub async fn rebuild_slots(
     vault: &Arc<Vault>,
-    filling: &Filling,
+    filling: &SlotRebuild,
     packs: &PackList,
     dead: &(dyn Fn(PackId) -> bool + Send + Sync),
     damaged: &(dyn Fn(&Location) -> bool + Send + Sync),
@@ -131,7 +131,7 @@ pub async fn rebuild_slots(
 
 struct Rebuild<'a> {
     vault: &'a Arc<Vault>,
-    filling: &'a Filling,
+    filling: &'a SlotRebuild,
     list: &'a PackList,
     dead: &'a (dyn Fn(PackId) -> bool + Send + Sync),
     damaged: &'a (dyn Fn(&Location) -> bool + Send + Sync),
@@ -270,7 +270,7 @@ impl Rebuild<'_> {
             if (self.dead)(pack) {
                 self.report.packs_dead += 1;
             } else if self.bases.is_lacking(at) {
-                let listed = Listed { length, done: false };
+                let listed = ListedPack { length, done: false };
                 lacking.0.entry(pack.writer).or_default().insert(pack.seq, listed);
             } else {
                 self.report.packs_in_checkpoints += 1;
@@ -301,7 +301,7 @@ impl Rebuild<'_> {
         whole: &mut Vec<PackId>,
         progress: &mut (dyn FnMut(&SlotReport) + Send),
     ) -> Result<()> {
-        let is_worth = |(writer, packs): (&Writer, &BTreeMap<u32, Listed>)| {
+        let is_worth = |(writer, packs): (&Writer, &BTreeMap<u32, ListedPack>)| {
             let in_segments = self
                 .list
                 .of(*writer)
@@ -342,7 +342,7 @@ impl Rebuild<'_> {
                             .into_iter()
                             .filter(|entry| lacking.get(entry.pack).is_some())
                             .collect();
-                        let target = Lacking {
+                        let target = MissingSlotsTarget {
                             filling: self.filling,
                             bases: &self.bases,
                             list: self.list,
@@ -393,7 +393,7 @@ impl Rebuild<'_> {
         whole: &mut Vec<PackId>,
         progress: &mut (dyn FnMut(&SlotReport) + Send),
     ) -> Result<()> {
-        let mut absences = Absences::default();
+        let mut absences = ExpectedAbsences::default();
         let rest: Vec<(PackId, u64)> = lacking.into_rest().collect();
         let reads = rest.into_iter().map(|(id, length)| {
             let vault = Arc::clone(self.vault);
@@ -405,7 +405,7 @@ impl Rebuild<'_> {
         let mut reads = stream::iter(reads).buffered(FOOTERS_AHEAD);
         while let Some((id, length, read)) = reads.next().await {
             let read = read.and_then(|(_, footer, _)| Ok((check_inside(&footer, length)?, footer)));
-            let target = Lacking {
+            let target = MissingSlotsTarget {
                 filling: self.filling,
                 bases: &self.bases,
                 list: self.list,
@@ -437,15 +437,15 @@ impl Rebuild<'_> {
 }
 
 /// Adds a pack's pieces only to the slots that lack the pack.
-struct Lacking<'a> {
-    filling: &'a Filling,
+struct MissingSlotsTarget<'a> {
+    filling: &'a SlotRebuild,
     bases: &'a Bases,
     list: &'a PackList,
     damaged: &'a (dyn Fn(&Location) -> bool + Send + Sync),
 }
 
 #[async_trait]
-impl Target for Lacking<'_> {
+impl Target for MissingSlotsTarget<'_> {
     async fn add(&self, entries: Vec<(ChunkId, Location)>) -> Result<(), IndexError> {
         let mut of: Option<(PackId, SlotSet)> = None;
         let mut found = Vec::new();
@@ -455,7 +455,7 @@ impl Target for Lacking<'_> {
                 of = Some((location.pack, at.map_or_else(SlotSet::new, |at| self.bases.lacking(at))));
             }
             if of.as_ref().is_some_and(|(_, slots)| slots.contains(slot_of(&id))) {
-                found.push(Found {
+                found.push(RebuiltEntry {
                     id,
                     location,
                     is_lost: (self.damaged)(&location),

@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::*;
-use crate::backend::{Backend, Listed};
+use crate::backend::{Backend, ListedObject};
 use crate::bounds::GRAIN;
 use crate::chunk::Profile;
 use crate::ids::{ClusterId, PartId};
@@ -18,7 +18,7 @@ use crate::keys::Keyring;
 use crate::pack::PiecesBuilder;
 use crate::recipe::{self, Leaf, NodeSink};
 use crate::seal::{FRAME_HEADER, FrameKind, OBJECT_HEADER, compress};
-use crate::sweep::stage::History;
+use crate::sweep::test_vault::History;
 use crate::vault::PackWriter;
 
 /// A store that tests can harm, and that tells what was read.
@@ -97,13 +97,13 @@ impl Backend for Shelf {
     async fn length(&self, name: &str) -> Result<u64, BackendError> {
         self.get(name).map(|bytes| bytes.len() as u64)
     }
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let length = |name: &String| self.objects.lock().unwrap()[name].len() as u64;
         let listed: Vec<_> = self
             .names(prefix)
             .into_iter()
             .map(|name| {
-                Ok(Listed {
+                Ok(ListedObject {
                     length: length(&name),
                     name,
                 })

@@ -1,7 +1,7 @@
 //! Fills new slots with the entries of a rebuild, while sessions insert into them.
 //!
 //! Every change follows one rule, [`decide_fill`], under the write lock. So a concurrent insert is neither lost nor overwritten: one side always
-//! finds the other's entry. Nothing is synced before [`Filling::complete`]. After a crash, the slots are reset or refilled, and neither changes a
+//! finds the other's entry. Nothing is synced before [`SlotRebuild::complete`]. After a crash, the slots are reset or refilled, and neither changes a
 //! correct entry.
 //!
 //! A checkpoint's entries are sorted and mostly new here. So RocksDB ingests them as an SST file, without WAL, memtable or compaction. Ingested
@@ -24,7 +24,7 @@ use super::slots::groups_within;
 use super::writers::Numbering;
 use super::{RocksIndex, Shared, WRITE_BATCH, WriteState};
 use crate::ids::{ChunkId, PackId, Writer};
-use crate::index::entry::{Found, Row, decide_fill};
+use crate::index::entry::{RebuiltEntry, Row, decide_fill};
 use crate::index::slot::{SlotSet, slot_of};
 use crate::index::{IndexError, is_preferred};
 
@@ -39,28 +39,28 @@ const FILE_PREFIX: &str = "filling-";
 
 /// A handle to fill the slots that were begun but incomplete when it was created. It ignores entries of slots that were reset since.
 #[derive(Clone)]
-pub struct Filling {
+pub struct SlotRebuild {
     index: RocksIndex,
     generations: Arc<BTreeMap<u16, u32>>,
 }
 
 impl RocksIndex {
     /// Starts to fill those of `slots` that are begun and not complete.
-    pub fn filling(&self, slots: &SlotSet) -> Filling {
+    pub fn filling(&self, slots: &SlotSet) -> SlotRebuild {
         let table = self.shared.table();
         let asked = table
             .slots
             .iter()
             .filter(|(slot, held)| slots.contains(**slot) && !held.row.complete);
         let generations = asked.map(|(slot, held)| (*slot, held.generation)).collect();
-        Filling {
+        SlotRebuild {
             index: self.clone(),
             generations: Arc::new(generations),
         }
     }
 }
 
-impl Filling {
+impl SlotRebuild {
     /// The index being filled.
     pub fn index(&self) -> &RocksIndex {
         &self.index
@@ -72,7 +72,7 @@ impl Filling {
     }
 
     /// Adds entries in any order. Skips entries of other slots.
-    pub async fn add(&self, entries: Vec<Found>) -> Result<(), IndexError> {
+    pub async fn add(&self, entries: Vec<RebuiltEntry>) -> Result<(), IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
             .run(move |shared| {
@@ -86,7 +86,7 @@ impl Filling {
     ///
     /// # Panics
     /// If the ids do not ascend.
-    pub async fn add_sorted(&self, entries: Vec<Found>) -> Result<(), IndexError> {
+    pub async fn add_sorted(&self, entries: Vec<RebuiltEntry>) -> Result<(), IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
             .run(move |shared| shared.fill_sorted(&generations, entries))
@@ -150,12 +150,12 @@ impl Shared {
         &self,
         state: &mut WriteState,
         generations: &BTreeMap<u16, u32>,
-        entries: &[Found],
+        entries: &[RebuiltEntry],
     ) -> Result<(), IndexError> {
         let slots = self.still_filled(generations);
         let by = self.goes_by.now();
         let is_good = |pack| is_preferred(by.as_deref(), pack);
-        let ours: Vec<Found> = entries
+        let ours: Vec<RebuiltEntry> = entries
             .iter()
             .filter(|found| slots.contains(slot_of(&found.id)))
             .copied()
@@ -172,7 +172,7 @@ impl Shared {
         Ok(())
     }
 
-    fn fill_sorted(&self, generations: &BTreeMap<u16, u32>, mut entries: Vec<Found>) -> Result<(), IndexError> {
+    fn fill_sorted(&self, generations: &BTreeMap<u16, u32>, mut entries: Vec<RebuiltEntry>) -> Result<(), IndexError> {
         assert!(
             entries.is_sorted_by(|a, b| a.id < b.id),
             "a file takes its entries in their order"
@@ -199,7 +199,7 @@ impl Shared {
         Ok(())
     }
 
-    fn fill_run(&self, generations: &BTreeMap<u16, u32>, run: &[Found]) -> Result<(), IndexError> {
+    fn fill_run(&self, generations: &BTreeMap<u16, u32>, run: &[RebuiltEntry]) -> Result<(), IndexError> {
         let there = self.there(run)?;
         if run.len() < FILE_ENTRIES_MIN || there.len() > run.len() / THERE_MAX {
             return self.fill(&mut self.lock(), generations, run);
@@ -225,7 +225,7 @@ impl Shared {
         };
         self.take_file(&file, run.len() - now_there.len())?;
         let mut aside = now_there.iter().peekable();
-        let aside: Vec<Found> = run
+        let aside: Vec<RebuiltEntry> = run
             .iter()
             .filter(|found| {
                 while aside.next_if(|id| **id < found.id).is_some() {}
@@ -237,7 +237,7 @@ impl Shared {
     }
 
     /// The ids of the run that the database already has.
-    fn there(&self, run: &[Found]) -> Result<Vec<ChunkId>, IndexError> {
+    fn there(&self, run: &[RebuiltEntry]) -> Result<Vec<ChunkId>, IndexError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
             return Ok(Vec::new());
         };
@@ -262,7 +262,7 @@ impl Shared {
     }
 
     /// Numbers all writers of a run durably. An ingested file must not refer to a number that a crash rolls back.
-    fn number_all(&self, run: &[Found]) -> Result<HashMap<Writer, u32>, IndexError> {
+    fn number_all(&self, run: &[RebuiltEntry]) -> Result<HashMap<Writer, u32>, IndexError> {
         let db = &self.opened.db;
         let mut state = self.lock();
         let mut batch = WriteBatch::default();
@@ -288,13 +288,13 @@ impl Shared {
 
     fn make_file(
         &self,
-        run: &[Found],
+        run: &[RebuiltEntry],
         without: &[ChunkId],
         numbers: &HashMap<Writer, u32>,
-    ) -> Result<FileMade, IndexError> {
+    ) -> Result<TempSstFile, IndexError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let file = FileMade(self.opened.db.path().join(format!("{FILE_PREFIX}{number}")));
+        let file = TempSstFile(self.opened.db.path().join(format!("{FILE_PREFIX}{number}")));
         let options = options::chunks(&self.opened.cache);
         let mut writer = SstFileWriter::create(&options);
         writer.open(&file.0).map_err(|e| trouble("begin a file", e))?;
@@ -314,7 +314,7 @@ impl Shared {
     }
 
     /// Ingests an SST file, which is durable at once.
-    fn take_file(&self, file: &FileMade, entries: usize) -> Result<(), IndexError> {
+    fn take_file(&self, file: &TempSstFile, entries: usize) -> Result<(), IndexError> {
         let db = &self.opened.db;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
@@ -326,9 +326,9 @@ impl Shared {
 }
 
 /// A temporary SST file in the database directory. It is removed on drop, unless the database ingested it.
-struct FileMade(PathBuf);
+struct TempSstFile(PathBuf);
 
-impl Drop for FileMade {
+impl Drop for TempSstFile {
     fn drop(&mut self) {
         // The next opening tries again.
         let _ = fs::remove_file(&self.0);

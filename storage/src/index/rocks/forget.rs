@@ -119,8 +119,8 @@ mod tests {
     use crate::ids::{ClusterId, ListId};
     use crate::index::conformance::{id, location, session};
     use crate::index::rocks::Stamp;
-    use crate::index::{ByList, ChunkIndex as _};
-    use crate::sweep::{List, Standing};
+    use crate::index::{ActivePackList, ChunkIndex as _};
+    use crate::sweep::{List, PackStatus};
 
     #[tokio::test]
     async fn entries_of_deleted_packs_are_forgotten_when_there_are_many() {
@@ -145,11 +145,11 @@ mod tests {
                 begin: 10,
                 session: SessionId(11),
             });
-            (0..gone).for_each(|seq| list.add(location(1, seq).pack, Standing::Gone));
-            list.add(location(1, gone).pack, Standing::Struck { at: 0 });
-            (gone + 1..10).for_each(|seq| list.add(location(1, seq).pack, Standing::Good));
+            (0..gone).for_each(|seq| list.add(location(1, seq).pack, PackStatus::Gone));
+            list.add(location(1, gone).pack, PackStatus::Struck { at: 0 });
+            (gone + 1..10).for_each(|seq| list.add(location(1, seq).pack, PackStatus::Good));
             let list = Arc::new(list);
-            index.go_by(Some(Arc::new(ByList { number, list })));
+            index.go_by(Some(Arc::new(ActivePackList { number, list })));
         };
         go_by(1, 12);
         assert_eq!(index.forget_deleted().await.unwrap(), 0, "it is not worth it");

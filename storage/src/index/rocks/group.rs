@@ -5,11 +5,11 @@ use tokio::sync::mpsc::Sender;
 
 use super::open::{family, trouble};
 use super::options::{CHUNKS, PACKS};
-use super::packs::{Joint, Rows, read_options};
+use super::packs::{PackIntersection, Rows, read_options};
 use super::{RocksIndex, Shared};
 use crate::ids::{ChunkId, PackId};
 use crate::index::IndexError;
-use crate::index::entry::{Found, Row};
+use crate::index::entry::{RebuiltEntry, Row};
 use crate::index::slot::{SlotSet, group_of, groups_in, keys_of, slot_of, slots_of};
 
 /// Packs per message: 3 MB.
@@ -22,7 +22,7 @@ pub(crate) enum GroupMessage {
     /// Packs that are fully indexed in all of these slots, ascending.
     Packs(Vec<PackId>),
     /// Entries of these slots, ascending.
-    Entries(Vec<Found>),
+    Entries(Vec<RebuiltEntry>),
 }
 
 impl RocksIndex {
@@ -72,7 +72,7 @@ impl Shared {
             (*groups, Rows::of(rows))
         });
         let mut packs = Vec::new();
-        for row in Joint::new(rows)? {
+        for row in PackIntersection::new(rows)? {
             let (pack, groups) = row?;
             if groups_in(groups).any(|whole| whole == group) {
                 packs.push(pack);
@@ -100,7 +100,7 @@ impl Shared {
                 let row = Row::decode(&row).ok_or(IndexError::Malformed)?;
                 for writer in self.writers.resolve(db, &[row.writer])? {
                     let entry = row.entry(writer);
-                    entries.push(Found {
+                    entries.push(RebuiltEntry {
                         id,
                         location: entry.location,
                         is_lost: entry.is_lost,

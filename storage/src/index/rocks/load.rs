@@ -8,20 +8,20 @@ use super::open::{family, trouble};
 use super::options::FAMILIES;
 use super::{RocksIndex, STAMP_KEY, WITNESS_KEY};
 use crate::ids::{ChunkId, Location, PackId};
-use crate::index::{ByList, ChunkIndex, IndexError};
+use crate::index::{ActivePackList, ChunkIndex, IndexError};
 
 /// A bulk load in progress. Dropped before [`Self::finish`], it leaves an unfinished database, which is stale.
-pub struct Load {
+pub struct BulkLoad {
     index: RocksIndex,
 }
 
-impl Load {
+impl BulkLoad {
     pub(super) fn new(index: RocksIndex) -> Self {
         Self { index }
     }
 
     /// Sets the pack list, which the finished index keeps. Call this before the first entry, so that good packs are preferred.
-    pub fn go_by(&self, list: Option<Arc<ByList>>) {
+    pub fn go_by(&self, list: Option<Arc<ActivePackList>>) {
         self.index.go_by(list);
     }
 

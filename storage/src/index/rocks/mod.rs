@@ -10,12 +10,12 @@
 //! In standalone mode the index is not sharded. A cluster worker's index has only the entries of the slots that it owns. `slots` tracks
 //! these slots, and `packs` which packs are complete in them. `fill` rebuilds slots, and `group` reads them.
 //!
-//! Calls run on tokio's blocking threads, and continue if their future is dropped. `at_once` looks up a few ids without these threads.
+//! Calls run on tokio's blocking threads, and continue if their future is dropped. `inline_lookup` looks up a few ids without these threads.
 
-mod at_once;
 mod fill;
 mod forget;
 mod group;
+mod inline_lookup;
 mod load;
 mod open;
 mod options;
@@ -33,20 +33,22 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use async_trait::async_trait;
 use rocksdb::{IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions};
 
-use self::at_once::Reads;
-use self::open::{Opened, family, trouble};
+use self::inline_lookup::CacheHitStreak;
+use self::open::{OpenDatabase, family, trouble};
 use self::options::{CHUNKS, DAMAGE, META};
 use self::slots::Table;
 use self::writers::{Numbering, Writers};
 use super::entry::{self, Entry, Row};
-use super::{Answer, ByList, ChunkIndex, GoesBy, IndexError, IndexSession, is_preferred, may_answer};
+use super::{
+    ActivePackList, ChunkIndex, IndexError, IndexSession, LookupResult, PackListCell, is_preferred, may_answer,
+};
 use crate::bounds;
 use crate::ids::{ChunkId, Location, PackId};
 use crate::tasks::finished;
 
-pub use fill::{FILE_ENTRIES, Filling};
+pub use fill::{FILE_ENTRIES, SlotRebuild};
 pub(crate) use group::GroupMessage;
-pub use load::Load;
+pub use load::BulkLoad;
 pub use slots::SlotRow;
 pub use stamp::{INDEX_VERSION, Stamp};
 
@@ -90,15 +92,15 @@ pub struct Memory {
 }
 
 struct Shared {
-    opened: Opened,
+    opened: OpenDatabase,
     stamp: Stamp,
     writers: Writers,
     /// Held during each read-modify-write of entries.
     write: Mutex<WriteState>,
     /// Only the holder of `write` changes it.
     table: RwLock<Table>,
-    goes_by: GoesBy,
-    reads: Reads,
+    goes_by: PackListCell,
+    reads: CacheHitStreak,
     ids_read: AtomicU64,
     rows_written: AtomicU64,
     batches_written: AtomicU64,
@@ -155,12 +157,12 @@ impl RocksIndex {
         .await
     }
 
-    /// Starts a bulk load of a new index, which opens only after [`Load::finish`]. Fails with [`IndexError::Stale`] if a database exists.
-    pub async fn load(path: &Path, stamp: Stamp) -> Result<Load, IndexError> {
+    /// Starts a bulk load of a new index, which opens only after [`BulkLoad::finish`]. Fails with [`IndexError::Stale`] if a database exists.
+    pub async fn load(path: &Path, stamp: Stamp) -> Result<BulkLoad, IndexError> {
         let path = path.to_owned();
         blocking(move || {
             let opened = open::create(&path, options::database())?;
-            Self::start(opened, stamp, false).map(Load::new)
+            Self::start(opened, stamp, false).map(BulkLoad::new)
         })
         .await
     }
@@ -171,7 +173,7 @@ impl RocksIndex {
         blocking(move || open::destroy(&path)).await
     }
 
-    fn start(opened: Opened, stamp: Stamp, logged: bool) -> Result<Self, IndexError> {
+    fn start(opened: OpenDatabase, stamp: Stamp, logged: bool) -> Result<Self, IndexError> {
         let next_number = Writers::next_number(&opened.db)?;
         let table = RwLock::new(Table::load(&opened.db)?);
         let shared = Shared {
@@ -185,8 +187,8 @@ impl RocksIndex {
                 logged,
             }),
             table,
-            goes_by: GoesBy::default(),
-            reads: Reads::default(),
+            goes_by: PackListCell::default(),
+            reads: CacheHitStreak::default(),
             ids_read: AtomicU64::new(0),
             rows_written: AtomicU64::new(0),
             batches_written: AtomicU64::new(0),
@@ -204,7 +206,7 @@ impl RocksIndex {
     }
 
     /// Sets the pack list that filters answers. A newly opened index has none, so call this before the first lookup.
-    pub fn go_by(&self, list: Option<Arc<ByList>>) {
+    pub fn go_by(&self, list: Option<Arc<ActivePackList>>) {
         self.shared.goes_by.set(list);
     }
 
@@ -249,7 +251,7 @@ impl RocksIndex {
 
     /// Current memory use.
     pub fn memory(&self) -> Memory {
-        let Opened { db, cache, .. } = &self.shared.opened;
+        let OpenDatabase { db, cache, .. } = &self.shared.opened;
         let sum = |property: &str| {
             let of = |name: &&str| db.property_int_value_cf(family(db, name), property).ok().flatten();
             options::FAMILIES.iter().filter_map(of).sum()
@@ -325,7 +327,7 @@ impl Shared {
     }
 
     /// Turns entries into lookup answers for a session.
-    fn answer(&self, session: IndexSession, found: Vec<Option<Entry>>) -> Vec<Answer> {
+    fn answer(&self, session: IndexSession, found: Vec<Option<Entry>>) -> Vec<LookupResult> {
         let by = self.goes_by.now();
         let is_good = |pack| may_answer(by.as_deref(), &session, pack);
         let answers = found.into_iter().map(|existing| entry::answer(existing, is_good));
@@ -557,7 +559,7 @@ fn parse_damage_key(key: &[u8]) -> Option<(PackId, Option<u32>)> {
 
 #[async_trait]
 impl ChunkIndex for RocksIndex {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         self.shared.admit(session)?;
         let found = self.entries(ids).await?;
         Ok(self.shared.answer(session, found))

@@ -12,7 +12,7 @@ use tresor_vocabulary::failure::Kind;
 use super::{fill, options};
 use crate::index::IndexError;
 
-pub(super) struct Opened {
+pub(super) struct OpenDatabase {
     pub(super) db: DB,
     /// Tests read RocksDB's statistics from it.
     #[cfg(test)]
@@ -20,7 +20,7 @@ pub(super) struct Opened {
     pub(super) cache: Cache,
 }
 
-pub(super) fn open(path: &Path, mut options: Options) -> Result<Opened, IndexError> {
+pub(super) fn open(path: &Path, mut options: Options) -> Result<OpenDatabase, IndexError> {
     if !path.join("CURRENT").exists() {
         // RocksDB would treat the directory as empty, and remove the files in it.
         return Err(IndexError::Stale(format!("there is none at {}", path.display())));
@@ -38,7 +38,7 @@ pub(super) fn open(path: &Path, mut options: Options) -> Result<Opened, IndexErr
     open_families(path, &options)
 }
 
-pub(super) fn create(path: &Path, mut options: Options) -> Result<Opened, IndexError> {
+pub(super) fn create(path: &Path, mut options: Options) -> Result<OpenDatabase, IndexError> {
     fs::create_dir_all(path).map_err(|e| io_trouble("make the directory", e))?;
     for name in names(path)? {
         if name == "CURRENT" || name.starts_with("MANIFEST-") || name.ends_with(".sst") || name.ends_with(".log") {
@@ -51,10 +51,10 @@ pub(super) fn create(path: &Path, mut options: Options) -> Result<Opened, IndexE
     open_families(path, &options)
 }
 
-fn open_families(path: &Path, options: &Options) -> Result<Opened, IndexError> {
+fn open_families(path: &Path, options: &Options) -> Result<OpenDatabase, IndexError> {
     let cache = Cache::new_hyper_clock_cache(options::CACHE_BYTES, 0);
     let db = DB::open_cf_descriptors(options, path, options::families(&cache)).map_err(refused)?;
-    Ok(Opened {
+    Ok(OpenDatabase {
         db,
         #[cfg(test)]
         options: options.clone(),

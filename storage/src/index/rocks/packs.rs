@@ -13,7 +13,7 @@ use rocksdb::{DB, DBIterator, IteratorMode, ReadOptions, WriteBatch, WriteOption
 
 use super::open::{family, trouble};
 use super::options::{PACKS, SLOTS};
-use super::slots::{Held, encode, generation_key, generations_end};
+use super::slots::{SlotEntry, encode, generation_key, generations_end};
 use super::{RocksIndex, Shared, WriteState, writers};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::slot::SlotSet;
@@ -82,12 +82,12 @@ type WholeIn = (PackId, u64);
 type Generations = BTreeMap<u32, u64>;
 
 /// Intersects generations. Yields each pack, ascending, with the groups in which every generation with slots there has it.
-pub(super) struct Joint<R> {
+pub(super) struct PackIntersection<R> {
     rows: Vec<(u64, R, Option<WholeIn>)>,
     groups: u64,
 }
 
-impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> Joint<R> {
+impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> PackIntersection<R> {
     /// Takes generations' rows with the groups in which they have slots.
     pub(super) fn new(generations: impl IntoIterator<Item = (u64, R)>) -> Result<Self, IndexError> {
         let begin = |(groups, mut rows): (u64, R)| Ok((groups, rows.next().transpose()?, rows));
@@ -101,7 +101,7 @@ impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> Joint<R> {
     }
 }
 
-impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> Iterator for Joint<R> {
+impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> Iterator for PackIntersection<R> {
     type Item = Result<(PackId, u64), IndexError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -161,7 +161,7 @@ impl RocksIndex {
                 .iter()
                 .map(|(generation, groups)| (*groups, Rows::new(db, *generation)));
             let mut count = 0;
-            for row in Joint::new(rows)? {
+            for row in PackIntersection::new(rows)? {
                 count += u64::from(row?.1 == slots.groups());
             }
             Ok(count)
@@ -254,7 +254,7 @@ impl Shared {
         let rows = from
             .iter()
             .map(|(generation, groups)| (*groups, Rows::new(db, *generation)));
-        let mut joint = Joint::new(rows)?;
+        let mut joint = PackIntersection::new(rows)?;
         loop {
             let batch: Result<Vec<_>, IndexError> = joint.by_ref().take(JOIN_BATCH).collect();
             let batch = batch?;
@@ -266,7 +266,7 @@ impl Shared {
         }
         let mut state = self.lock();
         // Slots that were begun or dropped meanwhile are unaffected, because they are in none of the merged generations.
-        let moved: BTreeMap<u16, Held> = {
+        let moved: BTreeMap<u16, SlotEntry> = {
             let table = self.table();
             let held = table
                 .slots
@@ -275,7 +275,7 @@ impl Shared {
             held.map(|(slot, held)| {
                 (
                     *slot,
-                    Held {
+                    SlotEntry {
                         generation: into,
                         ..*held
                     },

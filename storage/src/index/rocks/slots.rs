@@ -28,14 +28,14 @@ pub struct SlotRow {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct SlotEntry {
     pub(super) row: SlotRow,
     pub(super) generation: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    pub(super) slots: BTreeMap<u16, Held>,
+    pub(super) slots: BTreeMap<u16, SlotEntry>,
     /// The target generation of a running merge, and its groups. Inserts write it like the generations in use.
     pub(super) joining: Option<(u32, u64)>,
     /// This and all higher generations are unused, so they have no pack rows.
@@ -112,7 +112,7 @@ pub(super) fn generations_end(next: Option<u32>) -> Vec<u8> {
     next.map_or(vec![u8::MAX; 5], |next| next.to_be_bytes().to_vec())
 }
 
-pub(super) fn encode(held: &Held) -> [u8; 13] {
+pub(super) fn encode(held: &SlotEntry) -> [u8; 13] {
     let mut bytes = [0; 13];
     bytes[..8].copy_from_slice(&held.row.since.to_le_bytes());
     bytes[8..12].copy_from_slice(&held.generation.to_le_bytes());
@@ -120,7 +120,7 @@ pub(super) fn encode(held: &Held) -> [u8; 13] {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Held> {
+fn decode(bytes: &[u8]) -> Option<SlotEntry> {
     let (since, rest) = bytes.split_first_chunk::<8>()?;
     let (generation, complete) = rest.split_first_chunk::<4>()?;
     let complete = match complete {
@@ -128,7 +128,7 @@ fn decode(bytes: &[u8]) -> Option<Held> {
         [1] => true,
         _ => return None,
     };
-    Some(Held {
+    Some(SlotEntry {
         row: SlotRow {
             since: u64::from_le_bytes(*since),
             complete,
@@ -152,28 +152,30 @@ impl RocksIndex {
     }
 
     /// Resets slots under the grant `since`: removes their entries and pack rows. They are incomplete until
-    /// [`Filling::complete`](super::Filling::complete). Durable when this returns; an error changes nothing.
+    /// [`Filling::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
     ///
     /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn begin_slots(&self, slots: &SlotSet, since: u64) -> Result<(), IndexError> {
         let slots = slots.clone();
-        self.run(move |shared| shared.begin_slots(&slots, Begin::Afresh(since)))
+        self.run(move |shared| shared.begin_slots(&slots, BeginMode::Afresh(since)))
             .await
     }
 
     /// Records that slots may lack entries. They keep their entries and lost marks, but are incomplete until
-    /// [`Filling::complete`](super::Filling::complete). Durable when this returns; an error changes nothing.
+    /// [`Filling::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
     ///
     /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn doubt_slots(&self, slots: &SlotSet) -> Result<(), IndexError> {
         let slots = slots.clone();
-        self.run(move |shared| shared.begin_slots(&slots, Begin::Again)).await
+        self.run(move |shared| shared.begin_slots(&slots, BeginMode::Again))
+            .await
     }
 
     /// Removes the entries and rows of slots that another worker now owns. Durable when this returns; an error changes nothing.
     pub async fn drop_slots(&self, slots: &SlotSet) -> Result<(), IndexError> {
         let slots = slots.clone();
-        self.run(move |shared| shared.begin_slots(&slots, Begin::Never)).await
+        self.run(move |shared| shared.begin_slots(&slots, BeginMode::Never))
+            .await
     }
 
     /// Records the incarnation of the process that uses the database from now on. Durable when this returns.
@@ -195,7 +197,7 @@ impl RocksIndex {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Begin {
+enum BeginMode {
     /// Emptied, under this grant.
     Afresh(u64),
     /// To be refilled under the same grant, keeping their entries.
@@ -226,31 +228,32 @@ impl Shared {
         self.sync(state)
     }
 
-    fn begin_slots(&self, slots: &SlotSet, begin: Begin) -> Result<(), IndexError> {
+    fn begin_slots(&self, slots: &SlotSet, begin: BeginMode) -> Result<(), IndexError> {
         let db = &self.opened.db;
         let mut state = self.lock();
         let (batch, begun) = {
             let mut table = self.table_mut();
             let slots = match begin {
-                Begin::Again => slots.intersection(&table.slots.keys().copied().collect()),
-                Begin::Afresh(_) | Begin::Never => slots.clone(),
+                BeginMode::Again => slots.intersection(&table.slots.keys().copied().collect()),
+                BeginMode::Afresh(_) | BeginMode::Never => slots.clone(),
             };
             if slots.is_empty() {
                 return Ok(());
             }
             let generation = table.take_generation()?;
             let since = |slot: u16| match begin {
-                Begin::Afresh(since) => Some(since),
-                Begin::Again => table.slots.get(&slot).map(|held| held.row.since),
-                Begin::Never => None,
+                BeginMode::Afresh(since) => Some(since),
+                BeginMode::Again => table.slots.get(&slot).map(|held| held.row.since),
+                BeginMode::Never => None,
             };
-            let held = |since| Held {
+            let held = |since| SlotEntry {
                 row: SlotRow { since, complete: false },
                 generation,
             };
-            let begun: BTreeMap<u16, Option<Held>> = slots.iter().map(|slot| (slot, since(slot).map(held))).collect();
+            let begun: BTreeMap<u16, Option<SlotEntry>> =
+                slots.iter().map(|slot| (slot, since(slot).map(held))).collect();
             let mut batch = WriteBatch::default();
-            if !matches!(begin, Begin::Again) {
+            if !matches!(begin, BeginMode::Again) {
                 for range in slots.ranges() {
                     let (from, to) = keys_of(range);
                     batch.delete_range_cf(family(db, CHUNKS), from, to);
@@ -285,7 +288,7 @@ impl Shared {
     pub(super) fn complete_slots(&self, generations: &BTreeMap<u16, u32>) -> Result<SlotSet, IndexError> {
         let db = &self.opened.db;
         let mut state = self.lock();
-        let completed: BTreeMap<u16, Held> = {
+        let completed: BTreeMap<u16, SlotEntry> = {
             let (still, table) = (self.still(generations), self.table());
             let held = table.slots.iter().filter(|(slot, _)| still.contains(**slot));
             held.map(|(slot, held)| {
@@ -293,7 +296,7 @@ impl Shared {
                     complete: true,
                     ..held.row
                 };
-                (*slot, Held { row, ..*held })
+                (*slot, SlotEntry { row, ..*held })
             })
             .collect()
         };

@@ -23,11 +23,11 @@ const BY_WRITER: u8 = b'w';
 /// The cached part of the table.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
-    known: RwLock<Known>,
+    known: RwLock<WriterCache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct WriterCache {
     by_number: HashMap<u32, Writer>,
     by_writer: HashMap<Writer, u32>,
 }
@@ -89,14 +89,14 @@ impl Writers {
         let mut known = self.known.write().expect("no holder of this lock panics");
         for (writer, number) in writers {
             if known.by_number.len() >= CACHED_MAX {
-                *known = Known::default();
+                *known = WriterCache::default();
             }
             known.by_number.insert(number, writer);
             known.by_writer.insert(writer, number);
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
+    fn read(&self) -> RwLockReadGuard<'_, WriterCache> {
         self.known.read().expect("no holder of this lock panics")
     }
 }

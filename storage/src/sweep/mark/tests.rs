@@ -8,16 +8,16 @@ use tresor_vocabulary::failure::Kind;
 use super::*;
 use crate::backend::Backend as _;
 use crate::recipe::Tree;
-use crate::sweep::stage::{History, Stage};
+use crate::sweep::test_vault::{History, TestVault};
 use crate::sweep::{PackNeeds, put_moved, read_names};
 use crate::vault::names;
 
-fn needs(marked: &Marked) -> Vec<(u64, PackNeeds)> {
+fn needs(marked: &MarkSet) -> Vec<(u64, PackNeeds)> {
     marked.needs().collect::<Result<_>>().unwrap()
 }
 
 /// Every place that a point's hints lead to: nodes, leaves, chunks.
-async fn places(stage: &Stage, point: &Manifest) -> BTreeSet<Location> {
+async fn places(stage: &TestVault, point: &Manifest) -> BTreeSet<Location> {
     let tree: Arc<Tree> = stage.tree(point);
     let root = point.disks[0].root;
     let mut places: BTreeSet<Location> = point.attachments.iter().map(|part| part.hint).collect();
@@ -40,7 +40,7 @@ async fn places(stage: &Stage, point: &Manifest) -> BTreeSet<Location> {
 }
 
 /// Compares marks of a layer with places: the same ones, and each with all its bytes.
-async fn compare(stage: &Stage, marked: &Marked, layer: u64, expected: &BTreeSet<Location>) {
+async fn compare(stage: &TestVault, marked: &MarkSet, layer: u64, expected: &BTreeSet<Location>) {
     let reader = stage.reader();
     let (mut data, mut recipe) = (0, 0);
     let of_layer: Vec<PackNeeds> = needs(marked)
@@ -77,7 +77,7 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let stage = Stage::new();
+            let stage = TestVault::new();
             let mut segments = first;
             let mut points = vec![stage.back_up(1, &segments, None).await];
             for (session, edits) in (2..).zip(edits) {
@@ -113,7 +113,7 @@ proptest! {
 
 #[tokio::test]
 async fn what_points_share_is_read_once() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let mut segments = [1; 700];
     let mut points = vec![stage.back_up(1, &segments, None).await];
     let read = async |points: &[Manifest]| {
@@ -139,7 +139,7 @@ async fn what_points_share_is_read_once() {
 
 #[tokio::test]
 async fn marks_follow_moved_pieces_also_while_the_old_pack_is_there() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let segments = [1, 2, 0, 3];
     let point = stage.back_up(1, &segments, None).await;
     let old = point.disks[0].root.child.unwrap().hint.pack;
@@ -199,7 +199,7 @@ async fn a_point_after_a_move_leads_to_the_new_places() {
 }
 
 /// All entries of the index that lie in one of these packs.
-fn lost(stage: &Stage, places: &BTreeSet<Location>) -> Vec<(ChunkId, Location)> {
+fn lost(stage: &TestVault, places: &BTreeSet<Location>) -> Vec<(ChunkId, Location)> {
     let entries = stage.index.entries().into_iter();
     let lost = entries.map(|(id, entry)| (id, entry.location));
     lost.filter(|(_, at)| places.iter().any(|place| place.pack == at.pack))
@@ -208,7 +208,7 @@ fn lost(stage: &Stage, places: &BTreeSet<Location>) -> Vec<(ChunkId, Location)> 
 
 #[tokio::test]
 async fn a_recipe_that_cannot_be_read_is_an_error_that_names_point_and_pack() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let point = stage.back_up(1, &[1, 2], None).await;
     let pack = point.disks[0].root.child.unwrap().hint.pack;
     let whole = stage.store.objects()[&names::pack(pack)].clone();
@@ -234,7 +234,7 @@ async fn a_recipe_that_cannot_be_read_is_an_error_that_names_point_and_pack() {
 
 #[tokio::test]
 async fn marks_that_find_no_room_on_the_disk_are_not_passed_over() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let point = stage.back_up(1, &[1, 2], None).await;
     // Nobody can make a folder there, and the system says that it is not found.
     let mut marker = stage.marker(MarkOptions {
@@ -249,7 +249,7 @@ async fn marks_that_find_no_room_on_the_disk_are_not_passed_over() {
 #[tokio::test]
 #[should_panic(expected = "did not end")]
 async fn marks_after_an_error_are_refused() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let point = stage.back_up(1, &[1, 2], None).await;
     let other = stage.back_up(2, &[3], None).await;
     stage
@@ -265,7 +265,7 @@ async fn marks_after_an_error_are_refused() {
 
 #[tokio::test]
 async fn of_damaged_pieces_the_other_copy_is_marked_too() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     // The second point was made when the index knew nothing of the first, so both have packs with all pieces.
     let first = stage.back_up(1, &[1, 2], None).await;
     let known = lost(&stage, &places(&stage, &first).await);

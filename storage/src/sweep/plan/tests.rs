@@ -6,7 +6,7 @@ use tresor_vocabulary::failure::Kind;
 use super::*;
 use crate::ids::{Location, PartId, Writer};
 use crate::sweep::read_names;
-use crate::sweep::stage::{CLUSTER, History, Stage};
+use crate::sweep::test_vault::{CLUSTER, History, TestVault};
 use crate::vault::claim::ListedClaim;
 
 const MIB: u32 = 1 << 20;
@@ -70,10 +70,10 @@ impl Case {
         self
     }
 
-    fn plan(self) -> Result<Planned> {
-        let names = Names {
+    fn plan(self) -> Result<PlannedList> {
+        let names = VaultListing {
             packs: self.packs.into_iter().collect(),
-            ..Names::default()
+            ..VaultListing::default()
         };
         let input = PlanInput {
             id: ID,
@@ -117,8 +117,8 @@ fn no_more_is_struck_than_can_be_moved_and_the_emptiest_first() {
     assert_eq!(moves_max(4 * u64::from(MIB)), [1, 2, 3]);
     // What waits to be moved counts.
     let mut before = List::new(ListId { begin: 55, ..ID });
-    before.add(pack(50, 0), Standing::Struck { at: 58 });
-    (1..4).for_each(|seq| before.add(pack(50, seq), Standing::Good));
+    before.add(pack(50, 0), PackStatus::Struck { at: 58 });
+    (1..4).for_each(|seq| before.add(pack(50, seq), PackStatus::Good));
     let waiting = Case {
         before: Some(before),
         moves_max: 10 * u64::from(MIB),
@@ -173,7 +173,7 @@ fn what_only_forgotten_points_needed_is_struck_and_remembered_until_it_is_gone()
         ..Case::new(full(3)).need(0, 900).need(1, 900)
     };
     let planned = next.plan().unwrap();
-    assert_eq!(planned.list.standing(pack(50, 2)), Standing::Gone);
+    assert_eq!(planned.list.standing(pack(50, 2)), PackStatus::Gone);
     assert_eq!(planned.said.forgotten, 30);
     let last = Case {
         before: Some(planned.list),
@@ -185,7 +185,7 @@ fn what_only_forgotten_points_needed_is_struck_and_remembered_until_it_is_gone()
 
 #[tokio::test]
 async fn a_needed_pack_that_is_missing_is_an_error_unless_it_came_late() {
-    let stage = Stage::new();
+    let stage = TestVault::new();
     let case = || {
         let mut case = Case::new(full(1)).need(0, 1000);
         case.needs.push((NEEDED, needs(pack(50, 7), 32 * MIB, 1000)));
@@ -211,9 +211,9 @@ fn clusters_with_lower_claims_have_ended() {
         number,
         cluster: ClusterId(cluster),
     };
-    let names = Names {
+    let names = VaultListing {
         claims: vec![claim(4, 9), claim(3, 7), claim(2, 5), claim(1, 6)],
-        ..Names::default()
+        ..VaultListing::default()
     };
     let before = List::new(ListId {
         cluster: ClusterId(4),
@@ -238,9 +238,9 @@ fn clusters_with_lower_claims_have_ended() {
 fn moves_empty_the_emptiest_of_the_packs_that_may_go() {
     let mut before = List::new(ListId { begin: 55, ..ID });
     for (seq, at) in [(0, 58), (1, 0), (2, 0), (3, 0)] {
-        before.add(pack(50, seq), Standing::Struck { at });
+        before.add(pack(50, seq), PackStatus::Struck { at });
     }
-    before.add(pack(50, 4), Standing::Good);
+    before.add(pack(50, 4), PackStatus::Good);
     let plan = |open: &[u64], ripe, moves_max| -> Vec<u32> {
         let open = open.iter().copied().map(SessionId).collect();
         let needs =
@@ -283,11 +283,11 @@ proptest! {
             let pack = pack(*session, *seq);
             case.packs.push((pack, 32 * MIB));
             let standing = match standing {
-                0 => Some(Standing::Good),
-                1 => Some(Standing::Struck { at: 0 }),
-                2 => Some(Standing::Struck { at: 44 }),
+                0 => Some(PackStatus::Good),
+                1 => Some(PackStatus::Struck { at: 0 }),
+                2 => Some(PackStatus::Struck { at: 44 }),
                 // Marks follow what was moved out of it.
-                3 if *needed == 0 => Some(Standing::Gone),
+                3 if *needed == 0 => Some(PackStatus::Gone),
                 // The list lacks it.
                 _ => None,
             };
@@ -310,23 +310,23 @@ proptest! {
             let session = pack.writer.session;
             let now = planned.list.standing(pack);
             if session.0 >= ID.begin || open.contains(&session) {
-                prop_assert_eq!(now, Standing::Good);
+                prop_assert_eq!(now, PackStatus::Good);
                 prop_assert!(!planned.list.good().any(|good| good == pack), "the list says nothing of it");
                 continue;
             }
             let since = match had {
-                Standing::Struck { at: 0 } => COUNTED,
-                Standing::Struck { at } => at,
-                Standing::Good => 0,
-                Standing::Gone => { prop_assert_eq!(now, Standing::Gone); continue; }
+                PackStatus::Struck { at: 0 } => COUNTED,
+                PackStatus::Struck { at } => at,
+                PackStatus::Good => 0,
+                PackStatus::Gone => { prop_assert_eq!(now, PackStatus::Gone); continue; }
             };
             match now {
-                Standing::Gone => {
+                PackStatus::Gone => {
                     prop_assert!(since != 0 && since <= ripe && open.iter().all(|open| open.0 > since));
                     prop_assert!(!needed.contains(&pack) || moved.contains(&pack));
                 }
-                Standing::Good => prop_assert!(since == 0 && needed.contains(&pack)),
-                Standing::Struck { at } => prop_assert_eq!(at, since),
+                PackStatus::Good => prop_assert!(since == 0 && needed.contains(&pack)),
+                PackStatus::Struck { at } => prop_assert_eq!(at, since),
             }
         }
         let struck: u64 = planned.said.struck.iter().map(|struck| struck.packs).sum();

@@ -51,7 +51,7 @@ pub async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError> {
 
 /// The metadata of a qcow2 image.
 #[derive(Debug, Default)]
-pub struct Contents {
+pub struct Qcow2Metadata {
     /// The dirty bitmaps that it had at its last close, without those removed since.
     pub bitmaps: Vec<String>,
     /// A bitmap is flagged `in-use`: QEMU has the image open, or was killed.
@@ -63,7 +63,7 @@ pub struct Contents {
 }
 
 /// Reads the metadata of a qcow2 image, which may be in use.
-pub async fn contents(image: &Path) -> Result<Contents, QemuError> {
+pub async fn contents(image: &Path) -> Result<Qcow2Metadata, QemuError> {
     if !image.is_absolute() {
         return Err(QemuError::Name);
     }
@@ -89,7 +89,7 @@ pub async fn contents(image: &Path) -> Result<Contents, QemuError> {
     };
     let backing = said["backing-filename"].as_str().filter(|name| !name.contains(':'));
     let backing = backing.filter(|_| said["backing-filename-format"] == "qcow2");
-    Ok(Contents {
+    Ok(Qcow2Metadata {
         bitmaps: bitmaps()
             .filter_map(|bitmap| Some(bitmap["name"].as_str()?.to_owned()))
             .collect(),

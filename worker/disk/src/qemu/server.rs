@@ -24,7 +24,7 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::watch;
 use tresor_vocabulary::ids::{hex, random_bytes};
 
-use super::tool::{self, SAID_MAX, Said};
+use super::tool::{self, SAID_MAX, ToolDiagnostic};
 use super::{Cause, QemuError};
 
 const PROGRAM: &str = "qemu-nbd";
@@ -57,14 +57,14 @@ const STRANGERS: u32 = 0x7000_0000;
 const START_PLAIN: &str = r#"test "$PPID" = "$1" || exit 0; shift; ulimit -f 8388608; exec "$@""#;
 
 #[derive(Debug, Clone)]
-pub struct Ended {
+pub struct ChildExit {
     program: &'static str,
     pub(super) is_success: bool,
     /// Its last error message, or its exit status.
-    said: Said,
+    said: ToolDiagnostic,
 }
 
-impl Ended {
+impl ChildExit {
     pub fn is_success(&self) -> bool {
         self.is_success
     }
@@ -82,7 +82,7 @@ impl Ended {
 #[derive(Debug)]
 pub struct Server {
     process: OwnedFd,
-    ended: watch::Receiver<Option<Ended>>,
+    ended: watch::Receiver<Option<ChildExit>>,
 }
 
 impl Drop for Server {
@@ -120,7 +120,11 @@ impl Server {
 
     /// Starts a program that gets no input, as the user `stranger`. Blocks for some milliseconds.
     /// Without a working `setpriv`, the program may outlive this process. So it has to exit by itself when its parent is gone.
-    pub fn start_plain(program: &'static str, arguments: Vec<OsString>, stranger: Stranger) -> Result<Self, QemuError> {
+    pub fn start_plain(
+        program: &'static str,
+        arguments: Vec<OsString>,
+        stranger: SandboxUser,
+    ) -> Result<Self, QemuError> {
         let file = tool::find(program).ok_or(QemuError::NotInstalled { program })?;
         let mut command = match binder() {
             Some(setpriv) => {
@@ -156,7 +160,7 @@ impl Server {
     }
 
     /// Waits up to `within` for the program to exit.
-    pub async fn ended(&self, within: Duration) -> Option<Ended> {
+    pub async fn ended(&self, within: Duration) -> Option<ChildExit> {
         let mut ended = self.ended.clone();
         // The sender is dropped only after it has reported the end.
         let waited = tokio::time::timeout(within, ended.wait_for(Option::is_some))
@@ -192,15 +196,15 @@ fn can(setpriv: &Path, options: &[String]) -> bool {
 
 /// The user for a program that parses untrusted data. Under root, this is a random unused UID, so a compromised program has no rights on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stranger(Option<u32>);
+pub struct SandboxUser(Option<u32>);
 
-impl Default for Stranger {
+impl Default for SandboxUser {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Stranger {
+impl SandboxUser {
     /// Chooses a random UID. Blocks for some milliseconds.
     pub fn new() -> Self {
         let stranger = Self(Some(STRANGERS + (u32::from_be_bytes(random_bytes()) >> 8)));
@@ -249,7 +253,7 @@ fn run(
     program: &'static str,
     mut command: Command,
     started: &std::sync::mpsc::SyncSender<Started>,
-    ended: &watch::Sender<Option<Ended>>,
+    ended: &watch::Sender<Option<ChildExit>>,
 ) {
     let mut child = match with_huge_pages(|| command.spawn()) {
         Ok(child) => child,
@@ -270,15 +274,15 @@ fn run(
         read_last(stderr, &mut said);
     }
     let end = match child.wait() {
-        Ok(status) => Ended {
+        Ok(status) => ChildExit {
             program,
             is_success: status.success(),
-            said: Said::read(program, &said, &format!("it ended ({status})")),
+            said: ToolDiagnostic::read(program, &said, &format!("it ended ({status})")),
         },
-        Err(error) => Ended {
+        Err(error) => ChildExit {
             program,
             is_success: false,
-            said: Said {
+            said: ToolDiagnostic {
                 message: error.to_string(),
                 cause: Cause::Other,
             },
@@ -390,7 +394,7 @@ mod tests {
     #[test]
     fn a_guest_has_huge_pages_although_we_have_none() {
         rustix::thread::disable_transparent_huge_pages(true).unwrap();
-        let server = Server::start_plain("sleep", vec![OsString::from("60")], Stranger(None)).unwrap();
+        let server = Server::start_plain("sleep", vec![OsString::from("60")], SandboxUser(None)).unwrap();
         let id = told(&format!("/proc/self/fdinfo/{}", server.process.as_raw_fd()), "Pid:");
         let enabled = |id: &str| told(&format!("/proc/{id}/status"), "THP_enabled:");
         assert_eq!((enabled("self"), enabled(&id)), (String::from("0"), String::from("1")));
@@ -400,7 +404,7 @@ mod tests {
     fn a_program_that_reads_what_is_foreign_has_no_rights_here() {
         let folder = PrivateFolder::new().unwrap();
         std::fs::write(folder.0.join("disk"), "").unwrap();
-        let stranger = Stranger::new();
+        let stranger = SandboxUser::new();
         stranger.own(&folder.0).unwrap();
         let user = stranger.0.unwrap_or(rustix::process::geteuid().as_raw());
         assert_eq!(std::fs::metadata(folder.0.join("disk")).unwrap().uid(), user);

@@ -116,7 +116,7 @@ where
     if output.is_success {
         return Ok(output.said);
     }
-    let Said { message, cause } = Said::read(program, &output.complained, &output.status);
+    let ToolDiagnostic { message, cause } = ToolDiagnostic::read(program, &output.complained, &output.status);
     Err(QemuError::Failed {
         program,
         message,
@@ -129,13 +129,13 @@ const LOCK_HINT: &str = "Is another process using the image";
 
 /// The error that a failed program reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct ToolDiagnostic {
     /// Its last error message with continuation lines, without the program's name and our `json:` node.
     pub(super) message: String,
     pub(super) cause: Cause,
 }
 
-impl Said {
+impl ToolDiagnostic {
     /// Parses the end of a program's standard error; falls back to `status` if it is empty.
     pub(super) fn read(program: &str, said: &[u8], status: &str) -> Self {
         let text = String::from_utf8_lossy(said);
@@ -186,7 +186,8 @@ mod tests {
     use super::*;
 
     fn read(said: &str) -> (String, Cause) {
-        let Said { message, cause } = Said::read("qemu-nbd", said.as_bytes(), "signal: 9 (SIGKILL)");
+        let ToolDiagnostic { message, cause } =
+            ToolDiagnostic::read("qemu-nbd", said.as_bytes(), "signal: 9 (SIGKILL)");
         (message, cause)
     }
 

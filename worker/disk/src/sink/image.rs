@@ -14,7 +14,7 @@ use super::new_file::NewFile;
 use super::raw::is_device;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
-use super::{DiskSink, Extent, SinkError, SinkSpec, above, check_range, clone, look_for_users};
+use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
 use crate::blocking::blocking;
 use crate::nbd::NbdError;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
@@ -222,7 +222,7 @@ fn look_in_place(spec: &SinkSpec) -> Result<(Chain, File, Warnings), SinkError> 
     if chain.node.is_device {
         look_for_users(spec, &file, &warnings)?;
     } else {
-        above::refuse(spec)?;
+        dependent_images::refuse(spec)?;
     }
     Ok((chain, file, warnings))
 }

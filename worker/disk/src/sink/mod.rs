@@ -2,8 +2,8 @@
 //!
 //! Read [`DiskSink`], then `raw` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
 
-mod above;
 mod clone;
+mod dependent_images;
 mod error;
 mod image;
 mod new_file;

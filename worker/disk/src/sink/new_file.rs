@@ -21,9 +21,9 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::owner;
 use super::warnings::Warnings;
-use super::{SinkError, SinkSpec, above};
-use crate::byte_locks::{self, Beside};
-use crate::source::{DiskFormat, Likeness, in_use};
+use super::{SinkError, SinkSpec, dependent_images};
+use crate::byte_locks::{self, ByteLockMode};
+use crate::source::{DiskFormat, FormatHint, in_use};
 
 /// How many bytes of the target's name the temporary name keeps. File names have at most 255.
 const NAME_KEPT: usize = 200;
@@ -70,7 +70,7 @@ impl NewFile {
             Ok(_) if !overwrite => return Err(SinkError::Exists(path.to_owned())),
             Ok(found) if found.is_file() => {
                 refuse_used(path, |file| in_use::user(file, spec.format()))?;
-                above::refuse(spec)?;
+                dependent_images::refuse(spec)?;
             }
             Ok(_) => return Err(SinkError::NotADisk(path.to_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -88,7 +88,7 @@ impl NewFile {
                 .open(&temporary)
                 .map_err(failed("create"))?;
             // Another process's cleanup holds the lock, or has removed the file. Retry with another name.
-            let is_taken = matches!(byte_locks::lock(&file, &WORKED_ON, Beside::Alone), Ok(false));
+            let is_taken = matches!(byte_locks::lock(&file, &WORKED_ON, ByteLockMode::Alone), Ok(false));
             let is_gone = match rustix::fs::fstat(&file) {
                 Ok(stat) => stat.st_nlink == 0,
                 // NFS reports a removed file as stale.
@@ -211,8 +211,8 @@ fn changed_format(path: &Path, new: &File) -> Option<String> {
     if DiskFormat::named_by(path).is_some() {
         return None;
     }
-    let format = |file: &File| match Likeness::of_file(file) {
-        Ok(Some(Likeness::Image(format))) => format,
+    let format = |file: &File| match FormatHint::of_file(file) {
+        Ok(Some(FormatHint::Image(format))) => format,
         _ => DiskFormat::Raw,
     };
     let (old, new) = (format(&File::open(path).ok()?), format(new));
@@ -254,7 +254,7 @@ fn remove_abandoned(folder: &Path, prefix: &[u8]) {
             continue;
         };
         let is_abandoned = match ours {
-            Some(_) => matches!(byte_locks::lock(&file, &WORKED_ON, Beside::Alone), Ok(true)),
+            Some(_) => matches!(byte_locks::lock(&file, &WORKED_ON, ByteLockMode::Alone), Ok(true)),
             // An earlier version of the program made it, and may still work on it.
             None => rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok(),
         };

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::new_file::NewFile;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
-use super::{DiskSink, Extent, SinkError, SinkSpec, above, check_range, clone, look_for_users};
+use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
 use crate::blocking::blocking;
 use crate::source::{DiskFormat, in_use};
 
@@ -131,7 +131,7 @@ impl RawSink {
         if is_device {
             look_for_users(spec, &file, &warnings)?;
         } else {
-            above::refuse(spec)?;
+            dependent_images::refuse(spec)?;
         }
         Ok(Self::new(spec, Target::There(file), false, is_device, warnings))
     }

@@ -6,12 +6,12 @@ use rustix::fs::{Advice, SeekFrom};
 use rustix::io::ReadWriteFlags;
 use tresor_vocabulary::ids::random_bytes;
 
-use super::change_check::Watched;
+use super::change_check::WatchedFile;
 
 const CACHE_SAMPLES: u64 = 64;
 
 /// Samples whether most of the file is cached. Sampling makes the kernel load these pages, so each call uses other offsets.
-pub(super) fn is_cached(watched: &Watched) -> bool {
+pub(super) fn is_cached(watched: &WatchedFile) -> bool {
     let file = &watched.file;
     let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
     let (mut asked, mut cached) = (0, 0);

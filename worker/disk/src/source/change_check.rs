@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, Stat};
 
 use super::device_users::{self, Users};
-use super::{SourceError, Steadiness, in_use};
+use super::{ReadStability, SourceError, in_use};
 
 /// A snapshot of the metadata of a file or device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Look {
+struct StatSnapshot {
     device: u64,
     inode: u64,
     size: u64,
@@ -24,17 +24,17 @@ struct Look {
 
 /// An open file or device, with its metadata at the time of opening.
 #[derive(Debug)]
-pub struct Watched {
+pub struct WatchedFile {
     pub path: PathBuf,
     pub file: File,
     pub kind: FileType,
     pub size: u64,
-    first: Look,
+    first: StatSnapshot,
     /// How a writer was detected at opening, if there was one.
     live: Option<Cow<'static, str>>,
 }
 
-impl Watched {
+impl WatchedFile {
     /// Opens a file or block device for reading.
     pub fn open(path: &Path, allow_live: bool) -> Result<Self, SourceError> {
         let failed = |operation| move |source| SourceError::from_io(operation, path, source);
@@ -88,7 +88,7 @@ impl Watched {
     /// with coarse timestamps, the next write could get the same time.
     pub fn stamp(&self) -> Option<String> {
         const SETTLED_SECONDS: i64 = 3;
-        let Look {
+        let StatSnapshot {
             device,
             inode,
             size,
@@ -106,10 +106,10 @@ impl Watched {
     }
 
     /// Checks for writers, and for changes since the file was opened.
-    pub(crate) fn steadiness(&self) -> Result<Steadiness, SourceError> {
+    pub(crate) fn steadiness(&self) -> Result<ReadStability, SourceError> {
         let failed = |source| SourceError::from_io("look at", &self.path, source);
         let changed = |why: &str| {
-            Ok(Steadiness::Changed {
+            Ok(ReadStability::Changed {
                 why: format!("{}: {why}", self.path.display()),
             })
         };
@@ -136,7 +136,7 @@ impl Watched {
         }
         if self.kind == FileType::BlockDevice {
             // The times of a device node say nothing about the device.
-            return Ok(Steadiness::Steady);
+            return Ok(ReadStability::Steady);
         }
         // Another file may have that name now. The open file does not show that.
         match rustix::fs::stat(&self.path) {
@@ -149,24 +149,24 @@ impl Watched {
         if now.changed != self.first.changed {
             return changed("its status changed");
         }
-        Ok(Steadiness::Steady)
+        Ok(ReadStability::Steady)
     }
 }
 
-pub(super) fn all_steady<'a>(files: impl IntoIterator<Item = &'a Watched>) -> Result<Steadiness, SourceError> {
+pub(super) fn all_steady<'a>(files: impl IntoIterator<Item = &'a WatchedFile>) -> Result<ReadStability, SourceError> {
     for file in files {
         let steadiness = file.steadiness()?;
-        if steadiness != Steadiness::Steady {
+        if steadiness != ReadStability::Steady {
             return Ok(steadiness);
         }
     }
-    Ok(Steadiness::Steady)
+    Ok(ReadStability::Steady)
 }
 
 /// Describes a current writer of this file or device, if one is detected.
 ///
 /// Without access to other processes, this misses a VM that uses the device through another node. But its
-/// writes during the backup are noticed ([`Watched::steadiness`]), so the backup shows one state of the disk.
+/// writes during the backup are noticed ([`WatchedFile::steadiness`]), so the backup shows one state of the disk.
 fn writer(file: &File, kind: FileType) -> io::Result<Option<Cow<'static, str>>> {
     let locked = in_use::writer(file)?;
     if locked.is_some() || kind != FileType::BlockDevice {
@@ -185,8 +185,8 @@ fn size_of(file: &File, stat: &Stat) -> io::Result<u64> {
     }
 }
 
-fn look(stat: &Stat, size: u64) -> Look {
-    Look {
+fn look(stat: &Stat, size: u64) -> StatSnapshot {
+    StatSnapshot {
         device: stat.st_dev,
         inode: stat.st_ino,
         size,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::failure::Kind;
 
-use super::{DiskFormat, Likeness};
+use super::{DiskFormat, FormatHint};
 use crate::qemu::QemuError;
 
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +53,7 @@ pub enum SourceError {
     },
     /// No format was declared, and the file's first bytes do not look like a raw disk.
     #[error("{} would be stored as a raw disk, but begins like {likeness}", path.display())]
-    Undeclared { path: PathBuf, likeness: Likeness },
+    Undeclared { path: PathBuf, likeness: FormatHint },
     /// An in-place restore to this disk began, and did not finish.
     #[error("{} is unfinished: a restore of point {point} began to write it at {since}", path.display())]
     Unfinished {
@@ -146,11 +146,11 @@ impl SourceError {
             Self::InUse { .. } => Some("--allow-live"),
             Self::Reference { permissible: true, .. } => Some("--allow-backing"),
             Self::Undeclared { likeness, .. } => Some(match likeness {
-                Likeness::Image(DiskFormat::Qcow2) => "--source-format qcow2",
-                Likeness::Image(DiskFormat::Vhd | DiskFormat::VhdFixed) => "--source-format vhd",
-                Likeness::Image(DiskFormat::Vdi) => "--source-format vdi",
-                Likeness::Image(DiskFormat::Vhdx) => "--source-format vhdx",
-                Likeness::Image(DiskFormat::Vmdk) => "--source-format vmdk",
+                FormatHint::Image(DiskFormat::Qcow2) => "--source-format qcow2",
+                FormatHint::Image(DiskFormat::Vhd | DiskFormat::VhdFixed) => "--source-format vhd",
+                FormatHint::Image(DiskFormat::Vdi) => "--source-format vdi",
+                FormatHint::Image(DiskFormat::Vhdx) => "--source-format vhdx",
+                FormatHint::Image(DiskFormat::Vmdk) => "--source-format vmdk",
                 _ => "--source-format raw",
             }),
             _ => None,

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rustix::fs::SeekFrom;
 
-use super::header::{self, ExtentFile, HeaderError, first, read_up_to};
+use super::header::{self, ExtentFile, HeaderError, read_up_to, sector_offset};
 use super::{DiskFormat, hyperv};
 
 const SECTOR: usize = 512;
@@ -26,11 +26,11 @@ fn look(path: &Path, format: DiskFormat) -> Result<Vec<u8>, HeaderError> {
     let parts = header::examine(&file, size, format)?.parts;
     let place = match format {
         DiskFormat::Raw => Some(0),
-        DiskFormat::Qcow2 => first::qcow2(&read)?,
-        DiskFormat::Vdi => first::vdi(&read)?,
+        DiskFormat::Qcow2 => sector_offset::qcow2(&read)?,
+        DiskFormat::Vdi => sector_offset::vdi(&read)?,
         DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => return hyperv::first_sector(format, size, &read),
         DiskFormat::Vmdk => match parts.first() {
-            None => first::sparse_extent(&read)?,
+            None => sector_offset::sparse_extent(&read)?,
             Some(part) => return look_at_part(path, part),
         },
     };
@@ -47,7 +47,7 @@ fn look_at_part(image: &Path, part: &ExtentFile) -> Result<Vec<u8>, HeaderError>
     let read = reader(&file);
     let place = match &part.flat {
         Some(place) => Some(place.start),
-        None => first::sparse_extent(&read)?,
+        None => sector_offset::sparse_extent(&read)?,
     };
     place.map_or_else(|| Ok(Vec::new()), |place| read(place, SECTOR))
 }

@@ -48,7 +48,7 @@ const PACKED: [(usize, &[u8], &str); 10] = [
 
 /// What a file looks like by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Likeness {
+pub enum FormatHint {
     /// An image of a supported format.
     Image(DiskFormat),
     /// An image of an unsupported format, with the format's name.
@@ -59,7 +59,7 @@ pub enum Likeness {
     Text,
 }
 
-impl Likeness {
+impl FormatHint {
     /// Classifies the first bytes of a file. `None` if it may be a raw disk.
     pub fn of(head: &[u8]) -> Option<Self> {
         let has = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
@@ -108,7 +108,7 @@ impl Likeness {
     }
 }
 
-impl fmt::Display for Likeness {
+impl fmt::Display for FormatHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Image(format) => write!(f, "a {format} image"),
@@ -152,27 +152,27 @@ mod tests {
         ova.extend(b"ustar  ");
         let domain = "<domain type='kvm'>\n  <name>web</name>\n".repeat(40);
         for (head, likeness) in [
-            (&b"QFI\xfb\0\0\0\x03"[..], Some(Likeness::Image(DiskFormat::Qcow2))),
-            (b"QFI\xfb\0\0\0\x01", Some(Likeness::OtherImage("qcow"))),
-            (b"QED\0\0\0\x01\0", Some(Likeness::OtherImage("QED"))),
-            (b"WithoutFreeSpace\x02", Some(Likeness::OtherImage("Parallels"))),
-            (b"WithouFreSpacExt\x02", Some(Likeness::OtherImage("Parallels"))),
-            (b"vhdxfile", Some(Likeness::Image(DiskFormat::Vhdx))),
-            (b"conectix", Some(Likeness::Image(DiskFormat::Vhd))),
-            (b"KDMV\x01\0\0\0", Some(Likeness::Image(DiskFormat::Vmdk))),
+            (&b"QFI\xfb\0\0\0\x03"[..], Some(FormatHint::Image(DiskFormat::Qcow2))),
+            (b"QFI\xfb\0\0\0\x01", Some(FormatHint::OtherImage("qcow"))),
+            (b"QED\0\0\0\x01\0", Some(FormatHint::OtherImage("QED"))),
+            (b"WithoutFreeSpace\x02", Some(FormatHint::OtherImage("Parallels"))),
+            (b"WithouFreSpacExt\x02", Some(FormatHint::OtherImage("Parallels"))),
+            (b"vhdxfile", Some(FormatHint::Image(DiskFormat::Vhdx))),
+            (b"conectix", Some(FormatHint::Image(DiskFormat::Vhd))),
+            (b"KDMV\x01\0\0\0", Some(FormatHint::Image(DiskFormat::Vmdk))),
             (
                 b"# Disk DescriptorFile\nversion=1\n",
-                Some(Likeness::Image(DiskFormat::Vmdk)),
+                Some(FormatHint::Image(DiskFormat::Vmdk)),
             ),
-            (&vdi, Some(Likeness::Image(DiskFormat::Vdi))),
-            (&ova, Some(Likeness::Packed("a tar archive, as .ova files are"))),
-            (b"\x1f\x8b\x08\0", Some(Likeness::Packed("a gzip file"))),
-            (domain.as_bytes(), Some(Likeness::Text)),
+            (&vdi, Some(FormatHint::Image(DiskFormat::Vdi))),
+            (&ova, Some(FormatHint::Packed("a tar archive, as .ova files are"))),
+            (b"\x1f\x8b\x08\0", Some(FormatHint::Packed("a gzip file"))),
+            (domain.as_bytes(), Some(FormatHint::Text)),
             (
                 b".encoding = \"UTF-8\"\r\nconfig.version = \"8\"\r\n",
-                Some(Likeness::Text),
+                Some(FormatHint::Text),
             ),
-            (b"\xff\xfe<\0?\0", Some(Likeness::Text)),
+            (b"\xff\xfe<\0?\0", Some(FormatHint::Text)),
             // A boot sector, an empty disk, a disk with a word at its start, nothing.
             (b"\xeb\x63\x90\x10\x8e\xd0", None),
             (&[0; 4096], None),
@@ -180,17 +180,17 @@ mod tests {
             (b"\n\n\n\n", None),
             (b"", None),
         ] {
-            assert_eq!(Likeness::of(head), likeness, "{:?}", &head[..head.len().min(40)]);
+            assert_eq!(FormatHint::of(head), likeness, "{:?}", &head[..head.len().min(40)]);
         }
     }
 
     #[test]
     fn every_likeness_comes_with_a_way_to_store_the_file_as_it_is() {
-        let formats = DiskFormat::ALL.map(Likeness::Image);
+        let formats = DiskFormat::ALL.map(FormatHint::Image);
         let others = [
-            Likeness::OtherImage("QED"),
-            Likeness::Packed("a gzip file"),
-            Likeness::Text,
+            FormatHint::OtherImage("QED"),
+            FormatHint::Packed("a gzip file"),
+            FormatHint::Text,
         ];
         for likeness in formats.into_iter().chain(others) {
             assert!(likeness.advice().contains("--source-format raw"), "{likeness}");

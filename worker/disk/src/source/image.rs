@@ -11,10 +11,10 @@ use bytes::BytesMut;
 use rustix::fs::{FileType, Mode, OFlags};
 
 use super::cached::is_cached;
-use super::change_check::{Watched, all_steady};
+use super::change_check::{WatchedFile, all_steady};
 use super::header::{self, Backing, HeaderError};
 use super::raw::check_size;
-use super::{DiskFormat, DiskSource, Extent, SourceDescription, SourceError, SourceSpec, Steadiness, check_range};
+use super::{DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceSpec, check_range};
 use crate::blocking::blocking;
 use crate::nbd::NbdError;
 use crate::qemu::{Access, Node, QemuExport};
@@ -25,7 +25,7 @@ pub(super) const CHAIN_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct ImageSource {
     export: QemuExport,
-    files: std::sync::Arc<Vec<Watched>>,
+    files: std::sync::Arc<Vec<WatchedFile>>,
     size: u64,
     description: SourceDescription,
 }
@@ -34,7 +34,7 @@ pub(super) struct ImageSource {
 #[derive(Debug)]
 pub struct Chain {
     pub node: Node,
-    pub files: Vec<Watched>,
+    pub files: Vec<WatchedFile>,
 }
 
 impl Chain {
@@ -107,7 +107,7 @@ impl DiskSource for ImageSource {
         }
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         let files = std::sync::Arc::clone(&self.files);
         blocking(move || all_steady(files.iter())).await
     }
@@ -115,9 +115,9 @@ impl DiskSource for ImageSource {
 
 /// Opens all files of an image and validates their references.
 pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing: bool) -> Result<Chain, SourceError> {
-    let (top, rules) = Rules::of(path, allow_backing)?;
+    let (top, rules) = ReferencePolicy::of(path, allow_backing)?;
 
-    let mut files: Vec<Watched> = Vec::new();
+    let mut files: Vec<WatchedFile> = Vec::new();
     let mut seen = HashSet::new();
     let mut layers: Vec<Node> = Vec::new();
     let mut next = Some((top, format, String::new()));
@@ -131,7 +131,7 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
         if layers.len() == CHAIN_MAX {
             return Err(refused("there are too many images below one another"));
         }
-        let file = Watched::open(&path, allow_live)?;
+        let file = WatchedFile::open(&path, allow_live)?;
         if !seen.insert(file.identity()) {
             return Err(refused("the images refer to each other in a circle"));
         }
@@ -149,7 +149,7 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
         files.push(file);
         for part in &facts.parts {
             let named = rules.resolve(&path, &part.name)?;
-            let file = Watched::open(&named, allow_live)?;
+            let file = WatchedFile::open(&named, allow_live)?;
             header::check_extent(&file.file, file.size, part).map_err(|error| named_error(&named, format, error))?;
             files.push(file);
         }
@@ -225,13 +225,13 @@ fn backing_format(path: &Path, backing: &Backing) -> Result<DiskFormat, SourceEr
 }
 
 /// Which files an image may refer to.
-pub(super) struct Rules {
+pub(super) struct ReferencePolicy {
     /// Canonical directory of the top image.
     folder: PathBuf,
     allow_backing: bool,
 }
 
-impl Rules {
+impl ReferencePolicy {
     /// Returns the absolute form of `path`, and the rules for that image.
     pub(super) fn of(path: &Path, allow_backing: bool) -> Result<(PathBuf, Self), SourceError> {
         let failed = |source| SourceError::from_io("open", path, source);
@@ -271,7 +271,7 @@ impl Rules {
 }
 
 /// Whether to use direct I/O. A mostly cached image reads faster from the page cache and evicts little. Any other would evict guests' data.
-fn reads_past_cache(files: &[Watched]) -> bool {
+fn reads_past_cache(files: &[WatchedFile]) -> bool {
     let direct = files.iter().all(|file| {
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
         rustix::fs::open(&file.path, flags, Mode::empty()).is_ok()

@@ -13,7 +13,7 @@ use std::path::Path;
 use rustix::fs::{FileType, OFlags};
 
 use super::DiskFormat;
-use crate::byte_locks::{self, Beside};
+use crate::byte_locks::{self, ByteLockMode};
 
 /// The bytes whose locks mean that the disk may change or must not be read, and the meaning of each.
 const LOCKS: [(i64, &str); 3] = [
@@ -54,7 +54,7 @@ pub fn mark(file: &File, format: DiskFormat) -> io::Result<Option<&'static str>>
     // Lock first and check afterwards, as QEMU does. If two processes race, at least one sees the other.
     for bytes in &OURS {
         // A failure to lock does not stop the restore.
-        let _ = byte_locks::lock(file, bytes, Beside::Shared);
+        let _ = byte_locks::lock(file, bytes, ByteLockMode::Shared);
     }
     user(file, format)
 }

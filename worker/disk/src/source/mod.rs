@@ -3,9 +3,9 @@
 //! Start with [`DiskSource`], then `format` (how the format is chosen) and `format_hint` (when the user must name it). Then read `raw`,
 //! `hyperv` and `image`.
 
-mod above;
 mod cached;
 mod change_check;
+mod dependent_images;
 pub(crate) mod device_users;
 mod error;
 mod first_sector;
@@ -26,12 +26,12 @@ use async_trait::async_trait;
 use bytes::{Buf, BytesMut};
 
 pub use crate::extent::Extent;
-pub(crate) use above::{Above, image_above};
+pub(crate) use dependent_images::{DependentImage, image_above};
 pub use error::SourceError;
 pub use error::io_kind;
 pub(crate) use first_sector::first_sector;
 pub use format::{DiskFormat, UnknownFormat, other_by_name};
-pub use format_hint::Likeness;
+pub use format_hint::FormatHint;
 pub use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
 pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
@@ -39,7 +39,7 @@ pub use image::{Chain, examine};
 
 /// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Below {
+pub enum BackingState {
     /// The backing file, as the header names it.
     Named(String),
     /// No backing file. The image is complete and durable.
@@ -51,14 +51,14 @@ pub enum Below {
 /// Reads the backing state of a qcow2 image.
 ///
 /// ◆ Only the file is read. State in the memory of a running QEMU does not count, because it would be lost with the process.
-pub fn look_below(image: &Path) -> Result<Below, SourceError> {
+pub fn look_below(image: &Path) -> Result<BackingState, SourceError> {
     let (file, size, facts) = examined(image)?;
     if let Some(backing) = &facts.backing {
-        return Ok(Below::Named(backing.name.clone()));
+        return Ok(BackingState::Named(backing.name.clone()));
     }
     Ok(match has_filled(image, &file, size, &facts)? {
-        true => Below::Nothing,
-        false => Below::Torn,
+        true => BackingState::Nothing,
+        false => BackingState::Torn,
     })
 }
 
@@ -68,7 +68,7 @@ pub fn is_filled(image: &Path) -> Result<bool, SourceError> {
     has_filled(image, &file, size, &facts)
 }
 
-fn examined(image: &Path) -> Result<(File, u64, header::Facts), SourceError> {
+fn examined(image: &Path) -> Result<(File, u64, header::HeaderInfo), SourceError> {
     let failed = |source| SourceError::from_io("read", image, source);
     let file = File::open(image).map_err(failed)?;
     let size = file.metadata().map_err(failed)?.len();
@@ -77,7 +77,7 @@ fn examined(image: &Path) -> Result<(File, u64, header::Facts), SourceError> {
     Ok((file, size, facts))
 }
 
-fn has_filled(image: &Path, file: &File, size: u64, facts: &header::Facts) -> Result<bool, SourceError> {
+fn has_filled(image: &Path, file: &File, size: u64, facts: &header::HeaderInfo) -> Result<bool, SourceError> {
     let is_filled = header::has_filled(file, size, facts);
     let is_filled = is_filled.map_err(|error| image::named_error(image, DiskFormat::Qcow2, error))?;
     if is_filled {
@@ -110,7 +110,7 @@ pub struct SourceDescription {
     pub format: DiskFormat,
     pub path: PathBuf,
     /// The format that the content suggests, for a file that is read as raw only because no format was given.
-    pub looks_like: Option<Likeness>,
+    pub looks_like: Option<FormatHint>,
 }
 
 /// Which disk to read, and what is permitted.
@@ -141,7 +141,7 @@ impl SourceSpec {
 }
 
 impl SourceDescription {
-    fn of(spec: &SourceSpec, is_device: bool, looks_like: Option<Likeness>) -> Self {
+    fn of(spec: &SourceSpec, is_device: bool, looks_like: Option<FormatHint>) -> Self {
         Self {
             kind: if is_device {
                 SourceKind::BlockDevice
@@ -157,7 +157,7 @@ impl SourceDescription {
 
 /// Whether the reads saw one consistent state of the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Steadiness {
+pub enum ReadStability {
     /// No write was detected during the read.
     Steady,
     /// The disk was or may have been written to, so the data may be inconsistent.
@@ -202,7 +202,7 @@ pub trait DiskSource: Send + Sync + 'static {
     }
 
     /// Reports, after the last read, whether the disk changed during the reads.
-    async fn finish(&self) -> Result<Steadiness, SourceError>;
+    async fn finish(&self) -> Result<ReadStability, SourceError>;
 }
 
 /// Allocates a page-aligned buffer of `length` zeros for [`DiskSource::read`].
@@ -220,11 +220,11 @@ pub fn buffer(length: usize) -> BytesMut {
 const PAGE: usize = 4096;
 
 /// The blocking counterpart of [`DiskSource`], for disks that are read without QEMU.
-trait Direct: Send + Sync + 'static {
+trait BlockingDisk: Send + Sync + 'static {
     fn size(&self) -> u64;
     fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError>;
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError>;
-    fn steadiness(&self) -> Result<Steadiness, SourceError>;
+    fn steadiness(&self) -> Result<ReadStability, SourceError>;
 
     fn sector_size(&self) -> Option<u32> {
         None
@@ -239,13 +239,13 @@ trait Direct: Send + Sync + 'static {
     }
 }
 
-struct DirectSource<D> {
+struct BlockingDiskSource<D> {
     disk: Arc<D>,
     description: SourceDescription,
 }
 
 #[async_trait]
-impl<D: Direct> DiskSource for DirectSource<D> {
+impl<D: BlockingDisk> DiskSource for BlockingDiskSource<D> {
     fn size(&self) -> u64 {
         self.disk.size()
     }
@@ -277,7 +277,7 @@ impl<D: Direct> DiskSource for DirectSource<D> {
         check_range(offset, buffer.len() as u64, self.size()).is_ok() && self.disk.read_cached(offset, buffer)
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         let disk = Arc::clone(&self.disk);
         blocking(move || disk.steadiness()).await
     }

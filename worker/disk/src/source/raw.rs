@@ -17,10 +17,10 @@ use rustix::io::{Errno, ReadWriteFlags};
 use tresor_storage::bounds::DISK_SIZE_MAX;
 
 use super::cached::is_cached;
-use super::change_check::Watched;
+use super::change_check::WatchedFile;
 use super::{
-    Direct, DirectSource, DiskFormat, DiskSource, Extent, Likeness, SourceDescription, SourceError, SourceSpec,
-    Steadiness,
+    BlockingDisk, BlockingDiskSource, DiskFormat, DiskSource, Extent, FormatHint, ReadStability, SourceDescription,
+    SourceError, SourceSpec,
 };
 
 /// Bytes per non-blocking cache read. Such a read may start I/O for missing pages, so a larger piece would make the next one look cached.
@@ -32,7 +32,7 @@ const BLOCK: u64 = 4096;
 /// A file or device that is read without polluting the page cache. It may contain an image.
 #[derive(Debug)]
 pub(super) struct RawFile {
-    pub(super) watched: Watched,
+    pub(super) watched: WatchedFile,
     /// Most of it was in the page cache when it was opened, and no read from the cache has failed since.
     is_cached: AtomicBool,
     /// The same file, opened with `O_DIRECT`.
@@ -46,23 +46,23 @@ pub(super) struct RawFile {
 }
 
 pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
-    let watched = Watched::open(&spec.path, spec.allow_live)?;
+    let watched = WatchedFile::open(&spec.path, spec.allow_live)?;
     check_size(&spec.path, watched.size)?;
     let is_device = watched.kind == FileType::BlockDevice;
     // Devices contain only guest disks, and an explicit format needs no probe.
     let looks_like = if is_device || spec.format.is_some() {
         None
     } else {
-        Likeness::of_file(&watched.file).map_err(|source| SourceError::from_io("read", &spec.path, source))?
+        FormatHint::of_file(&watched.file).map_err(|source| SourceError::from_io("read", &spec.path, source))?
     };
-    Ok(Arc::new(DirectSource {
+    Ok(Arc::new(BlockingDiskSource {
         disk: Arc::new(RawFile::new(watched)),
         description: SourceDescription::of(spec, is_device, looks_like),
     }))
 }
 
 /// Probes the content of a disk that would be read as raw by default.
-pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<Likeness>> {
+pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<FormatHint>> {
     if spec.format.is_some() || spec.format() != DiskFormat::Raw {
         return Ok(None);
     }
@@ -71,7 +71,7 @@ pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<Likeness>> {
     if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile {
         return Ok(None);
     }
-    Likeness::of_file(&File::open(&spec.path)?)
+    FormatHint::of_file(&File::open(&spec.path)?)
 }
 
 /// Refuses empty disks, and disks too large for a recipe.
@@ -90,7 +90,7 @@ pub(super) fn check_size(path: &Path, size: u64) -> Result<(), SourceError> {
 }
 
 impl RawFile {
-    pub(super) fn new(watched: Watched) -> Self {
+    pub(super) fn new(watched: WatchedFile) -> Self {
         // This is only advice. Without it, reads push other data out of the cache.
         let _ = rustix::fs::fadvise(&watched.file, 0, None, Advice::Random);
         let is_cached = is_cached(&watched);
@@ -137,12 +137,12 @@ fn open_past_cache(file: &File) -> io::Result<File> {
     File::options().read(true).custom_flags(flags.bits() as i32).open(path)
 }
 
-impl Direct for RawFile {
+impl BlockingDisk for RawFile {
     fn size(&self) -> u64 {
         self.watched.size
     }
 
-    fn steadiness(&self) -> Result<Steadiness, SourceError> {
+    fn steadiness(&self) -> Result<ReadStability, SourceError> {
         self.watched.steadiness()
     }
 
@@ -364,7 +364,7 @@ mod tests {
             let file = File::open(&path).unwrap();
             file.sync_all().unwrap();
             rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-            (Watched::open(&path, false).unwrap(), file, path)
+            (WatchedFile::open(&path, false).unwrap(), file, path)
         };
         // A look for what is cached brings in some of it, so this one is at another file.
         let (other, file, _) = written("other.raw");

@@ -34,13 +34,13 @@ const LEFT_OUT: &str = "left-out.txt";
 const FILE_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
-pub struct Attached {
+pub struct VmAttachments {
     pub files: Vec<(String, Bytes)>,
     /// One warning for each missing file. The point is still valid.
     pub lacks: Vec<String>,
 }
 
-impl Attached {
+impl VmAttachments {
     /// Collects the files. `running` is the definition that `domain` was parsed from.
     pub(super) async fn read(
         config: &MachineConfig,

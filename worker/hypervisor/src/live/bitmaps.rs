@@ -17,7 +17,7 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::DomainDisk;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::nodes::Nodes;
-use super::{MachineConfig, source, traces};
+use super::{MachineConfig, bitmap_cleanup, source};
 use crate::blocking::blocking;
 use crate::extent::Extent;
 
@@ -82,7 +82,7 @@ pub(super) async fn add(
     // On shared storage the hook cannot remove the broken bitmap that a crash leaves.
     let image = PathBuf::from(disk.image.clone().unwrap_or_default());
     let is_hooked = config.hypervisor.qmp().is_none()
-        && blocking(move || Path::new(HOOK_HAS_RUN).exists() && traces::is_local(&image)).await;
+        && blocking(move || Path::new(HOOK_HAS_RUN).exists() && bitmap_cleanup::is_local(&image)).await;
     // Images in qcow2 version 2 refuse a persistent bitmap.
     let tries: &[bool] = match config.host.bitmaps.are_persistent(disk, is_hooked) {
         true => &[true, false],

@@ -8,8 +8,8 @@ use tresor_vocabulary::consistency::Consistency;
 
 /// The outcome of quiescing a guest for a backup. Each error is a phrase such as `the guest agent does not answer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    pub how: How,
+pub struct QuiesceOutcome {
+    pub how: QuiesceMethod,
     /// The guest was released before the backup had begun, because that took too long.
     pub is_early: bool,
     /// The result of the hooks; `None` if the item has none.
@@ -18,7 +18,7 @@ pub struct Held {
 
 /// How a guest was quiesced while its backup began.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum How {
+pub enum QuiesceMethod {
     /// A file system freeze was requested.
     Frozen {
         /// Number of file systems frozen.
@@ -33,21 +33,25 @@ pub enum How {
 }
 
 /// The point's consistency level, and why it is not higher. The reason is empty only at the highest level.
-pub fn claim(held: &Held) -> (Consistency, String) {
+pub fn claim(held: &QuiesceOutcome) -> (Consistency, String) {
     let crash = |why: String| (Consistency::Crash, why);
     let frozen = match &held.how {
-        How::Free => return crash(String::from("the item asks for no freeze")),
-        How::Suspended => {
+        QuiesceMethod::Free => return crash(String::from("the item asks for no freeze")),
+        QuiesceMethod::Suspended => {
             return crash(String::from(
                 "the VM was paused, so its file systems could not be frozen",
             ));
         }
-        How::Frozen { freeze: Err(why), .. } => return crash(format!("the file systems were not frozen: {why}")),
-        How::Frozen { freeze: Ok(0), .. } => return crash(String::from("the guest agent froze no file system")),
-        How::Frozen { thaw: Err(why), .. } => {
+        QuiesceMethod::Frozen { freeze: Err(why), .. } => {
+            return crash(format!("the file systems were not frozen: {why}"));
+        }
+        QuiesceMethod::Frozen { freeze: Ok(0), .. } => {
+            return crash(String::from("the guest agent froze no file system"));
+        }
+        QuiesceMethod::Frozen { thaw: Err(why), .. } => {
             return crash(format!("the file systems were not thawed in order: {why}"));
         }
-        How::Frozen {
+        QuiesceMethod::Frozen {
             freeze: Ok(frozen),
             thaw: Ok(thawed),
         } if thawed < frozen => {
@@ -55,7 +59,7 @@ pub fn claim(held: &Held) -> (Consistency, String) {
                 "{frozen} file systems were frozen, but only {thawed} still were when the backup had begun"
             ));
         }
-        How::Frozen { freeze: Ok(frozen), .. } => frozen,
+        QuiesceMethod::Frozen { freeze: Ok(frozen), .. } => frozen,
     };
     if held.is_early {
         return crash(String::from(
@@ -76,12 +80,12 @@ pub fn claim(held: &Held) -> (Consistency, String) {
 pub const HOLDS: [&str; 5] = ["held", "early", "failed", "stuck", "free"];
 
 /// The outcome of quiescing, as a metric label.
-pub fn outcome(held: &Held) -> &'static str {
+pub fn outcome(held: &QuiesceOutcome) -> &'static str {
     let [whole, early, failed, stuck, free] = HOLDS;
     match &held.how {
-        How::Free => free,
-        How::Frozen { thaw: Err(_), .. } => stuck,
-        How::Frozen {
+        QuiesceMethod::Free => free,
+        QuiesceMethod::Frozen { thaw: Err(_), .. } => stuck,
+        QuiesceMethod::Frozen {
             freeze: Err(_) | Ok(0), ..
         } => failed,
         _ if stood_still(held) => whole,
@@ -90,11 +94,11 @@ pub fn outcome(held: &Held) -> &'static str {
 }
 
 /// Whether the guest wrote nothing from before its backup began until its release. Only then does its point match the rest of its consistency group.
-pub fn stood_still(held: &Held) -> bool {
+pub fn stood_still(held: &QuiesceOutcome) -> bool {
     let is_still = match &held.how {
-        How::Suspended => true,
-        How::Free => false,
-        How::Frozen { freeze, thaw } => {
+        QuiesceMethod::Suspended => true,
+        QuiesceMethod::Free => false,
+        QuiesceMethod::Frozen { freeze, thaw } => {
             matches!((freeze, thaw), (Ok(frozen), Ok(thawed)) if *frozen > 0 && thawed >= frozen)
         }
     };
@@ -105,9 +109,9 @@ pub fn stood_still(held: &Held) -> bool {
 mod tests {
     use super::*;
 
-    fn frozen(freeze: Result<u32, &str>, thaw: Result<u32, &str>) -> Held {
-        Held {
-            how: How::Frozen {
+    fn frozen(freeze: Result<u32, &str>, thaw: Result<u32, &str>) -> QuiesceOutcome {
+        QuiesceOutcome {
+            how: QuiesceMethod::Frozen {
                 freeze: freeze.map_err(str::to_owned),
                 thaw: thaw.map_err(str::to_owned),
             },
@@ -119,7 +123,7 @@ mod tests {
     #[test]
     fn only_a_freeze_that_counted_and_a_thaw_in_time_make_a_point_filesystem_consistent() {
         assert_eq!(claim(&frozen(Ok(2), Ok(2))).0, Consistency::Filesystem);
-        let early = Held {
+        let early = QuiesceOutcome {
             is_early: true,
             ..frozen(Ok(2), Ok(2))
         };
@@ -138,8 +142,8 @@ mod tests {
 
     #[test]
     fn a_paused_machine_needs_no_agent_and_claims_no_more_than_a_power_cut() {
-        for how in [How::Suspended, How::Free] {
-            let held = Held {
+        for how in [QuiesceMethod::Suspended, QuiesceMethod::Free] {
+            let held = QuiesceOutcome {
                 how,
                 is_early: false,
                 hooks: Some(Ok(())),
@@ -152,18 +156,23 @@ mod tests {
 
     #[test]
     fn only_a_guest_that_was_held_all_the_time_shares_the_moment_of_others() {
-        let free = |how| Held {
+        let free = |how| QuiesceOutcome {
             how,
             is_early: false,
             hooks: None,
         };
-        assert!(stood_still(&frozen(Ok(2), Ok(2))) && stood_still(&free(How::Suspended)));
-        let early = Held {
+        assert!(stood_still(&frozen(Ok(2), Ok(2))) && stood_still(&free(QuiesceMethod::Suspended)));
+        let early = QuiesceOutcome {
             is_early: true,
             ..frozen(Ok(2), Ok(2))
         };
         let thawed_itself = frozen(Ok(2), Ok(0));
-        for loose in [early, thawed_itself, frozen(Err("no"), Ok(0)), free(How::Free)] {
+        for loose in [
+            early,
+            thawed_itself,
+            frozen(Err("no"), Ok(0)),
+            free(QuiesceMethod::Free),
+        ] {
             assert!(!stood_still(&loose), "{loose:?}");
         }
     }
@@ -182,7 +191,7 @@ mod tests {
 
     #[test]
     fn applications_were_quiet_only_if_hook_and_freeze_succeeded() {
-        let with = |hook: Result<(), &str>, held: Held| Held {
+        let with = |hook: Result<(), &str>, held: QuiesceOutcome| QuiesceOutcome {
             hooks: Some(hook.map_err(str::to_owned)),
             ..held
         };

@@ -14,10 +14,10 @@ use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use super::definition::{Wishes, as_it_ran, renew};
+use super::definition::{RestoredVmSpec, as_it_ran, renew};
 use super::domain::{Domain, DomainError};
-use super::hypervisor::{Hypervisor, HypervisorError, State};
-use super::instant_restore::Moving;
+use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
+use super::instant_restore::InstantRestore;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
 use crate::backup::attachments;
@@ -27,7 +27,7 @@ use crate::port::machine::MachineTarget;
 use crate::sink::SinkError;
 
 /// A VM restore that has passed its checks, so its disks can be written.
-pub struct Anew {
+pub struct VmRestore {
     config: MachineConfig,
     target: MachineTarget,
     machine: MachineId,
@@ -91,7 +91,7 @@ pub async fn look(
             .any(|file| file.name == name)
             .then_some(Path::new(""))
     };
-    let wishes = Wishes {
+    let wishes = RestoredVmSpec {
         name: &target.name,
         machine,
         same_identity: target.same_identity,
@@ -110,7 +110,7 @@ pub async fn look(
     Ok(notes)
 }
 
-impl Anew {
+impl VmRestore {
     /// Reads the VM's files from the point and checks for conflicts before any disk is written. `fresh` is the UUID for a new identity.
     pub async fn new(
         config: MachineConfig,
@@ -194,13 +194,13 @@ impl Anew {
     pub async fn define(
         mut self,
         disks: BTreeMap<String, (PathBuf, &'static str)>,
-        now: Option<&Moving>,
+        now: Option<&InstantRestore>,
     ) -> Result<Vec<String>, LiveError> {
         // ◆ Check again: the old VM may have been started or saved while its disks were written.
         check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
         let (mut definition, notes) = renew(
             &self.before,
-            &Wishes {
+            &RestoredVmSpec {
                 name: &self.target.name,
                 machine: self.machine,
                 same_identity: self.target.same_identity,
@@ -255,7 +255,7 @@ async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, repl
             continue;
         }
         let is_itself = known.name == name && other == machine;
-        if !(is_itself && replaces && hypervisor.state(other).await? == State::Off) {
+        if !(is_itself && replaces && hypervisor.state(other).await? == VmRunState::Off) {
             return Err(LiveError::Taken(known.name));
         }
         // ◆ It would resume on the restored disks, or on its old ones until its next power cycle.

@@ -12,7 +12,7 @@ use super::xml::{Element, Node};
 
 /// The requested properties of the new VM.
 #[derive(Debug, Clone)]
-pub struct Wishes<'a> {
+pub struct RestoredVmSpec<'a> {
     pub name: &'a str,
     pub machine: MachineId,
     /// The VM replaces the old one, so it keeps what only one VM can have, such as MAC addresses and host devices.
@@ -137,7 +137,7 @@ fn of_host(device: &Element) -> Option<String> {
 }
 
 /// Returns the new definition, and warnings for the operator.
-pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
+pub fn renew(before: &Element, wishes: &RestoredVmSpec<'_>) -> (Element, Vec<String>) {
     let mut domain = before.clone();
     let mut notes = Vec::new();
     let uuid = wishes.machine.to_string();
@@ -223,7 +223,7 @@ fn say(of: &mut Element, name: &str, text: &str) {
 }
 
 /// Adapts a device to the new VM. Returns `false` if the device must be dropped.
-fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> bool {
+fn keeps(device: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<String>) -> bool {
     match device.name.as_str() {
         "emulator" => return (wishes.exists)(&device.text()),
         "disk" => return keeps_disk(device, wishes, notes),
@@ -312,7 +312,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
     true
 }
 
-fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> bool {
+fn keeps_disk(disk: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<String>) -> bool {
     let target = target(disk).to_owned();
     let had_medium = disk.child("source").is_some_and(|source| {
         source.attribute("name").is_some() || source.attribute("volume").is_some() || of_host(source).is_some()
@@ -356,7 +356,7 @@ fn network(card: &Element) -> Option<(&'static str, String)> {
         .find_map(|kind| Some((kind, source.attribute(kind)?.to_owned())))
 }
 
-fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) {
+fn change_card(card: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<String>) {
     if !wishes.same_identity {
         if card.child("portForward").is_some() {
             notes.push(String::from(
@@ -413,9 +413,9 @@ mod tests {
 
     const NEW: MachineId = MachineId([0x11; 16]);
 
-    fn wishes(networks: &BTreeMap<String, String>) -> Wishes<'_> {
+    fn wishes(networks: &BTreeMap<String, String>) -> RestoredVmSpec<'_> {
         let image = |name: &str| (name.to_owned(), (PathBuf::from(format!("/new/{name}.qcow2")), "qcow2"));
-        Wishes {
+        RestoredVmSpec {
             name: "web-2",
             machine: NEW,
             same_identity: false,
@@ -484,7 +484,7 @@ mod tests {
             "<interface type='ethernet'><model type='e1000'/><link state='down'/></interface>"
         );
         assert!(notes.len() == 1 && notes[0].ends_with("in network br9"), "{notes:?}");
-        let same = Wishes {
+        let same = RestoredVmSpec {
             same_identity: true,
             ..wishes(&networks)
         };
@@ -509,7 +509,7 @@ mod tests {
 <tpm><backend type='passthrough'><device path='/dev/tpm0'/></backend></tpm><future><source socket='/run/future'/></future>",
         );
         let networks = BTreeMap::new();
-        let wishes = Wishes {
+        let wishes = RestoredVmSpec {
             exists: |_| false,
             ..wishes(&networks)
         };
@@ -537,7 +537,7 @@ mod tests {
             assert!(text.contains(kept), "no {kept} in {text}");
         }
         assert_eq!(notes.len(), 8, "{notes:?}");
-        let same = Wishes {
+        let same = RestoredVmSpec {
             same_identity: true,
             ..wishes
         };
@@ -555,7 +555,7 @@ mod tests {
         for same_identity in [false, true] {
             let (new, notes) = renew(
                 &old,
-                &Wishes {
+                &RestoredVmSpec {
                     same_identity,
                     ..wishes(&networks)
                 },
@@ -578,7 +578,7 @@ mod tests {
         );
         let old = old.holding(Element::new("os").holding(Element::new("kernel").saying("/boot/k")));
         let networks = BTreeMap::new();
-        let wishes = Wishes {
+        let wishes = RestoredVmSpec {
             exists: |_| false,
             tpm_file: Some(Path::new("/new/tpm.state")),
             ..wishes(&networks)
@@ -649,7 +649,7 @@ mod tests {
         let old = devices("<audio id='2' type='alsa'><output dev='hw:0'/></audio>")
             .holding(Element::new("os").holding(loader));
         let networks = BTreeMap::new();
-        let own = Wishes {
+        let own = RestoredVmSpec {
             firmware: Some(Path::new("/new/firmware")),
             ..wishes(&networks)
         };
@@ -667,7 +667,7 @@ mod tests {
 <os><nvram type='file' template='/t'><source file='/old/nvram'/></nvram></os>
 <sysinfo type='smbios'><system><entry name='serial'>7</entry><entry name='uuid'>u</entry></system></sysinfo></domain>";
         let networks = BTreeMap::new();
-        let wishes = Wishes {
+        let wishes = RestoredVmSpec {
             variables: None,
             ..wishes(&networks)
         };

@@ -8,13 +8,13 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
+use super::bitmap_cleanup::{self, BitmapSelector, Cleanup};
 use super::domain::Domain;
-use super::hypervisor::{Hypervisor, HypervisorError, State};
+use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::plan::left_out;
-use super::traces::{self, Cleanup, Which};
 use super::xml::Element;
 use super::{Bitmaps, bitmaps, janitor, name};
-use crate::port::machine::SeenMachine;
+use crate::port::machine::DiscoveredVm;
 use crate::port::{CallError, Coordinator, Life};
 
 /// Minimum pause between scans.
@@ -23,7 +23,7 @@ const EVERY: Duration = Duration::from_secs(30);
 const REST: u32 = 20;
 
 /// Cached names of the bitmaps in a running VM's images, with its domain id. In an untainted VM they change only with the next start.
-type InImages = Option<(Option<u32>, Vec<String>)>;
+type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
 
 /// Reports for one incarnation of the worker, until that incarnation is fenced.
 pub async fn report(
@@ -39,13 +39,14 @@ pub async fn report(
         match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
             Ok(()) => {
                 count(known.values().map(|seen| word(&seen.state)).collect());
-                let machines: Vec<SeenMachine> = known.values().cloned().collect();
+                let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
                 match coordinator.report_machines(life, &machines).await {
                     Ok(useless) => {
                         for (machine, item) in useless {
                             in_images.remove(&machine);
-                            if known.get(&machine).is_some_and(|seen| seen.state != State::Off) {
-                                traces::tidy(hypervisor, bitmaps, machine, Which::OfItem(item, None)).await;
+                            if known.get(&machine).is_some_and(|seen| seen.state != VmRunState::Off) {
+                                bitmap_cleanup::tidy(hypervisor, bitmaps, machine, BitmapSelector::OfItem(item, None))
+                                    .await;
                             } else {
                                 // The service is not allowed to write to images. Their bitmaps are removed when the VM runs again.
                                 let _ = Cleanup::default().checkpoints(hypervisor, machine).await;
@@ -64,11 +65,11 @@ pub async fn report(
     }
 }
 
-fn word(state: &State) -> &'static str {
+fn word(state: &VmRunState) -> &'static str {
     match state {
-        State::Off => "off",
-        State::Paused(_) => "paused",
-        State::Running | State::Other(_) => "running",
+        VmRunState::Off => "off",
+        VmRunState::Paused(_) => "paused",
+        VmRunState::Running | VmRunState::Other(_) => "running",
     }
 }
 
@@ -76,8 +77,8 @@ fn word(state: &State) -> &'static str {
 async fn look(
     hypervisor: &dyn Hypervisor,
     bitmaps: Bitmaps,
-    known: &mut BTreeMap<MachineId, SeenMachine>,
-    in_images: &mut BTreeMap<MachineId, InImages>,
+    known: &mut BTreeMap<MachineId, DiscoveredVm>,
+    in_images: &mut BTreeMap<MachineId, ImageBitmapCache>,
 ) -> Result<(), HypervisorError> {
     let machines = hypervisor.machines().await?;
     known.retain(|machine, _| machines.contains(machine));
@@ -85,7 +86,7 @@ async fn look(
     for machine in machines {
         match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
             Ok(seen) => {
-                if seen.state != State::Off {
+                if seen.state != VmRunState::Off {
                     janitor::sweep(hypervisor, machine).await;
                 }
                 known.insert(machine, seen);
@@ -103,8 +104,8 @@ pub(super) async fn see(
     hypervisor: &dyn Hypervisor,
     bitmaps: Bitmaps,
     machine: MachineId,
-    in_images: &mut InImages,
-) -> Result<SeenMachine, HypervisorError> {
+    in_images: &mut ImageBitmapCache,
+) -> Result<DiscoveredVm, HypervisorError> {
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
         doing: "read the VM's definition",
@@ -115,7 +116,7 @@ pub(super) async fn see(
     let sizes = hypervisor.sizes(machine).await.unwrap_or_default();
     let disks = || domain.disks.iter().filter(|disk| left_out(disk).is_none());
     let mut marks = hypervisor.checkpoints(machine).await.unwrap_or_default();
-    if state == State::Off {
+    if state == VmRunState::Off {
         *in_images = None;
     } else if bitmaps != Bitmaps::Off && hypervisor.is_tainted(machine).await.unwrap_or(false) {
         let nodes = bitmaps::nodes(hypervisor, machine).await.unwrap_or_default();
@@ -123,12 +124,12 @@ pub(super) async fn see(
     } else {
         // Asking QEMU would taint machines that nobody backs up.
         if in_images.as_ref().is_none_or(|(run, _)| *run != domain.number) {
-            *in_images = Some((domain.number, traces::in_images(&domain).await));
+            *in_images = Some((domain.number, bitmap_cleanup::in_images(&domain).await));
         }
         marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
     }
     let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
-    Ok(SeenMachine {
+    Ok(DiscoveredVm {
         machine,
         state,
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),

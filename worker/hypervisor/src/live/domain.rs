@@ -35,7 +35,7 @@ pub enum Medium {
 
 /// What a guest sees when a write fails, according to the disk's `error_policy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failing {
+pub enum WriteErrorPolicy {
     /// The VM pauses if space runs out, and retries on resume. Other errors reach the guest, unless the policy is `stop`.
     Pauses,
     /// The guest gets an error.
@@ -76,7 +76,7 @@ pub struct DomainDisk {
     /// The guest's writes are discarded when the VM stops.
     pub is_transient: bool,
     /// What happens if a write fails, for example because a backup's scratch space is full.
-    pub failing: Failing,
+    pub failing: WriteErrorPolicy,
 }
 
 /// A VM as libvirt defines it.
@@ -202,9 +202,9 @@ fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
         is_shared: disk.child("shareable").is_some(),
         is_transient: disk.child("transient").is_some(),
         failing: match disk.child("driver").and_then(|driver| driver.attribute("error_policy")) {
-            Some("ignore") => Failing::IsDeceived,
-            Some("report") => Failing::IsTold,
-            _ => Failing::Pauses,
+            Some("ignore") => WriteErrorPolicy::IsDeceived,
+            Some("report") => WriteErrorPolicy::IsTold,
+            _ => WriteErrorPolicy::Pauses,
         },
     })
 }
@@ -366,11 +366,11 @@ pub(super) mod tests {
     #[test]
     fn a_disk_says_what_a_failed_write_does_to_its_guest() {
         for (policy, failing) in [
-            ("", Failing::Pauses),
-            ("error_policy='stop'", Failing::Pauses),
-            ("error_policy='enospace'", Failing::Pauses),
-            ("error_policy='report'", Failing::IsTold),
-            ("error_policy='ignore'", Failing::IsDeceived),
+            ("", WriteErrorPolicy::Pauses),
+            ("error_policy='stop'", WriteErrorPolicy::Pauses),
+            ("error_policy='enospace'", WriteErrorPolicy::Pauses),
+            ("error_policy='report'", WriteErrorPolicy::IsTold),
+            ("error_policy='ignore'", WriteErrorPolicy::IsDeceived),
         ] {
             let text = format!("<disk type='file'><driver name='qemu' {policy}/><target dev='vda'/></disk>");
             assert_eq!(

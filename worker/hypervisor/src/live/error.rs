@@ -8,7 +8,7 @@ use tresor_vocabulary::ids::PointId;
 
 use super::domain::DomainError;
 use super::hypervisor::HypervisorError;
-use super::room::{End, TooLittleRoom};
+use super::scratch_space::{EarlyEndReason, ScratchSpaceError};
 use crate::error::WorkerError;
 use crate::job_error::JobError;
 use crate::sink::SinkError;
@@ -28,7 +28,7 @@ pub enum LiveError {
     #[error("the VM is busy with {0}")]
     Busy(String),
     #[error(transparent)]
-    Room(#[from] TooLittleRoom),
+    Room(#[from] ScratchSpaceError),
     #[error("could not look at {}, where scratch files go", folder.display())]
     Scratch { folder: PathBuf, source: io::Error },
     #[error("the path of {} is too long for a socket in it", .0.display())]
@@ -46,7 +46,7 @@ pub enum LiveError {
     #[error("could not read disk {disk} of the VM")]
     Export { disk: String, source: SourceError },
     #[error("the backup ended early: {0}")]
-    Ended(End),
+    Ended(EarlyEndReason),
     /// Only QEMU can show a disk as the guest sees it.
     #[error("disk {disk} can be read only while the VM runs: {why}")]
     OnlyRunning { disk: String, why: String },
@@ -199,7 +199,9 @@ impl LiveError {
                 ..
             } => None,
             Self::Export { source, .. } => source.hint(),
-            Self::Ended(End::ScratchShort { .. }) => Some("give scratch files a larger file system of their own"),
+            Self::Ended(EarlyEndReason::ScratchShort { .. }) => {
+                Some("give scratch files a larger file system of their own")
+            }
             _ => None,
         };
         hint.map(String::from)

@@ -12,7 +12,7 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::domain::DomainError;
 use super::xml::Element;
-pub use crate::port::guest::{Pause, State};
+pub use crate::port::guest::{PauseReason, VmRunState};
 use crate::qemu::QemuError;
 
 /// A VM's current hypervisor job. A VM has at most one.
@@ -38,7 +38,7 @@ pub struct Guest {
 
 /// Progress of streaming backing data into an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pulled {
+pub enum StreamProgress {
     /// Bytes streamed so far.
     Bytes(u64),
     /// Streaming is complete, and the hypervisor waits for [`Hypervisor::let_go`].
@@ -134,8 +134,8 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         })
     }
 
-    /// A VM that does not exist is [`State::Off`].
-    async fn state(&self, machine: MachineId) -> Result<State, HypervisorError>;
+    /// A VM that does not exist is [`VmRunState::Off`].
+    async fn state(&self, machine: MachineId) -> Result<VmRunState, HypervisorError>;
 
     /// The job that a machine has. One that is off has none.
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError>;
@@ -221,7 +221,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     async fn pull(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError>;
 
     /// The progress of the streaming; `None` if no job runs.
-    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError>;
+    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError>;
 
     /// Detaches the backing file of a fully streamed image.
     ///

@@ -7,9 +7,9 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
 
 use super::LiveError;
-use super::guard::lock::Place;
-use super::hypervisor::{Hypervisor, HypervisorError, Job, Pause, State};
-use super::leftovers::{Standing, standing};
+use super::guard::lock::GuardLockTarget;
+use super::hypervisor::{Hypervisor, HypervisorError, Job, PauseReason, VmRunState};
+use super::leftovers::{JobSlotState, standing};
 
 /// How long to wait for another job. If a migration or foreign backup takes longer, the next attempt waits again.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -20,11 +20,11 @@ const SWEEP_MAX: Duration = Duration::from_secs(60);
 /// Classifies the VM's current job.
 ///
 /// ◆ A guard outlives its job, and both may end between two queries. So a job is orphaned only if it still exists after its guard was found missing.
-async fn look(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Standing, HypervisorError> {
+async fn look(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<JobSlotState, HypervisorError> {
     loop {
         let job = hypervisor.job(machine).await?;
         let found = standing(&job, is_guarded(hypervisor, &job));
-        if found != Standing::Leftover || hypervisor.job(machine).await? == job {
+        if found != JobSlotState::Leftover || hypervisor.job(machine).await? == job {
             return Ok(found);
         }
     }
@@ -33,7 +33,7 @@ async fn look(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Standin
 /// Ends an orphaned job of ours, whose scratch files would grow until the guest pauses.
 pub(crate) async fn sweep(hypervisor: &dyn Hypervisor, machine: MachineId) {
     // Ignore a failed query, because the next scan repeats it.
-    if !matches!(look(hypervisor, machine).await, Ok(Standing::Leftover)) {
+    if !matches!(look(hypervisor, machine).await, Ok(JobSlotState::Leftover)) {
         return;
     }
     match tokio::time::timeout(SWEEP_MAX, clear(hypervisor, machine)).await {
@@ -49,9 +49,9 @@ pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Re
     let mut has_ended_one = false;
     loop {
         let busy = match look(hypervisor, machine).await? {
-            Standing::Free => break,
-            Standing::Busy { by } => by,
-            Standing::Leftover => {
+            JobSlotState::Free => break,
+            JobSlotState::Busy { by } => by,
+            JobSlotState::Leftover => {
                 if !has_ended_one {
                     tracing::warn!(%machine, "ending a backup job of the VM that nobody looks after");
                 }
@@ -68,7 +68,7 @@ pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Re
         waited += LOOK;
     }
     // Resume in place of the missing guard. No other program wants the VM paused on an I/O error.
-    if has_ended_one && hypervisor.state(machine).await? == State::Paused(Pause::IoError) {
+    if has_ended_one && hypervisor.state(machine).await? == VmRunState::Paused(PauseReason::IoError) {
         hypervisor.resume(machine).await?;
     }
     Ok(())
@@ -79,6 +79,6 @@ fn is_guarded(hypervisor: &dyn Hypervisor, job: &Job) -> bool {
     let Job::Backup { socket: Some(socket) } = job else {
         return true;
     };
-    let place = Place::of(Path::new(socket), hypervisor.qmp());
+    let place = GuardLockTarget::of(Path::new(socket), hypervisor.qmp());
     place.is_locked().unwrap_or(true)
 }

@@ -18,25 +18,25 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 
-use super::attached::Attached;
-use super::consistency::{Held, How, claim, outcome, stood_still};
-use super::domain::{Domain, DomainDisk, Failing};
+use super::attached::VmAttachments;
+use super::bitmap_cleanup::{self, BitmapSelector};
+use super::consistency::{QuiesceMethod, QuiesceOutcome, claim, outcome, stood_still};
+use super::domain::{Domain, DomainDisk, WriteErrorPolicy};
 use super::guard::client::Guard;
-use super::guard::steps::{Hold, Order, Told};
-use super::guard::wire::{Ask, HookOrder, Orders};
-use super::hypervisor::{Hypervisor, Job, State};
-use super::look::{Parent, look};
+use super::guard::steps::{GuardMessage, GuardParameters, QuiescePolicy};
+use super::guard::wire::{GuardConfig, GuardHook, GuardRequest};
+use super::hypervisor::{Hypervisor, Job, VmRunState};
 use super::nodes::Nodes;
-use super::plan::{DiskPlan, LeftOut, Plan, Reading, Why, plan};
-use super::room::{Bounds, End, check_before};
+use super::plan::{DiskPlan, DiskReadMode, FullReadReason, LeftOut, Plan, plan};
+use super::scratch_space::{BackupJobLimits, EarlyEndReason, check_before};
 use super::source::LiveSource;
-use super::traces::{self, Which};
+use super::vm_inspection::{Parent, look};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, bitmaps, janitor, libvirt_xml, name};
 use crate::blocking::blocking;
 use crate::extent::Extent;
 use crate::files;
-use crate::port::machine::{MachineAt, MachineWork};
+use crate::port::machine::{MachineWork, VmLookupKey};
 use crate::source::DiskSource;
 
 /// Timeout of the query for free scratch space.
@@ -53,7 +53,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const IO_THREADS_SAFE: u64 = 10;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct VmBackupSpec<'a> {
     pub machine: MachineId,
     pub work: &'a MachineWork,
     pub item: ItemId,
@@ -64,7 +64,7 @@ pub struct Wanted<'a> {
 
 /// Identifies a backup job and its bitmaps.
 #[derive(Debug, Clone)]
-pub(super) struct About {
+pub(super) struct VmBackupContext {
     pub(super) config: MachineConfig,
     pub(super) machine: MachineId,
     pub(super) item: ItemId,
@@ -77,8 +77,8 @@ pub(super) struct About {
 
 /// A machine whose backup can begin.
 #[derive(Debug)]
-pub struct Prepared {
-    about: About,
+pub struct PreparedVmBackup {
+    about: VmBackupContext,
     guard: Guard,
     plan: Plan,
     warnings: Vec<String>,
@@ -88,13 +88,13 @@ pub struct Prepared {
     /// How long to wait for the guest's release.
     release_max: Duration,
     held_since: Option<Instant>,
-    held: Option<Held>,
+    held: Option<QuiesceOutcome>,
     held_for: Duration,
 }
 
-impl Prepared {
-    pub async fn new(config: &MachineConfig, wanted: Wanted<'_>) -> Result<Self, LiveError> {
-        let Wanted {
+impl PreparedVmBackup {
+    pub async fn new(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Self, LiveError> {
+        let VmBackupSpec {
             machine, work, item, ..
         } = wanted;
         let hypervisor = config.hypervisor.as_ref();
@@ -102,14 +102,14 @@ impl Prepared {
         if !hypervisor.can_back_up().await? {
             return Err(LiveError::Unable);
         }
-        let about = About::of(config, &wanted);
+        let about = VmBackupContext::of(config, &wanted);
         // The lease names the item's newest point, and so its bitmap. All other bitmaps of the item belong to attempts that made no point.
-        about.remove(Which::OfItem(item, about.marked)).await;
+        about.remove(BitmapSelector::OfItem(item, about.marked)).await;
         // A periodic full read still fetches the bitmap, to check it against the data.
-        let all = work.read_all.filter(|why| *why == Why::Distrusted);
+        let all = work.read_all.filter(|why| *why == FullReadReason::Distrusted);
         let look = look(config, machine, item, all, wanted.parent).await?;
-        if look.state == State::Off {
-            return Err(LiveError::Ended(End::Off));
+        if look.state == VmRunState::Off {
+            return Err(LiveError::Ended(EarlyEndReason::Off));
         }
         let plan = plan(&look.now, look.before.as_ref());
         let domain = look.now.domain;
@@ -125,13 +125,13 @@ impl Prepared {
         let scratch = config.host.scratch.clone().unwrap_or(folder);
         let bounds = about.room(&scratch, &plan).await?;
         let hook = work.hook.as_ref();
-        let orders = Orders {
+        let orders = GuardConfig {
             machine,
-            order: Order {
+            order: GuardParameters {
                 hold: match work.at {
-                    MachineAt::Libvirt(_) => work.hold,
+                    VmLookupKey::Libvirt(_) => work.hold,
                     // Without libvirt, only a pause gives all disks one point in time.
-                    MachineAt::Qmp(_) => Hold::Suspend,
+                    VmLookupKey::Qmp(_) => QuiescePolicy::Suspend,
                 },
                 hook_may_fail: hook.map(|hook| hook.may_fail),
                 at_begin: look.state,
@@ -139,7 +139,7 @@ impl Prepared {
             },
             mounts: work.mounts.clone(),
             freeze_max: config.host.freeze_max,
-            hook: hook.map(|hook| HookOrder {
+            hook: hook.map(|hook| GuardHook {
                 name: hook.name.clone(),
                 limit: hook.limit,
             }),
@@ -147,8 +147,8 @@ impl Prepared {
             socket: socket.to_string_lossy().into_owned(),
             scratch,
             qmp: match &work.at {
-                MachineAt::Libvirt(_) => None,
-                MachineAt::Qmp(socket) => Some(socket.clone()),
+                VmLookupKey::Libvirt(_) => None,
+                VmLookupKey::Qmp(socket) => Some(socket.clone()),
             },
         };
         let guard = Guard::begin(config, &orders).await.map_err(LiveError::Guard)?;
@@ -174,21 +174,21 @@ impl Prepared {
     }
 
     /// Returns the guard's next message. Also records the guest's release, which may be reported at any time.
-    async fn next(&mut self) -> Result<Told, LiveError> {
+    async fn next(&mut self) -> Result<GuardMessage, LiveError> {
         match self.guard.told().await {
             None => Err(LiveError::Guard(String::from("the guard of the VM has gone"))),
-            Some(Told::HangUp(end) | Told::Ended { why: Some(end), .. }) => Err(LiveError::Ended(end)),
+            Some(GuardMessage::HangUp(end) | GuardMessage::Ended { why: Some(end), .. }) => Err(LiveError::Ended(end)),
             Some(told) => {
-                if let Told::Held(Ok(())) = &told {
+                if let GuardMessage::Held(Ok(())) = &told {
                     self.held_since = Some(Instant::now());
                 }
                 // Take the earlier message, because a hook may run long after the release.
-                if matches!(told, Told::GoesOn | Told::Released(_))
+                if matches!(told, GuardMessage::GoesOn | GuardMessage::Released(_))
                     && let Some(since) = self.held_since.take()
                 {
                     self.held_for = since.elapsed();
                 }
-                if let Told::Released(held) = &told {
+                if let GuardMessage::Released(held) = &told {
                     self.held = Some(held.clone());
                 }
                 Ok(told)
@@ -198,20 +198,20 @@ impl Prepared {
 
     /// Freezes or pauses the guest. If that fails, the backup continues with a lower consistency level.
     pub async fn hold(&mut self) -> Result<(), LiveError> {
-        self.guard.ask(Ask::Hold).await;
+        self.guard.ask(GuardRequest::Hold).await;
         loop {
             match self.next().await? {
-                Told::Held(_) => return Ok(()),
-                Told::Hookless(why) => return Err(LiveError::Hook(why)),
+                GuardMessage::Held(_) => return Ok(()),
+                GuardMessage::Hookless(why) => return Err(LiveError::Hook(why)),
                 _ => {}
             }
         }
     }
 
     pub async fn begin(&mut self) -> Result<(), LiveError> {
-        self.guard.ask(Ask::Begin).await;
+        self.guard.ask(GuardRequest::Begin).await;
         loop {
-            if let Told::Begun(begun) = self.next().await? {
+            if let GuardMessage::Begun(begun) = self.next().await? {
                 return begun.map_err(LiveError::NotBegun);
             }
         }
@@ -233,8 +233,8 @@ impl Prepared {
                 return Err(error);
             }
         };
-        let held = self.held.take().unwrap_or_else(|| Held {
-            how: How::Frozen {
+        let held = self.held.take().unwrap_or_else(|| QuiesceOutcome {
+            how: QuiesceMethod::Frozen {
                 freeze: Ok(1),
                 thaw: Err(String::from("the guest does not answer")),
             },
@@ -242,10 +242,10 @@ impl Prepared {
             hooks: None,
         });
         let (consistency, less) = claim(&held);
-        let attached = Attached::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
-        let attended = Arc::new(Attended::default());
+        let attached = VmAttachments::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
+        let attended = Arc::new(JobSupervision::default());
         let (disks, sources) = disks.into_iter().unzip();
-        let job = OurJob {
+        let job = JobConnections {
             about: self.about.clone(),
             socket: self.socket,
             sources,
@@ -270,7 +270,7 @@ impl Prepared {
     }
 
     async fn let_go(&mut self) -> Result<(), LiveError> {
-        self.guard.ask(Ask::Release).await;
+        self.guard.ask(GuardRequest::Release).await;
         let limit = self.release_max;
         let released = async {
             while self.held.is_none() {
@@ -305,7 +305,7 @@ impl Prepared {
                 name: disk.target.clone(),
                 image,
                 sector_size: defined.and_then(|disk| disk.sector_size),
-                record: record.map(Record::Bitmap),
+                record: record.map(TrackedChanges::Bitmap),
                 source: Arc::clone(&source) as Arc<dyn DiskSource>,
             };
             opened.push((disk, source));
@@ -317,7 +317,7 @@ impl Prepared {
     ///
     /// ◆ A snapshot may have been taken between the plan and the job; libvirt allows none during the job. The new bitmap would then be on
     /// another image than the point's data, and would mislead the next backup. So the attempt fails.
-    async fn records(&self) -> Result<Vec<Result<Vec<Extent>, Why>>, LiveError> {
+    async fn records(&self) -> Result<Vec<Result<Vec<Extent>, FullReadReason>>, LiveError> {
         let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
         let now = Domain::of(&hypervisor.domain(machine).await?)?;
         let is_other = |disk: &&DiskPlan| now.disk(&disk.target) != self.domain.disk(&disk.target);
@@ -327,7 +327,7 @@ impl Prepared {
                 disk.target
             )));
         }
-        let is_tracked = |disk: &DiskPlan| matches!(disk.reading, Reading::Changes { .. });
+        let is_tracked = |disk: &DiskPlan| matches!(disk.reading, DiskReadMode::Changes { .. });
         let nodes = match self.plan.disks.iter().any(is_tracked) {
             true => bitmaps::nodes(hypervisor, machine).await.ok(),
             false => None,
@@ -335,17 +335,17 @@ impl Prepared {
         let mut records = Vec::with_capacity(self.plan.disks.len());
         for disk in &self.plan.disks {
             records.push(match (&disk.reading, &nodes) {
-                (Reading::Changes { since }, Some(nodes)) => self.record(nodes, &disk.target, since).await,
-                (Reading::Changes { .. }, None) => Err(Why::Unread),
-                (Reading::All { why }, _) => Err(*why),
+                (DiskReadMode::Changes { since }, Some(nodes)) => self.record(nodes, &disk.target, since).await,
+                (DiskReadMode::Changes { .. }, None) => Err(FullReadReason::Unread),
+                (DiskReadMode::All { why }, _) => Err(*why),
             });
         }
         Ok(records)
     }
 
-    async fn record(&self, nodes: &Nodes, target: &str, since: &str) -> Result<Vec<Extent>, Why> {
+    async fn record(&self, nodes: &Nodes, target: &str, since: &str) -> Result<Vec<Extent>, FullReadReason> {
         let parts = self.domain.disk(target).and_then(|disk| nodes.recording(disk, since));
-        let parts = parts.ok_or(Why::BitmapGone)?;
+        let parts = parts.ok_or(FullReadReason::BitmapGone)?;
         let job = (self.about.machine, Path::new(&self.socket));
         let copy = name::bitmap(self.about.item, self.about.copy);
         let read = bitmaps::read(
@@ -357,13 +357,13 @@ impl Prepared {
         .await;
         read.map_err(|why| {
             tracing::warn!(disk = target, why, "cannot read the dirty bitmap of a disk");
-            Why::Unread
+            FullReadReason::Unread
         })
     }
 
     /// Cancels the backup, and waits for the cleanup.
     pub async fn give_up(mut self) {
-        self.guard.ask(Ask::End).await;
+        self.guard.ask(GuardRequest::End).await;
         ended(&mut self.guard).await;
         self.about.forget(Some(self.about.point)).await;
     }
@@ -402,12 +402,12 @@ fn warnings(disks: &[&DomainDisk]) -> Result<Vec<String>, LiveError> {
             ));
         }
         match disk.failing {
-            Failing::Pauses => {}
-            Failing::IsTold => warnings.push(format!(
+            WriteErrorPolicy::Pauses => {}
+            WriteErrorPolicy::IsTold => warnings.push(format!(
                 "{} has error_policy='report', so its guest gets errors if the scratch space of a backup is full",
                 disk.target
             )),
-            Failing::IsDeceived => return Err(LiveError::Lossy(disk.target.clone())),
+            WriteErrorPolicy::IsDeceived => return Err(LiveError::Lossy(disk.target.clone())),
         }
     }
     for warning in &warnings {
@@ -432,7 +432,7 @@ async fn ended(guard: &mut Guard) -> Option<bool> {
         loop {
             match guard.told().await {
                 None => return None,
-                Some(Told::Ended { resumed, .. }) => return resumed,
+                Some(GuardMessage::Ended { resumed, .. }) => return resumed,
                 Some(_) => {}
             }
         }
@@ -444,8 +444,8 @@ async fn ended(guard: &mut Guard) -> Option<bool> {
     })
 }
 
-impl About {
-    pub(super) fn of(config: &MachineConfig, wanted: &Wanted<'_>) -> Self {
+impl VmBackupContext {
+    pub(super) fn of(config: &MachineConfig, wanted: &VmBackupSpec<'_>) -> Self {
         Self {
             config: config.clone(),
             machine: wanted.machine,
@@ -456,8 +456,8 @@ impl About {
         }
     }
 
-    async fn remove(&self, which: Which<'_>) {
-        traces::tidy(
+    async fn remove(&self, which: BitmapSelector<'_>) {
+        bitmap_cleanup::tidy(
             self.config.hypervisor.as_ref(),
             self.config.host.bitmaps,
             self.machine,
@@ -469,10 +469,10 @@ impl About {
     /// Removes the bitmap of `point`, and the copy. ◆ No others: once this point is committed, the next backup may begin with its own bitmap.
     async fn forget(&self, point: Option<PointId>) {
         let points: Vec<PointId> = point.into_iter().chain([self.copy]).collect();
-        self.remove(Which::OfPoints(self.item, &points)).await;
+        self.remove(BitmapSelector::OfPoints(self.item, &points)).await;
     }
 
-    async fn room(&self, scratch: &Path, plan: &Plan) -> Result<Bounds, LiveError> {
+    async fn room(&self, scratch: &Path, plan: &Plan) -> Result<BackupJobLimits, LiveError> {
         let sizes = self.config.hypervisor.sizes(self.machine).await?;
         let sizes = plan.disks.iter().filter_map(|disk| sizes.get(&disk.target).copied());
         let folder = scratch.to_owned();
@@ -494,7 +494,7 @@ impl About {
 }
 
 /// A disk's known changes since the parent point.
-pub enum Record {
+pub enum TrackedChanges {
     /// The dirty extents of a bitmap.
     Bitmap(Vec<Extent>),
     /// None of the image's files was modified.
@@ -507,7 +507,7 @@ pub struct LiveDisk {
     pub name: String,
     pub source: Arc<dyn DiskSource>,
     /// What changed since the parent point, or why all of the disk is read.
-    pub record: Result<Record, Why>,
+    pub record: Result<TrackedChanges, FullReadReason>,
     pub image: String,
     /// Bytes of a logical sector, if the definition names them.
     pub sector_size: Option<u32>,
@@ -515,10 +515,10 @@ pub struct LiveDisk {
 
 /// A VM backup that has begun, with the guest released. Dropping it ends the job.
 pub struct LiveJob {
-    pub(super) about: About,
+    pub(super) about: VmBackupContext,
     pub is_off: bool,
     pub disks: Vec<LiveDisk>,
-    pub attached: Attached,
+    pub attached: VmAttachments,
     /// When it began, RFC 3339 in UTC.
     pub time: String,
     pub consistency: Consistency,
@@ -532,7 +532,7 @@ pub struct LiveJob {
     pub left_out: Vec<(String, LeftOut)>,
     pub warnings: Vec<String>,
     /// Ends the job when everything was read.
-    pub attended: Arc<Attended>,
+    pub attended: Arc<JobSupervision>,
     pub(super) _end: DropGuard,
 }
 
@@ -562,14 +562,14 @@ impl LiveJob {
 
 /// Coordinates the end of a job between the reader and the task that supervises the connections.
 #[derive(Debug, Default)]
-pub struct Attended {
+pub struct JobSupervision {
     is_read: CancellationToken,
     has_ended: CancellationToken,
-    early: OnceLock<End>,
+    early: OnceLock<EarlyEndReason>,
     resumed: OnceLock<bool>,
 }
 
-impl Attended {
+impl JobSupervision {
     /// For a VM that has no job.
     pub(super) fn by_nobody() -> Self {
         let attended = Self::default();
@@ -590,8 +590,8 @@ impl Attended {
         })
     }
 
-    /// Why the job ended prematurely, if it did. Reads have then failed, or may have returned later data: see [`End::is_sudden`].
-    pub fn early(&self) -> Option<&End> {
+    /// Why the job ended prematurely, if it did. Reads have then failed, or may have returned later data: see [`EarlyEndReason::is_sudden`].
+    pub fn early(&self) -> Option<&EarlyEndReason> {
         self.early.get()
     }
 
@@ -602,22 +602,26 @@ impl Attended {
 }
 
 /// A job with its open connections, as `attend` sees it.
-struct OurJob {
-    about: About,
+struct JobConnections {
+    about: VmBackupContext,
     socket: String,
     sources: Vec<Arc<LiveSource>>,
 }
 
-impl OurJob {
+impl JobConnections {
     /// Why the job ended prematurely; `None` if it still exists. If the hypervisor does not answer, the job counts as aborted.
-    async fn end(&self) -> Option<End> {
+    async fn end(&self) -> Option<EarlyEndReason> {
         let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
         for _ in 0..ASKS_MAX {
             match hypervisor.job(machine).await {
                 Ok(Job::Backup { socket: Some(socket) }) if socket == self.socket => return None,
                 Ok(_) => {
-                    let is_off = matches!(hypervisor.state(machine).await, Ok(State::Off));
-                    return Some(if is_off { End::Off } else { End::Aborted });
+                    let is_off = matches!(hypervisor.state(machine).await, Ok(VmRunState::Off));
+                    return Some(if is_off {
+                        EarlyEndReason::Off
+                    } else {
+                        EarlyEndReason::Aborted
+                    });
                 }
                 Err(error) => {
                     tracing::warn!(
@@ -628,22 +632,22 @@ impl OurJob {
                 }
             }
         }
-        Some(End::Aborted)
+        Some(EarlyEndReason::Aborted)
     }
 }
 
 /// Supervises the connections to a job. ◆ They close before the job ends, and as soon as the guard says so.
 /// QEMU has crashed when its NBD server was stopped with a client connected.
-async fn attend(mut guard: Guard, job: OurJob, attended: Arc<Attended>) {
+async fn attend(mut guard: Guard, job: JobConnections, attended: Arc<JobSupervision>) {
     // Signal the end even on a panic, so that no waiter hangs.
     let _ended = attended.has_ended.clone().drop_guard();
     loop {
         let early = tokio::select! {
             () = attended.is_read.cancelled() => break,
             told = guard.told() => match told {
-                Some(Told::HangUp(end)) => end,
-                Some(Told::Ended { why, .. }) => why.unwrap_or(End::Aborted),
-                None => End::Aborted,
+                Some(GuardMessage::HangUp(end)) => end,
+                Some(GuardMessage::Ended { why, .. }) => why.unwrap_or(EarlyEndReason::Aborted),
+                None => EarlyEndReason::Aborted,
                 Some(_) => continue,
             },
         };
@@ -651,13 +655,13 @@ async fn attend(mut guard: Guard, job: OurJob, attended: Arc<Attended>) {
         break;
     }
     hang_up(&job.sources).await;
-    // ◆ After the last read: see `End::is_sudden`.
+    // ◆ After the last read: see `EarlyEndReason::is_sudden`.
     if attended.early().is_none()
         && let Some(end) = job.end().await
     {
         let _ = attended.early.set(end);
     }
-    guard.ask(Ask::End).await;
+    guard.ask(GuardRequest::End).await;
     if let Some(resumed) = ended(&mut guard).await {
         let _ = attended.resumed.set(resumed);
     }

@@ -5,7 +5,7 @@ use super::name;
 
 /// Whether a backup may begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum JobSlotState {
     Free,
     /// A job of ours has lost its guard and must be ended.
     Leftover,
@@ -17,19 +17,19 @@ pub enum Standing {
 }
 
 /// Classifies a VM's job. `is_guarded` says whether the VM's guard is alive. Each of our jobs has a guard until it ends, so its worker is irrelevant.
-pub fn standing(job: &Job, is_guarded: bool) -> Standing {
+pub fn standing(job: &Job, is_guarded: bool) -> JobSlotState {
     match job {
-        Job::None => Standing::Free,
+        Job::None => JobSlotState::Free,
         Job::Backup { socket: Some(socket) } if name::is_ours(socket) => match is_guarded {
-            true => Standing::Busy {
+            true => JobSlotState::Busy {
                 by: String::from("another backup of Tresor"),
             },
-            false => Standing::Leftover,
+            false => JobSlotState::Leftover,
         },
-        Job::Backup { .. } => Standing::Busy {
+        Job::Backup { .. } => JobSlotState::Busy {
             by: String::from("a backup by another program"),
         },
-        Job::Other { name } => Standing::Busy { by: name.clone() },
+        Job::Other { name } => JobSlotState::Busy { by: name.clone() },
     }
 }
 
@@ -45,9 +45,12 @@ mod tests {
 
     #[test]
     fn a_job_of_ours_without_a_guard_is_a_leftover() {
-        assert_eq!(standing(&Job::None, false), Standing::Free);
-        assert_eq!(standing(&backup("/d/tresor-01"), false), Standing::Leftover);
-        assert!(matches!(standing(&backup("/d/tresor-01"), true), Standing::Busy { .. }));
+        assert_eq!(standing(&Job::None, false), JobSlotState::Free);
+        assert_eq!(standing(&backup("/d/tresor-01"), false), JobSlotState::Leftover);
+        assert!(matches!(
+            standing(&backup("/d/tresor-01"), true),
+            JobSlotState::Busy { .. }
+        ));
     }
 
     #[test]
@@ -58,7 +61,10 @@ mod tests {
         for job in [backup("/tmp/virtnbdbackup.77"), Job::Backup { socket: None }, migration] {
             for is_guarded in [false, true] {
                 let standing = standing(&job, is_guarded);
-                assert!(matches!(&standing, Standing::Busy { by } if !by.is_empty()), "{job:?}");
+                assert!(
+                    matches!(&standing, JobSlotState::Busy { by } if !by.is_empty()),
+                    "{job:?}"
+                );
             }
         }
     }

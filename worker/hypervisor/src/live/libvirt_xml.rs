@@ -47,7 +47,7 @@ pub fn redefinition(bitmap: &str, target: &str) -> Element {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
     use super::*;
-    use crate::live::plan::{DiskPlan, LeftOut, Reading, Why};
+    use crate::live::plan::{DiskPlan, DiskReadMode, FullReadReason, LeftOut};
 
     const MACHINE: MachineId = MachineId([9; 16]);
 
@@ -56,15 +56,15 @@ mod tests {
             target: target.to_owned(),
             reading,
         };
-        let changes = Reading::Changes {
+        let changes = DiskReadMode::Changes {
             since: String::from("tresor-1-2"),
         };
-        let all = |why| Reading::All { why };
+        let all = |why| DiskReadMode::All { why };
         Plan {
             disks: vec![
                 disk("vda", changes),
-                disk("vdb", all(Why::BitmapGone)),
-                disk("vdc", all(Why::NoBitmaps)),
+                disk("vdb", all(FullReadReason::BitmapGone)),
+                disk("vdc", all(FullReadReason::NoBitmaps)),
             ],
             left_out: vec![(String::from("sda"), LeftOut::Removable)],
         }

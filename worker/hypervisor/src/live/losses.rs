@@ -7,13 +7,13 @@ use tresor_vocabulary::causes::chain;
 use super::attached::RUNNING;
 use super::domain::Domain;
 use crate::backup::attachments;
-use crate::restore::{Existing, Placed, spec_of};
+use crate::restore::{Existing, PlacedDisk, spec_of};
 
 /// Warnings about restored disks. `defines_machine` says that the restore also defines their VM, which preserves the sector size.
 pub async fn losses(
     reader: &VaultReader,
     point: &Manifest,
-    (disks, existing): (&[Placed<'_>], Existing),
+    (disks, existing): (&[PlacedDisk<'_>], Existing),
     defines_machine: bool,
 ) -> Vec<String> {
     let mut warnings = Vec::new();

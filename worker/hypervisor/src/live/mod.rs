@@ -32,7 +32,9 @@
 
 pub mod attached;
 pub mod bare;
+pub mod bitmap_cleanup;
 mod bitmaps;
+pub mod carried_changes;
 mod config;
 pub mod consistency;
 pub mod define;
@@ -48,20 +50,18 @@ mod janitor;
 pub mod job;
 pub mod leftovers;
 pub mod libvirt_xml;
-pub mod look;
 mod losses;
 pub mod name;
 mod nodes;
-pub mod off;
-pub mod past;
+pub mod offline_backup;
 pub mod plan;
 mod pull;
-pub mod room;
 pub mod saved;
+pub mod scratch_space;
 pub mod source;
-pub mod traces;
 pub mod trust;
 pub mod virsh;
+pub mod vm_inspection;
 pub mod xml;
 
 pub use bitmaps::Bitmaps;

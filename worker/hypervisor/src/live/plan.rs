@@ -9,11 +9,11 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::domain::{Domain, DomainDisk, Medium, is_same_disk};
 use super::name;
-pub use crate::port::guest::Why;
+pub use crate::port::guest::FullReadReason;
 
 /// The VM as the parent point recorded it.
 #[derive(Debug, Clone)]
-pub struct Before {
+pub struct ParentVmState {
     pub point: PointId,
     /// The VM's definition at that time; `None` if it is missing or unreadable.
     pub domain: Option<Domain>,
@@ -25,22 +25,22 @@ pub struct Before {
 
 /// The VM's current state.
 #[derive(Debug, Clone)]
-pub struct Now {
+pub struct CurrentVmState {
     pub item: ItemId,
     pub domain: Domain,
     /// The reason that forces a full read of every disk, if any.
-    pub all: Option<Why>,
+    pub all: Option<FullReadReason>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reading {
+pub enum DiskReadMode {
     /// An incremental read of a bitmap's dirty extents.
     Changes {
         /// The bitmap's name.
         since: String,
     },
     All {
-        why: Why,
+        why: FullReadReason,
     },
 }
 
@@ -48,7 +48,7 @@ pub enum Reading {
 pub struct DiskPlan {
     /// Its target, which is its name in the point.
     pub target: String,
-    pub reading: Reading,
+    pub reading: DiskReadMode,
 }
 
 /// Why a disk is not in the point.
@@ -85,9 +85,9 @@ pub struct Plan {
 
 /// Notes for a point, one sentence per reason: which disks were read in full, and which are missing. First backups and CDs get no note.
 /// `read` has each disk that was read, with the reason for a full read.
-pub fn notes(read: &[(String, Option<Why>)], left_out: &[(String, LeftOut)]) -> Vec<String> {
+pub fn notes(read: &[(String, Option<FullReadReason>)], left_out: &[(String, LeftOut)]) -> Vec<String> {
     let full = read.iter().filter_map(|(disk, why)| Some((disk, (*why)?)));
-    let full = full.filter(|(_, why)| *why != Why::First);
+    let full = full.filter(|(_, why)| *why != FullReadReason::First);
     let missing = left_out.iter().map(|(disk, why)| (disk, *why));
     let missing = missing.filter(|(_, why)| *why != LeftOut::Removable);
     let mut notes = sentences(full, ["was read in full", "were read in full"]);
@@ -111,7 +111,7 @@ fn sentences<'a, W: fmt::Display + Ord>(
 }
 
 /// Plans each disk independently.
-pub fn plan(now: &Now, before: Option<&Before>) -> Plan {
+pub fn plan(now: &CurrentVmState, before: Option<&ParentVmState>) -> Plan {
     let mut plan = Plan::default();
     for disk in &now.domain.disks {
         match left_out(disk) {
@@ -137,31 +137,31 @@ pub(super) fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
     }
 }
 
-fn reading(now: &Now, before: Option<&Before>, disk: &DomainDisk) -> Reading {
-    let all = |why| Reading::All { why };
+fn reading(now: &CurrentVmState, before: Option<&ParentVmState>, disk: &DomainDisk) -> DiskReadMode {
+    let all = |why| DiskReadMode::All { why };
     let Some(before) = before else {
-        return all(Why::First);
+        return all(FullReadReason::First);
     };
     if let Some(why) = now.all {
         return all(why);
     }
     // If the item was not a VM then, the disk may have had another name.
     let Some(domain) = &before.domain else {
-        return all(Why::ImageUnknown);
+        return all(FullReadReason::ImageUnknown);
     };
     if !before.disks.contains(&disk.target) {
-        return all(Why::NewDisk);
+        return all(FullReadReason::NewDisk);
     }
     let Some(was) = domain.disk(&disk.target) else {
-        return all(Why::ImageUnknown);
+        return all(FullReadReason::ImageUnknown);
     };
     if !is_same_disk(was, disk) {
-        return all(Why::OtherImage);
+        return all(FullReadReason::OtherImage);
     }
     if !before.good.contains(&disk.target) {
-        return all(Why::BitmapGone);
+        return all(FullReadReason::BitmapGone);
     }
-    Reading::Changes {
+    DiskReadMode::Changes {
         since: name::bitmap(now.item, before.point),
     }
 }
@@ -176,7 +176,7 @@ mod tests {
     const POINT: PointId = PointId([2; 16]);
 
     /// A machine with these disks and images, all of them qcow2.
-    fn machine(disks: &[(&str, &str)]) -> Now {
+    fn machine(disks: &[(&str, &str)]) -> CurrentVmState {
         let mut domain = Domain::parse(RUNNING).unwrap();
         let one = domain.disks[0].clone();
         let disk = |(target, image): &(&str, &str)| DomainDisk {
@@ -186,7 +186,7 @@ mod tests {
             ..one.clone()
         };
         domain.disks = disks.iter().map(disk).collect();
-        Now {
+        CurrentVmState {
             item: ITEM,
             domain,
             all: None,
@@ -197,13 +197,13 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn readings(plan: &Plan) -> Vec<(&str, Option<Why>)> {
-        let why = |reading: &Reading| match reading {
-            Reading::Changes { since } => {
+    fn readings(plan: &Plan) -> Vec<(&str, Option<FullReadReason>)> {
+        let why = |reading: &DiskReadMode| match reading {
+            DiskReadMode::Changes { since } => {
                 assert_eq!(*since, name::bitmap(ITEM, POINT));
                 None
             }
-            Reading::All { why } => Some(*why),
+            DiskReadMode::All { why } => Some(*why),
         };
         let disks = plan.disks.iter();
         disks.map(|disk| (disk.target.as_str(), why(&disk.reading))).collect()
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn each_disk_decides_for_itself() {
-        let before = Before {
+        let before = ParentVmState {
             point: POINT,
             domain: Some(machine(&[("vda", "/a"), ("vdb", "/b"), ("vdc", "/c")]).domain),
             disks: names(&["vda", "vdb", "vdc"]),
@@ -223,45 +223,43 @@ mod tests {
             readings(&plan(&now, Some(&before))),
             [
                 ("vda", None),
-                ("vdb", Some(Why::BitmapGone)),
-                ("vdc", Some(Why::OtherImage)),
-                ("vdd", Some(Why::NewDisk)),
+                ("vdb", Some(FullReadReason::BitmapGone)),
+                ("vdc", Some(FullReadReason::OtherImage)),
+                ("vdd", Some(FullReadReason::NewDisk)),
             ]
         );
-        assert!(
-            plan(&now, None)
-                .disks
-                .iter()
-                .all(|disk| disk.reading == Reading::All { why: Why::First })
-        );
+        assert!(plan(&now, None).disks.iter().all(|disk| disk.reading
+            == DiskReadMode::All {
+                why: FullReadReason::First
+            }));
     }
 
     #[test]
     fn disks_that_changed_places_are_read_in_full_although_their_bitmaps_are_good() {
-        let before = Before {
+        let before = ParentVmState {
             point: POINT,
             domain: Some(machine(&[("vda", "/a"), ("vdb", "/b")]).domain),
             disks: names(&["vda", "vdb"]),
             good: names(&["vda", "vdb"]),
         };
         let swapped = plan(&machine(&[("vda", "/b"), ("vdb", "/a")]), Some(&before));
-        let other = Some(Why::OtherImage);
+        let other = Some(FullReadReason::OtherImage);
         assert_eq!(readings(&swapped), [("vda", other), ("vdb", other)]);
-        let silent = Before { domain: None, ..before };
+        let silent = ParentVmState { domain: None, ..before };
         let unknown = plan(&machine(&[("vda", "/a")]), Some(&silent));
-        assert_eq!(readings(&unknown), [("vda", Some(Why::ImageUnknown))]);
+        assert_eq!(readings(&unknown), [("vda", Some(FullReadReason::ImageUnknown))]);
     }
 
     #[test]
     fn what_is_doubted_or_due_is_read_in_full() {
-        let before = Before {
+        let before = ParentVmState {
             point: POINT,
             domain: Some(machine(&[("vda", "/a")]).domain),
             disks: names(&["vda"]),
             good: names(&["vda"]),
         };
-        for why in [Why::Due, Why::Distrusted] {
-            let now = Now {
+        for why in [FullReadReason::Due, FullReadReason::Distrusted] {
+            let now = CurrentVmState {
                 all: Some(why),
                 ..machine(&[("vda", "/a")])
             };
@@ -272,13 +270,13 @@ mod tests {
     #[test]
     fn a_disk_of_any_format_is_read_by_its_changes() {
         let domain = Domain::parse(RUNNING).unwrap();
-        let before = Before {
+        let before = ParentVmState {
             point: POINT,
             domain: Some(domain.clone()),
             disks: names(&["vda", "vdb", "vdc"]),
             good: names(&["vda", "vdb", "vdc"]),
         };
-        let now = Now {
+        let now = CurrentVmState {
             item: ITEM,
             domain,
             all: None,
@@ -292,7 +290,7 @@ mod tests {
     #[test]
     fn what_is_no_disk_of_its_own_is_left_out_and_told() {
         let domain = Domain::parse(RUNNING).unwrap();
-        let now = Now {
+        let now = CurrentVmState {
             item: ITEM,
             domain,
             all: None,
@@ -309,9 +307,9 @@ mod tests {
     fn a_point_tells_what_is_special_about_its_disks_and_nothing_else() {
         let read = [
             ("vda", None),
-            ("vdb", Some(Why::BitmapGone)),
-            ("vdc", Some(Why::NewDisk)),
-            ("vdd", Some(Why::BitmapGone)),
+            ("vdb", Some(FullReadReason::BitmapGone)),
+            ("vdc", Some(FullReadReason::NewDisk)),
+            ("vdd", Some(FullReadReason::BitmapGone)),
         ];
         let read = read.map(|(disk, why)| (disk.to_owned(), why));
         let left_out = [("sda", LeftOut::Removable), ("vde", LeftOut::Shared)];
@@ -324,6 +322,6 @@ mod tests {
                 "vde is not in the point, because other VMs write to it, too",
             ]
         );
-        assert!(notes(&[(String::from("vda"), Some(Why::First))], &left_out[..1]).is_empty());
+        assert!(notes(&[(String::from("vda"), Some(FullReadReason::First))], &left_out[..1]).is_empty());
     }
 }

@@ -7,10 +7,10 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use super::hypervisor::Pulled;
+use super::hypervisor::StreamProgress;
 
 /// A QMP command and its arguments.
-pub(super) type Order = (&'static str, Value);
+pub(super) type QmpCommand = (&'static str, Value);
 
 /// The id of a disk's streaming job.
 fn job(target: &str) -> String {
@@ -18,28 +18,28 @@ fn job(target: &str) -> String {
 }
 
 /// Starts streaming into the image at `node`.
-pub(super) fn begin(target: &str, node: &str) -> Order {
+pub(super) fn begin(target: &str, node: &str) -> QmpCommand {
     let order = json!({ "job-id": job(target), "device": node, "auto-finalize": false });
     ("block-stream", order)
 }
 
 /// Finalizes a pending job, which removes the image's backing file name.
-pub(super) fn finish(target: &str) -> Order {
+pub(super) fn finish(target: &str) -> QmpCommand {
     ("job-finalize", json!({ "id": job(target) }))
 }
 
 /// Cancels the job. The streamed data and the backing file name stay in the image.
-pub(super) fn leave(target: &str) -> Order {
+pub(super) fn leave(target: &str) -> QmpCommand {
     ("block-job-cancel", json!({ "device": job(target) }))
 }
 
 /// The job's progress in the reply to `query-block-jobs`; `None` if there is no such job.
-pub(super) fn progress(jobs: &[Value], target: &str) -> Option<Pulled> {
+pub(super) fn progress(jobs: &[Value], target: &str) -> Option<StreamProgress> {
     let id = job(target);
     let found = jobs.iter().find(|found| found["device"] == id)?;
     match found["status"].as_str() {
-        Some("pending") => Some(Pulled::All),
-        _ => found["offset"].as_u64().map(Pulled::Bytes),
+        Some("pending") => Some(StreamProgress::All),
+        _ => found["offset"].as_u64().map(StreamProgress::Bytes),
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn only_a_job_that_waits_has_moved_all() {
         let job = |status: &str| json!({ "device": "tresor-pull-vda", "status": status, "offset": 8, "len": 8 });
-        for (status, pulled) in [("running", Pulled::Bytes(8)), ("pending", Pulled::All)] {
+        for (status, pulled) in [("running", StreamProgress::Bytes(8)), ("pending", StreamProgress::All)] {
             assert_eq!(progress(&[job(status)], "vda"), Some(pulled), "{status}");
         }
         assert_eq!(progress(&[job("running")], "vdb"), None);

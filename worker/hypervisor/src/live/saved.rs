@@ -10,11 +10,11 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::xml::Element;
-use super::{LiveError, traces};
-use crate::restore::Placed;
+use super::{LiveError, bitmap_cleanup};
+use crate::restore::PlacedDisk;
 
 /// Fails with [`LiveError::Saved`] if a saved VM uses a target. If libvirt does not answer, the restore continues: it may be repairing this host.
-pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[Placed<'_>]) -> Result<(), LiveError> {
+pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[PlacedDisk<'_>]) -> Result<(), LiveError> {
     let targets: Vec<PathBuf> = disks
         .iter()
         .filter_map(|placed| placed.target.path.canonicalize().ok())
@@ -43,7 +43,7 @@ async fn user(hypervisor: &dyn Hypervisor, targets: &[PathBuf]) -> Result<Option
             .flat_map(|disk| disk.image.iter().chain(&disk.below))
             .collect();
         for image in images {
-            if traces::resolve(hypervisor, image)
+            if bitmap_cleanup::resolve(hypervisor, image)
                 .await
                 .is_ok_and(|path| is_target(&path))
             {

@@ -12,13 +12,13 @@ use tresor_vocabulary::causes::chain;
 
 use super::guard::steps::HANG_UP_MAX;
 use super::name;
-use super::trust::{Suspicion, last_clean, windows};
+use super::trust::{UntrustedRanges, last_clean, windows};
 use crate::blocking::blocking;
 use crate::extent::{self, Extent};
 use crate::nbd::{NbdClient, NbdError, NbdOptions};
 use crate::qemu::QemuError;
 use crate::source::{
-    DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness, buffer, check_range,
+    DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind, buffer, check_range,
 };
 
 /// NBD request timeout. The guest competes for the same disk.
@@ -79,7 +79,7 @@ pub async fn read_bitmap(socket: &Path, export: &str, bitmap: &str) -> Result<Ve
 
 /// The ranges that an incremental backup must read.
 #[derive(Debug)]
-pub struct Changed {
+pub struct IncrementalRanges {
     /// The dirty extents, plus the clean ranges that are not trusted.
     pub extents: Vec<Extent>,
     /// The segments in which the parent point has data, in order.
@@ -91,8 +91,8 @@ pub async fn changes(
     recorded: &[Extent],
     disk: &dyn DiskSource,
     parent: &Tree,
-) -> Result<Option<Changed>, SourceError> {
-    let mut suspicion = Suspicion::default();
+) -> Result<Option<IncrementalRanges>, SourceError> {
+    let mut suspicion = UntrustedRanges::default();
     let mut parents = Vec::new();
     for (window, segments) in windows(disk.size()) {
         let first = recorded.partition_point(|extent| extent.end() <= window.offset);
@@ -117,7 +117,7 @@ pub async fn changes(
     let later = parents.iter().filter(|segment| Some(**segment) > last);
     let later = later.map(|segment| Extent::new(segment * SEGMENT, SEGMENT).clip(Extent::new(0, disk.size())));
     let extents = extent::union(&extents, &extent::normalise(later.collect()));
-    Ok(Some(Changed { extents, parents }))
+    Ok(Some(IncrementalRanges { extents, parents }))
 }
 
 /// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
@@ -164,7 +164,7 @@ impl DiskSource for LiveSource {
     }
 
     /// The export is a point-in-time view while the job lives. The job, not the disk, checks that after the last read.
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
-        Ok(Steadiness::Steady)
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
+        Ok(ReadStability::Steady)
     }
 }

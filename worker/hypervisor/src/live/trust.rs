@@ -1,7 +1,7 @@
 //! Safeguards against a wrong dirty bitmap, so that it costs extra reads but never data. Pure.
 //!
 //! A disk may be shrunk and regrown between two backups. Its bitmap then says "clean" where the data is gone. So every backup rechecks clean
-//! ranges ([`Suspicion`]). A second writer on shared storage also escapes the bitmap. So every backup compares [`samples`], and every
+//! ranges ([`UntrustedRanges`]). A second writer on shared storage also escapes the bitmap. So every backup compares [`samples`], and every
 //! n-th one reads and compares everything ([`lies`]).
 
 use std::ops::Range;
@@ -21,13 +21,13 @@ const SAMPLES_MAX: usize = 64;
 /// 2. The last segment with clean data, and all later segments with data. Past its smallest size, a regrown disk has only zeros and new writes.
 ///    So any loss short of a full zero segment lies here, including the rest of the cluster at the smallest size.
 #[derive(Debug, Default)]
-pub struct Suspicion {
+pub struct UntrustedRanges {
     found: Vec<Extent>,
     /// Segments with data since the last clean data, that one included.
     tail: Vec<Extent>,
 }
 
-impl Suspicion {
+impl UntrustedRanges {
     /// Adds a window that is aligned to segments or ends with the disk. `allocated` and `changed` are sets.
     /// `parents` are the window's segments in which the parent point has data, in order.
     pub fn add(&mut self, window: Extent, allocated: &[Extent], changed: &[Extent], parents: &[u64]) {
@@ -70,7 +70,7 @@ fn touches(set: &[Extent], of: Extent) -> bool {
 
 /// The last complete segment in which the parent point has data, and which counts as unchanged.
 ///
-/// ◆ QEMU caches where a raw file has data, and keeps that cache when the file shrinks. [`Suspicion`] then sees no zeros.
+/// ◆ QEMU caches where a raw file has data, and keeps that cache when the file shrinks. [`UntrustedRanges`] then sees no zeros.
 /// But a shrunk disk has lost its end. So every backup compares this segment, and reads the parent's later ones in full.
 pub fn last_clean(parents: &[u64], changed: &[Extent], size: u64) -> Option<u64> {
     parents
@@ -140,7 +140,7 @@ mod tests {
 
     /// Looks at a whole disk in one window.
     fn look(size: u64, allocated: &[Extent], changed: &[Extent], parents: &[u64]) -> Vec<Extent> {
-        let mut suspicion = Suspicion::default();
+        let mut suspicion = UntrustedRanges::default();
         suspicion.add(Extent::new(0, size), allocated, changed, parents);
         suspicion.finish()
     }
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_last_stretch_is_found_over_many_windows() {
-        let mut suspicion = Suspicion::default();
+        let mut suspicion = UntrustedRanges::default();
         let window = |number: u64| Extent::new(number * 4 * SEGMENT, 4 * SEGMENT);
         suspicion.add(window(0), &[segment(1)], &[], &[1]);
         suspicion.add(window(1), &[segment(6)], &[segment(6)], &[6]);

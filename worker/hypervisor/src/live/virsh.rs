@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tresor_vocabulary::ids::MachineId;
 
 use super::domain::{Domain, DomainError};
-use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, Pause, Pulled, State};
+use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmRunState};
 use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
@@ -171,7 +171,7 @@ impl Virsh {
             Ok(text) => Ok(operation(&text)),
             // libvirt reports jobs only while a VM runs.
             Err(error @ HypervisorError::Refused { .. }) => match self.state(machine).await {
-                Ok(State::Off) => Ok(None),
+                Ok(VmRunState::Off) => Ok(None),
                 _ => Err(error),
             },
             Err(error) => Err(error),
@@ -180,9 +180,9 @@ impl Virsh {
 }
 
 /// A private directory for request XML, which `virsh` reads from files.
-struct Orders(PrivateFolder);
+struct RequestFiles(PrivateFolder);
 
-impl Orders {
+impl RequestFiles {
     fn new() -> Result<Self, HypervisorError> {
         PrivateFolder::new().map(Self).map_err(|source| HypervisorError::File {
             path: std::env::temp_dir(),
@@ -255,11 +255,11 @@ impl Hypervisor for Virsh {
         Ok(PathBuf::from(text.trim()))
     }
 
-    async fn state(&self, machine: MachineId) -> Result<State, HypervisorError> {
+    async fn state(&self, machine: MachineId) -> Result<VmRunState, HypervisorError> {
         let doing = "ask what the VM does";
         match self.look(doing, machine, "domstate", &["--reason"]).await {
             Ok(text) => Ok(state(&text)),
-            Err(HypervisorError::Gone { .. }) => Ok(State::Off),
+            Err(HypervisorError::Gone { .. }) => Ok(VmRunState::Off),
             Err(error) => Err(error),
         }
     }
@@ -284,7 +284,7 @@ impl Hypervisor for Virsh {
     }
 
     async fn begin(&self, machine: MachineId, backup: &Element) -> Result<(), HypervisorError> {
-        let orders = Orders::new()?;
+        let orders = RequestFiles::new()?;
         let backup = orders.write("backup.xml", backup)?;
         let words = ["backup-begin", &machine.to_string(), "--backupxml", &backup];
         self.run("begin the backup", &words, self.limits.call).await.map(drop)
@@ -361,7 +361,7 @@ impl Hypervisor for Virsh {
     /// libvirt removes bitmaps only with a checkpoint, so this defines a temporary one.
     async fn remove_bitmap(&self, machine: MachineId, target: &str, bitmap: &str) -> Result<(), HypervisorError> {
         let (doing, uuid) = ("remove a bitmap", machine.to_string());
-        let orders = Orders::new()?;
+        let orders = RequestFiles::new()?;
         let file = orders.write("checkpoint.xml", &redefinition(bitmap, target))?;
         let words = ["checkpoint-create", &uuid, "--xmlfile", &file, "--redefine"];
         self.run(doing, &words, self.limits.call).await?;
@@ -386,7 +386,7 @@ impl Hypervisor for Virsh {
     }
 
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError> {
-        let orders = Orders::new()?;
+        let orders = RequestFiles::new()?;
         let file = orders.write("domain.xml", definition)?;
         let words = ["define", &file];
         self.run("define the VM", &words, self.limits.call).await.map(drop)
@@ -420,12 +420,12 @@ impl Hypervisor for Virsh {
         self.order(doing, machine, pull::begin(&node, &node)).await.map(drop)
     }
 
-    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError> {
+    async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError> {
         let doing = "ask how far an image is";
         // A job that libvirt started detaches the backing file by itself.
         let text = self.look(doing, machine, "blockjob", &[image, "--raw"]).await?;
         if let Some(done) = pulled(&text) {
-            return Ok(Some(Pulled::Bytes(done)));
+            return Ok(Some(StreamProgress::Bytes(done)));
         }
         let node = self.node(doing, machine, image).await?;
         let jobs = self.order(doing, machine, ("query-block-jobs", json!({}))).await?;
@@ -443,16 +443,16 @@ impl Hypervisor for Virsh {
 }
 
 /// Reads `running (booted)`, `paused (I/O error)`, ….
-fn state(text: &str) -> State {
+fn state(text: &str) -> VmRunState {
     let text = text.trim();
     let (what, why) = text.split_once(" (").unwrap_or((text, ""));
     let why = why.trim_end_matches(')');
     match what {
-        "running" | "idle" => State::Running,
-        "paused" if why == "I/O error" => State::Paused(Pause::IoError),
-        "paused" => State::Paused(Pause::Other(why.to_owned())),
-        "shut off" | "crashed" => State::Off,
-        _ => State::Other(text.to_owned()),
+        "running" | "idle" => VmRunState::Running,
+        "paused" if why == "I/O error" => VmRunState::Paused(PauseReason::IoError),
+        "paused" => VmRunState::Paused(PauseReason::Other(why.to_owned())),
+        "shut off" | "crashed" => VmRunState::Off,
+        _ => VmRunState::Other(text.to_owned()),
     }
 }
 

@@ -15,14 +15,14 @@ use tokio::process::Command;
 /// Starts detached processes through a service on this host, which spawns one per connection. Without that service, this process spawns
 /// them itself. They still outlive it, unless it is a systemd service: systemd kills all processes of a service that has ended.
 #[derive(Debug, Clone)]
-pub struct Apart {
+pub struct DetachedLauncher {
     /// The service's socket.
     pub socket: PathBuf,
     /// The program and its arguments. It serves the socket that it gets as standard input.
     pub command: Vec<OsString>,
 }
 
-impl Apart {
+impl DetachedLauncher {
     /// Starts a process and connects to it. Fails only if the service does not answer and the program cannot be spawned either.
     pub async fn start(&self) -> io::Result<UnixStream> {
         match UnixStream::connect(&self.socket).await {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// How a guest is quiesced while its backup begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
+pub enum QuiescePolicy {
     /// The guest's file systems are frozen.
     Freeze,
     /// The VM is paused.
@@ -16,7 +16,7 @@ pub enum Hold {
 
 /// Why a VM is paused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pause {
+pub enum PauseReason {
     /// A write failed. The VM cannot resume until the cause is fixed.
     IoError,
     /// Another reason, in the hypervisor's words.
@@ -25,9 +25,9 @@ pub enum Pause {
 
 /// The run state of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum VmRunState {
     Running,
-    Paused(Pause),
+    Paused(PauseReason),
     /// The VM is shut off or no longer exists.
     Off,
     /// Another state, in the hypervisor's words.
@@ -36,7 +36,7 @@ pub enum State {
 
 /// Why a disk is read in full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Why {
+pub enum FullReadReason {
     /// There is no earlier backup.
     First,
     /// The parent point lacks this disk.
@@ -61,7 +61,7 @@ pub enum Why {
     SampleDiffers,
 }
 
-impl Why {
+impl FullReadReason {
     pub const ALL: [Self; 11] = [
         Self::First,
         Self::NewDisk,
@@ -94,7 +94,7 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for FullReadReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::First => "it is the first backup",

@@ -9,11 +9,11 @@ use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::PointMade;
 use crate::failure::Failure;
-use crate::port::guest::{Hold, State, Why};
+use crate::port::guest::{FullReadReason, QuiescePolicy, VmRunState};
 
 /// How the worker finds a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MachineAt {
+pub enum VmLookupKey {
     /// By its UUID, in libvirt.
     Libvirt(MachineId),
     /// By the QMP socket of its QEMU.
@@ -33,29 +33,29 @@ pub struct Hook {
 /// How a VM is backed up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineWork {
-    pub at: MachineAt,
-    pub hold: Hold,
+    pub at: VmLookupKey,
+    pub hold: QuiescePolicy,
     /// The mount points to freeze; empty means all.
     pub mounts: Vec<String>,
     pub hook: Option<Hook>,
-    /// Forces a full read of all disks, with the reason: [`Why::Due`] or [`Why::Distrusted`].
-    pub read_all: Option<Why>,
+    /// Forces a full read of all disks, with the reason: [`FullReadReason::Due`] or [`FullReadReason::Distrusted`].
+    pub read_all: Option<FullReadReason>,
     /// The instant that the VM's consistency group shares; `None` if the VM is backed up alone.
     pub moment: Option<u64>,
 }
 
 /// The results for the VMs of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MachinesMade {
+pub struct VmBackupResults {
     /// The VMs that have a point; at least one.
-    pub made: Vec<MachineMade>,
+    pub made: Vec<VmBackupResult>,
     /// The job retries these VMs later, unless all their failures are permanent.
     pub failed: Vec<(ItemId, Failure)>,
 }
 
 /// The result for a VM whose backup succeeded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MachineMade {
+pub struct VmBackupResult {
     pub item: ItemId,
     pub made: PointMade,
     /// Why the point has a lower consistency level; empty if nothing is missing.
@@ -64,7 +64,7 @@ pub struct MachineMade {
     pub read_all: bool,
     /// The dirty bitmap missed a change.
     pub bitmap_lied: bool,
-    /// The instant shared with the consistency group, if the coordinator answered [`Next::Together`].
+    /// The instant shared with the consistency group, if the coordinator answered [`BarrierCommand::Together`].
     pub moment: Option<u64>,
     /// Further notes on the point, one sentence each.
     pub notes: Vec<String>,
@@ -73,11 +73,11 @@ pub struct MachineMade {
 
 /// A VM that a worker's hypervisor lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenMachine {
+pub struct DiscoveredVm {
     pub machine: MachineId,
     /// The VM's name on this host.
     pub name: String,
-    pub state: State,
+    pub state: VmRunState,
     /// Total size of the disks.
     pub bytes: u64,
     pub disks: u32,
@@ -89,7 +89,7 @@ pub struct SeenMachine {
 
 /// The step of the group barrier that all VMs of a lease have reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reached {
+pub enum BarrierArrival {
     /// The backup can begin.
     Ready,
     /// All guests are quiesced.
@@ -104,7 +104,7 @@ pub enum Reached {
 
 /// The next step of a consistency group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum BarrierCommand {
     /// Quiesce all guests.
     Hold,
     /// Begin all backups.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
-use tresor_storage::backend::Placed;
+use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::ids::PackId;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
@@ -20,7 +20,7 @@ pub struct VaultStore {
     pub region: String,
     /// A synchronous replica: backups write to it. If all stores are unreachable, one of them is tried anyway.
     pub is_direct: bool,
-    pub standing: StoreStanding,
+    pub standing: LeaseStoreState,
     /// The log index at which `standing` last changed.
     pub since: u64,
     /// The store has not answered for a while.
@@ -40,13 +40,13 @@ pub struct VaultStore {
 impl VaultStore {
     /// Whether attempts write to this store.
     pub fn is_written(&self) -> bool {
-        self.is_direct && self.standing == StoreStanding::Counts
+        self.is_direct && self.standing == LeaseStoreState::Counts
     }
 }
 
 /// A store's state according to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoreStanding {
+pub enum LeaseStoreState {
     /// The store has everything that the log says it has.
     Counts,
     /// Nothing was written to the store yet.
@@ -59,7 +59,7 @@ pub enum StoreStanding {
     Going,
 }
 
-impl StoreStanding {
+impl LeaseStoreState {
     const WORDS: [(Self, &'static str); 5] = [
         (Self::Counts, "counts"),
         (Self::New, "new"),
@@ -88,7 +88,7 @@ pub enum StoreTask {
     /// Copies missing objects to the store, and replicates deletions.
     Copy {
         /// The store's replication progress so far.
-        from: Reached,
+        from: ReplicaProgress,
         /// ◆ Delete nothing in the store for now, because data that the newest pack list moved may be lost.
         keeps: bool,
     },
@@ -103,7 +103,7 @@ pub enum StoreTask {
 
 /// A store's replication progress, in log indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Reached {
+pub struct ReplicaProgress {
     /// The backlog is copied up to this index.
     pub done: u64,
     /// Every point up to this index is complete and visible in the store.
@@ -117,21 +117,21 @@ pub struct Reached {
 
 /// A backlog row: a log entry that committed something before the store had it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwedRow {
+pub struct LeaseBacklogRow {
     /// The log index.
     pub index: u64,
     /// Points whose manifests the store must publish.
     pub points: Vec<LoggedPoint>,
     /// The objects that the session wrote, and the packs on which it relies.
-    pub placed: Placed,
+    pub placed: AttemptPlacement,
     /// This entry committed a pack list.
     pub is_list: bool,
 }
 
 /// The result of a copy job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Copied {
-    pub reached: Reached,
+pub struct CopyJobResult {
+    pub reached: ReplicaProgress,
     /// The store was compared with the others, and lacks nothing up to `reached.done`.
     pub is_compared: bool,
     /// The newest pack that the store received.

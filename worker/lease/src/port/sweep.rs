@@ -49,7 +49,7 @@ pub struct ItemShare {
 
 /// Identifies the result that an attempt stored for later steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PaperOf {
+pub struct StepResultRef {
     pub step: SweepStep,
     /// The run that wrote the result. It is an earlier run if its marks are reused.
     pub begin: u64,
@@ -68,7 +68,7 @@ pub struct SweepWork {
     /// Writing sessions that were open at `begin`.
     pub open: BTreeSet<SessionId>,
     /// The stored results of other jobs.
-    pub papers: Vec<PaperOf>,
+    pub papers: Vec<StepResultRef>,
     /// Packs condemned up to this log index may be deleted, because their grace period is over.
     pub ripe: u64,
     /// Packs of this session and later ones are too young to be condemned; 0 means that none is.
@@ -85,17 +85,17 @@ pub struct SweepWork {
 
 /// The result of one job of a garbage collection run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Swept {
+pub struct SweepJobResult {
     pub counts: Counts,
     /// Set if the job made a pack list.
-    pub list: Option<ListSaid>,
+    pub list: Option<PackListReport>,
     /// Set by the delete step.
-    pub freed: Option<Freed>,
+    pub freed: Option<DeletionTotals>,
 }
 
 /// Summary of a pack list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListSaid {
+pub struct PackListReport {
     pub numbers: ListNumbers,
     /// Bytes copied out of packs that will be deleted.
     pub bytes_moved: u64,
@@ -105,7 +105,7 @@ pub struct ListSaid {
 
 /// Totals of the delete step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Freed {
+pub struct DeletionTotals {
     pub packs: u64,
     /// Stored size of the packs.
     pub bytes: u64,

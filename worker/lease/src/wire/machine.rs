@@ -8,22 +8,23 @@ use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::{array, none_if_empty, point_made, some_id, unreadable};
 use crate::failure::Failure;
-use crate::port::guest::{Hold, State, Why};
+use crate::port::guest::{FullReadReason, QuiescePolicy, VmRunState};
 use crate::port::machine::{
-    Hook, MachineAt, MachineMade, MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine,
+    BarrierArrival, BarrierCommand, DiscoveredVm, Hook, MachineTarget, MachineWork, VmBackupResult, VmBackupResults,
+    VmLookupKey,
 };
 use crate::port::{CallError, LeaseId, Life};
 
 pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String> {
     Ok(MachineWork {
         at: match work.qmp.is_empty() {
-            true => MachineAt::Libvirt(MachineId(array("VM's UUID", &work.uuid)?)),
-            false => MachineAt::Qmp(PathBuf::from(work.qmp)),
+            true => VmLookupKey::Libvirt(MachineId(array("VM's UUID", &work.uuid)?)),
+            false => VmLookupKey::Qmp(PathBuf::from(work.qmp)),
         },
         hold: match work.freeze.as_str() {
-            "agent" => Hold::Freeze,
-            "suspend" => Hold::Suspend,
-            "none" => Hold::Nothing,
+            "agent" => QuiescePolicy::Freeze,
+            "suspend" => QuiescePolicy::Suspend,
+            "none" => QuiescePolicy::Nothing,
             other => return Err(format!("{other:?} is no way to hold a guest")),
         },
         mounts: work.mounts,
@@ -35,8 +36,8 @@ pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String>
         // A later version may send other reasons. A full read is always safe.
         read_all: match work.read_all.as_str() {
             "" => None,
-            "distrusted" => Some(Why::Distrusted),
-            _ => Some(Why::Due),
+            "distrusted" => Some(FullReadReason::Distrusted),
+            _ => Some(FullReadReason::Due),
         },
         moment: Some(work.moment).filter(|moment| *moment != 0),
     })
@@ -57,8 +58,8 @@ pub(super) fn machine_target(target: v1::MachineTarget) -> MachineTarget {
     }
 }
 
-pub(super) fn machines_made(done: &MachinesMade) -> v1::MachinesMade {
-    let made = |made: &MachineMade| v1::MachineMade {
+pub(super) fn machines_made(done: &VmBackupResults) -> v1::MachinesMade {
+    let made = |made: &VmBackupResult| v1::MachineMade {
         item: made.item.0.to_vec().into(),
         point: Some(point_made(&made.made)),
         less: made.less.clone(),
@@ -80,14 +81,14 @@ pub(super) fn machines_made(done: &MachinesMade) -> v1::MachinesMade {
     }
 }
 
-pub fn report_machines(life: Life, machines: &[SeenMachine]) -> v1::ReportMachinesRequest {
-    let seen = |seen: &SeenMachine| v1::SeenMachine {
+pub fn report_machines(life: Life, machines: &[DiscoveredVm]) -> v1::ReportMachinesRequest {
+    let seen = |seen: &DiscoveredVm| v1::SeenMachine {
         uuid: seen.machine.0.to_vec().into(),
         name: seen.name.clone(),
         state: match seen.state {
-            State::Running => "running",
-            State::Paused(_) => "paused",
-            State::Off | State::Other(_) => "off",
+            VmRunState::Running => "running",
+            VmRunState::Paused(_) => "paused",
+            VmRunState::Off | VmRunState::Other(_) => "off",
         }
         .to_owned(),
         bytes: seen.bytes,
@@ -110,13 +111,13 @@ pub fn forget(message: v1::ReportMachinesResponse) -> Result<Vec<(MachineId, Ite
     marks.collect::<Result<_, _>>().map_err(unreadable)
 }
 
-pub fn gather(life: Life, lease: LeaseId, reached: Reached) -> v1::GatherRequest {
+pub fn gather(life: Life, lease: LeaseId, reached: BarrierArrival) -> v1::GatherRequest {
     let word = match reached {
-        Reached::Ready => "ready",
-        Reached::Held => "held",
-        Reached::Begun => "begun",
-        Reached::Released => "released",
-        Reached::Loose => "loose",
+        BarrierArrival::Ready => "ready",
+        BarrierArrival::Held => "held",
+        BarrierArrival::Begun => "begun",
+        BarrierArrival::Released => "released",
+        BarrierArrival::Loose => "loose",
     };
     v1::GatherRequest {
         life: life.0.to_vec().into(),
@@ -126,15 +127,15 @@ pub fn gather(life: Life, lease: LeaseId, reached: Reached) -> v1::GatherRequest
 }
 
 /// Returns `None` while some jobs of the group have not reached the barrier.
-pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<Next> {
+pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<BarrierCommand> {
     Some(match message.next.as_str() {
         "" => return None,
-        "hold" => Next::Hold,
-        "begin" => Next::Begin,
-        "release" => Next::Release,
-        "together" => Next::Together,
+        "hold" => BarrierCommand::Hold,
+        "begin" => BarrierCommand::Begin,
+        "release" => BarrierCommand::Release,
+        "together" => BarrierCommand::Together,
         // This covers unknown values from a later version. Continuing alone is safe, because it claims no group consistency.
-        _ => Next::Alone,
+        _ => BarrierCommand::Alone,
     })
 }
 
@@ -156,7 +157,7 @@ mod tests {
     #[test]
     fn a_machine_is_found_by_its_uuid_or_its_socket_and_never_by_half_of_one() {
         let by_uuid = machine_work(work()).unwrap();
-        assert_eq!(by_uuid.at, MachineAt::Libvirt(MachineId([7; 16])));
+        assert_eq!(by_uuid.at, VmLookupKey::Libvirt(MachineId([7; 16])));
         assert_eq!(by_uuid.hook.unwrap().limit, Duration::from_secs(30));
         assert_eq!((by_uuid.read_all, by_uuid.moment), (None, None));
         let by_socket = v1::MachineWork {
@@ -165,7 +166,7 @@ mod tests {
             ..work()
         };
         let socket = PathBuf::from("/run/web.qmp");
-        assert_eq!(machine_work(by_socket).unwrap().at, MachineAt::Qmp(socket));
+        assert_eq!(machine_work(by_socket).unwrap().at, VmLookupKey::Qmp(socket));
         let half = v1::MachineWork {
             uuid: vec![7; 8].into(),
             ..work()
@@ -181,9 +182,9 @@ mod tests {
         };
         assert!(machine_work(odd).unwrap_err().contains("of tomorrow"));
         for (word, why) in [
-            ("due", Why::Due),
-            ("distrusted", Why::Distrusted),
-            ("of tomorrow", Why::Due),
+            ("due", FullReadReason::Due),
+            ("distrusted", FullReadReason::Distrusted),
+            ("of tomorrow", FullReadReason::Due),
         ] {
             let asked = v1::MachineWork {
                 read_all: word.to_owned(),
@@ -197,7 +198,7 @@ mod tests {
     fn who_hears_a_word_that_is_not_known_claims_no_common_moment() {
         let next = |word: &str| gathered(&v1::GatherResponse { next: word.to_owned() });
         assert_eq!(next(""), None);
-        assert_eq!(next("together"), Some(Next::Together));
-        assert_eq!(next("of tomorrow"), Some(Next::Alone));
+        assert_eq!(next("together"), Some(BarrierCommand::Together));
+        assert_eq!(next("of tomorrow"), Some(BarrierCommand::Alone));
     }
 }

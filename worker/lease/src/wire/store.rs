@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
-use tresor_storage::backend::{PackRun, PartPut, Placed};
+use tresor_storage::backend::{AttemptPlacement, PackRun, WriterOutput};
 use tresor_storage::catalogue::NamedStore;
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
 
-use super::super::port::store::{Copied, OwedRow, Reached, StoreStanding, StoreTask, StoreWork, VaultStore};
+use super::super::port::store::{
+    CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, StoreTask, StoreWork, VaultStore,
+};
 use super::super::port::{CallError, LeaseId};
 use super::{logged_point, some_id, unreadable};
 
@@ -45,7 +47,7 @@ pub(super) fn vault_stores(stores: Vec<v1::VaultStore>) -> Result<Vec<VaultStore
 }
 
 fn vault_store(store: v1::VaultStore) -> Result<VaultStore, String> {
-    let standing = StoreStanding::of(&store.standing);
+    let standing = LeaseStoreState::of(&store.standing);
     Ok(VaultStore {
         number: number(store.number)?,
         standing: standing.ok_or_else(|| format!("no store is {:?}", store.standing))?,
@@ -65,7 +67,7 @@ fn vault_store(store: v1::VaultStore) -> Result<VaultStore, String> {
 pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
     let task = match work.task.as_str() {
         "copy" => StoreTask::Copy {
-            from: Reached {
+            from: ReplicaProgress {
                 done: work.done,
                 level: work.whole,
                 passed: work.passed,
@@ -89,8 +91,8 @@ pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
 }
 
 /// A helper also sends this message to the worker that requested a range.
-pub fn placed(placed: &Placed) -> v1::Placed {
-    let part = |put: &PartPut| v1::PartPut {
+pub fn placed(placed: &AttemptPlacement) -> v1::Placed {
+    let part = |put: &WriterOutput| v1::PartPut {
         part: put.writer.part.0,
         packs: put.packs,
         segments: put.segments,
@@ -107,11 +109,11 @@ pub fn placed(placed: &Placed) -> v1::Placed {
 }
 
 /// Decodes the record of the objects that a session wrote.
-pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId)) -> Result<Placed, String> {
+pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId)) -> Result<AttemptPlacement, String> {
     if message.parts.len() > PLACED_MAX || message.relies.len() > PLACED_MAX {
         return Err(String::from("a session has put too much"));
     }
-    let part = |put: &v1::PartPut| PartPut {
+    let part = |put: &v1::PartPut| WriterOutput {
         writer: Writer::new(cluster, session, PartId(put.part)),
         packs: put.packs,
         segments: put.segments,
@@ -124,7 +126,7 @@ pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId
             count: run.count,
         })
     };
-    Ok(Placed {
+    Ok(AttemptPlacement {
         whole_in: message
             .whole_in
             .iter()
@@ -135,10 +137,10 @@ pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId
     })
 }
 
-pub(crate) fn owed_row(row: &v1::OwedRow) -> Result<OwedRow, CallError> {
+pub(crate) fn owed_row(row: &v1::OwedRow) -> Result<LeaseBacklogRow, CallError> {
     let of = (ClusterId(row.cluster), SessionId(row.session));
     let put = row.placed.as_ref().map(|put| placed_of(put, of)).transpose();
-    Ok(OwedRow {
+    Ok(LeaseBacklogRow {
         index: row.index,
         points: row.points.iter().map(logged_point).collect::<Result<_, _>>()?,
         placed: put.map_err(unreadable)?.unwrap_or_default(),
@@ -146,8 +148,8 @@ pub(crate) fn owed_row(row: &v1::OwedRow) -> Result<OwedRow, CallError> {
     })
 }
 
-pub fn copied(copied: &Copied) -> v1::Copied {
-    let Reached {
+pub fn copied(copied: &CopyJobResult) -> v1::Copied {
+    let ReplicaProgress {
         done,
         level,
         passed,
@@ -209,9 +211,9 @@ mod tests {
 
     #[test]
     fn what_was_put_survives_the_wire() {
-        let put = Placed {
+        let put = AttemptPlacement {
             whole_in: BTreeSet::from([0, 2]),
-            parts: vec![PartPut {
+            parts: vec![WriterOutput {
                 writer: pack(50, 0).writer,
                 packs: 9,
                 segments: 1,
@@ -264,10 +266,10 @@ mod tests {
             ..Default::default()
         };
         let read = store_work(&work).unwrap();
-        let from = Reached {
+        let from = ReplicaProgress {
             done: 9,
             level: 8,
-            ..Reached::default()
+            ..ReplicaProgress::default()
         };
         assert_eq!(read.task, StoreTask::Copy { from, keeps: false });
         for (task, level) in [("paint", ""), ("verify", "of tomorrow")] {

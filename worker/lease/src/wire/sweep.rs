@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use tresor_proto::v1;
 use tresor_storage::ids::{ClusterId, ListId};
-use tresor_storage::sweep::StruckNumbers;
+use tresor_storage::sweep::CondemnedTotals;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
 use super::super::port::LeaseId;
-use super::super::port::sweep::{Freed, ItemShare, ListSaid, PaperOf, SweepStep, SweepWork, Swept};
+use super::super::port::sweep::{
+    DeletionTotals, ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork,
+};
 use super::some_id;
 use crate::control::lists::{KnownList, LogLists};
 
@@ -58,7 +60,7 @@ pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
         return Err(format!("it is share {} of {}", work.number, work.parts));
     }
     let paper = |paper: &v1::PaperOf| {
-        Ok::<_, String>(PaperOf {
+        Ok::<_, String>(StepResultRef {
             step: step(&paper.part)?,
             begin: paper.begin,
             session: SessionId(paper.session),
@@ -82,15 +84,15 @@ pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
     })
 }
 
-pub(super) fn swept(swept: &Swept) -> v1::Swept {
+pub(super) fn swept(swept: &SweepJobResult) -> v1::Swept {
     v1::Swept {
         list: swept.list.as_ref().map(list_said),
         freed: swept.freed.as_ref().map(freed),
     }
 }
 
-fn list_said(said: &ListSaid) -> v1::ListSaid {
-    let struck = |struck: &StruckNumbers| v1::Struck {
+fn list_said(said: &PackListReport) -> v1::ListSaid {
+    let struck = |struck: &CondemnedTotals| v1::Struck {
         at: struck.at,
         packs: struck.packs,
         bytes: struck.bytes,
@@ -107,7 +109,7 @@ fn list_said(said: &ListSaid) -> v1::ListSaid {
     }
 }
 
-fn freed(freed: &Freed) -> v1::Freed {
+fn freed(freed: &DeletionTotals) -> v1::Freed {
     v1::Freed {
         packs: freed.packs,
         bytes: freed.bytes,

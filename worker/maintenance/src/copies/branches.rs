@@ -26,9 +26,9 @@ use crate::control::{Commit, Control, ControlError, OpenSession, Session, manife
 use crate::error::WorkerError;
 use crate::extent::Extent;
 use crate::point_disk::{Piece, PointDisk};
-use crate::source::{DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness};
+use crate::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
 use crate::sweep::deleting::delete_all;
-use crate::sweep::{Found, read_found};
+use crate::sweep::{ManifestProbe, read_found};
 
 impl Copier<'_> {
     /// Returns whether the log has new points. `is_known` says whether the log has a point or has removed it.
@@ -116,7 +116,7 @@ impl Copier<'_> {
         let point = self.saved_id(branch.point);
         let name = names::point(branch.item, point);
         let catalogue = read_newest(main).await?.catalogue;
-        if let Found::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
+        if let ManifestProbe::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
             saved.held = Some(format!("saved from a returning store; was point {}", branch.point));
             self.engine.port.adopt(&[*saved]).await?;
         }
@@ -247,12 +247,12 @@ impl DiskSource for PointSource {
         Ok(buffer)
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         Ok(match self.is_live {
-            true => Steadiness::Changed {
+            true => ReadStability::Changed {
                 why: String::from("the saved point was live"),
             },
-            false => Steadiness::Steady,
+            false => ReadStability::Steady,
         })
     }
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::backend::Backend;
-use tresor_storage::copy::{Copy, Lacks, Needed, Sources, compare, mend_object};
+use tresor_storage::copy::{CopyOutcome, MissingObjects, NeededPacks, Sources, compare, mend_object};
 use tresor_storage::ids::{PackId, Writer};
 use tresor_storage::index::rebuild::PackList;
-use tresor_storage::sweep::{Moved, Standing, read_moved};
+use tresor_storage::sweep::{Moved, PackStatus, read_moved};
 use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::{Vault, names};
 use tresor_storage::verify::{self, Finding, Options, Progress, Scope, Target};
@@ -20,7 +20,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::level::Level;
 
-use super::rows::PACKS_A_STEP;
+use super::backlog::PACKS_A_STEP;
 use super::{Copier, CopyError, LOOKS, OBJECTS, names_in};
 use crate::control::catalogue::read_newest;
 use crate::control::fenced;
@@ -29,7 +29,7 @@ use crate::control::stores::is_there;
 use crate::error::WorkerError;
 use crate::port::LoggedPoint;
 use crate::port::sweep::ItemShare;
-use crate::sweep::{Found, read_found};
+use crate::sweep::{ManifestProbe, read_found};
 
 /// Maximum rounds of verify and repair.
 const ROUNDS: usize = 3;
@@ -40,7 +40,7 @@ const ADOPTED: usize = 500;
 
 /// The vault's points according to the log.
 #[derive(Default)]
-struct Logged {
+struct LoggedPointSet {
     points: HashMap<PointId, LoggedPoint>,
     /// The newest visible point of each item.
     newest: Vec<PointId>,
@@ -48,8 +48,8 @@ struct Logged {
 }
 
 /// State for copying points one by one.
-struct Bringing {
-    needed: Needed,
+struct PointCopyState {
+    needed: NeededPacks,
     /// Packs known to be in the store.
     packs: BTreeSet<PackId>,
 }
@@ -83,7 +83,7 @@ impl Copier<'_> {
         let there = names_in(self.target(), names::POINTS).await?;
         let there = there.iter().filter_map(|name| names::parse_point(name));
         let there: BTreeSet<PointId> = there.map(|(_, point)| point).collect();
-        let mut bringing = Bringing {
+        let mut bringing = PointCopyState {
             needed: self.needed(&self.engine.vault),
             packs: BTreeSet::new(),
         };
@@ -135,8 +135,8 @@ impl Copier<'_> {
         })
     }
 
-    async fn logged(&self) -> Result<Logged, WorkerError> {
-        let mut all = Logged::default();
+    async fn logged(&self) -> Result<LoggedPointSet, WorkerError> {
+        let mut all = LoggedPointSet::default();
         for number in 0..LOOKS {
             let share = ItemShare { number, parts: LOOKS };
             let mut items: BTreeSet<ItemId> = BTreeSet::new();
@@ -158,7 +158,7 @@ impl Copier<'_> {
     /// Whether the newest list drops a pack. Its live data were then moved elsewhere, and the pack is not copied.
     fn is_let_go(&self, pack: PackId) -> bool {
         let list = self.list.as_ref().filter(|_| !self.engine.keeps);
-        list.is_some_and(|counted| counted.list.standing(pack) == Standing::Gone)
+        list.is_some_and(|counted| counted.list.standing(pack) == PackStatus::Gone)
     }
 
     /// Aligns this store's `moved/` with the main store's. Returns whether this store has all forwarding objects and their targets.
@@ -239,7 +239,12 @@ impl Copier<'_> {
     /// Copies objects that only this store has to the main store, as far as points need them.
     ///
     /// A log that was rebuilt from an older backup may not know such a point. The point is then adopted.
-    async fn give_back(&self, main: &Vault, lacks: &Lacks, logged: &Logged) -> Result<(), WorkerError> {
+    async fn give_back(
+        &self,
+        main: &Vault,
+        lacks: &MissingObjects,
+        logged: &LoggedPointSet,
+    ) -> Result<(), WorkerError> {
         check_standing(main.backend.as_ref(), main.id, self.engine.claim)
             .await
             .map_err(fenced)?;
@@ -278,7 +283,7 @@ impl Copier<'_> {
             let mut is_whole = true;
             for pack in packs.into_iter().filter(|pack| lacks.packs.length(*pack).is_some()) {
                 writers.insert(pack.writer);
-                is_whole &= matches!(ours.pack(target, pack).await?, Copy::Put(_) | Copy::There);
+                is_whole &= matches!(ours.pack(target, pack).await?, CopyOutcome::Put(_) | CopyOutcome::There);
             }
             match is_whole {
                 true => {
@@ -307,7 +312,7 @@ impl Copier<'_> {
         &self,
         target: &dyn Backend,
         ours: &Sources<'_>,
-        lacks: &Lacks,
+        lacks: &MissingObjects,
     ) -> Result<BTreeSet<Writer>, WorkerError> {
         let mut writers = BTreeSet::new();
         let moved = lacks.others.iter().filter_map(|name| names::parse_moved(name));
@@ -325,9 +330,9 @@ impl Copier<'_> {
             for pack in packs {
                 writers.insert(pack.writer);
                 is_whole &= match ours.pack(target, pack).await? {
-                    Copy::Put(_) | Copy::There => true,
+                    CopyOutcome::Put(_) | CopyOutcome::There => true,
                     // It may have been moved again.
-                    Copy::Missing | Copy::Damaged => is_there(self.target(), &names::moved(pack)).await?,
+                    CopyOutcome::Missing | CopyOutcome::Damaged => is_there(self.target(), &names::moved(pack)).await?,
                 };
             }
             if is_whole {
@@ -345,7 +350,7 @@ impl Copier<'_> {
         let catalogue = read_newest(main).await?.catalogue;
         let mut found = Vec::new();
         for name in names {
-            if let Found::Point(mut point, writer) = read_found(main, &catalogue, name).await? {
+            if let ManifestProbe::Point(mut point, writer) = read_found(main, &catalogue, name).await? {
                 point.session = Some(writer.session).filter(|_| writer.cluster == self.engine.claim.cluster);
                 found.push(*point);
             }
@@ -358,9 +363,9 @@ impl Copier<'_> {
 
     async fn bring_newest(
         &mut self,
-        logged: &Logged,
+        logged: &LoggedPointSet,
         there: &BTreeSet<PointId>,
-        bringing: &mut Bringing,
+        bringing: &mut PointCopyState,
     ) -> Result<(), WorkerError> {
         for point in logged.newest.iter().filter(|point| !there.contains(*point)) {
             let logged = &logged.points[point];
@@ -372,7 +377,7 @@ impl Copier<'_> {
     }
 
     /// Copies the packs that a point needs. Returns whether the store has all of them.
-    async fn bring_point(&mut self, logged: &LoggedPoint, bringing: &mut Bringing) -> Result<bool, WorkerError> {
+    async fn bring_point(&mut self, logged: &LoggedPoint, bringing: &mut PointCopyState) -> Result<bool, WorkerError> {
         let vault = &self.engine.vault;
         let needed = async {
             let manifest = read_logged(vault, logged.item, logged.point, &logged.manifest).await?;
@@ -407,7 +412,7 @@ impl Copier<'_> {
 
     /// Verifies the object names in this store alone, and copies what is missing.
     /// Fails with [`CopyError::Elsewhere`] if some points are only in unreachable stores.
-    async fn prove(&mut self, logged: &Logged) -> Result<(), WorkerError> {
+    async fn prove(&mut self, logged: &LoggedPointSet) -> Result<(), WorkerError> {
         let points = logged.points.values();
         let options = Options {
             scope: Scope::Vault,
@@ -449,7 +454,7 @@ impl Copier<'_> {
     async fn bring_object(
         &mut self,
         name: &str,
-        logged: &Logged,
+        logged: &LoggedPointSet,
         elsewhere: &mut Vec<PointId>,
     ) -> Result<bool, WorkerError> {
         if let Some(pack) = names::parse_pack(name) {
@@ -465,7 +470,7 @@ impl Copier<'_> {
             return Ok(true);
         }
         let point = point.clone();
-        let mut bringing = Bringing {
+        let mut bringing = PointCopyState {
             needed: self.needed(&self.engine.vault),
             packs: BTreeSet::new(),
         };

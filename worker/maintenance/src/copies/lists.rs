@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tresor_storage::Doing as _;
+use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::BackendError;
-use tresor_storage::copy::{Copy, Sources};
+use tresor_storage::copy::{CopyOutcome, Sources};
 use tresor_storage::ids::{ListId, PackId, Writer};
-use tresor_storage::sweep::{List, Moved, Names, Standing, read_moved, read_names};
+use tresor_storage::sweep::{List, Moved, PackStatus, VaultListing, read_moved, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -22,11 +22,11 @@ use crate::error::WorkerError;
 use crate::port::LoggedPoint;
 use crate::port::sweep::ItemShare;
 use crate::sweep::deleting::{
-    BATCH, Leading, Place, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
+    BATCH, DeletionTarget, RedirectContext, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
 };
 
 #[async_trait]
-impl Place for Copier<'_> {
+impl DeletionTarget for Copier<'_> {
     fn here(&self) -> &Vault {
         &self.there
     }
@@ -84,11 +84,11 @@ impl Copier<'_> {
                 .await?;
             there.extend(moved);
         }
-        let names = Names {
+        let names = VaultListing {
             moved: there.iter().filter_map(|name| names::parse_moved(name)).collect(),
-            ..Names::default()
+            ..VaultListing::default()
         };
-        let leading = Leading {
+        let leading = RedirectContext {
             papers: &self.engine.vault,
             writer: writer_of(self.engine.session),
         };
@@ -117,7 +117,7 @@ impl Copier<'_> {
             }
         }
         let list = self.list.as_ref().map(|counted| &counted.list);
-        Ok(has_list && list.is_some_and(|list| list.standing(old) == Standing::Gone))
+        Ok(has_list && list.is_some_and(|list| list.standing(old) == PackStatus::Gone))
     }
 
     /// Copies the target packs of a forwarding object, and follows later moves. `from` is the vault in the store that has the object.
@@ -130,8 +130,8 @@ impl Copier<'_> {
                 continue;
             }
             match self.sources().pack(self.target(), heir).await? {
-                Copy::Put(_) | Copy::There => continue,
-                Copy::Missing | Copy::Damaged => {}
+                CopyOutcome::Put(_) | CopyOutcome::There => continue,
+                CopyOutcome::Missing | CopyOutcome::Damaged => {}
             }
             match read_moved(from, heir).await {
                 Ok(later) => {

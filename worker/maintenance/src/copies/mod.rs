@@ -10,11 +10,11 @@
 //! 3. A store deletes only when it has everything up to the newest list, including the moved data (`lists`).
 //! 4. If a pack is lost, nothing is deleted, because it may have held data moved out of another pack.
 
+mod backlog;
 mod branches;
 mod compare;
-mod harmed;
 mod lists;
-mod rows;
+mod point_damage;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,12 +25,12 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::timeout;
 use tresor_proto::damage::Damage;
-use tresor_storage::Doing as _;
+use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::{Backend, BackendError};
-use tresor_storage::copy::{Copy, Joining, Place, Sources, find_place, join, mend};
+use tresor_storage::copy::{CopyOutcome, JoinContext, LocationOverlap, Sources, find_place, join, mend};
 use tresor_storage::ids::{ListId, PackId};
-use tresor_storage::keys::{Opened, RevisionObject};
-use tresor_storage::sweep::{List, Standing};
+use tresor_storage::keys::{OpenedKeys, RevisionObject};
+use tresor_storage::sweep::{List, PackStatus};
 use tresor_storage::vault::claim::{Claim, ListedClaim, check_standing, holder};
 use tresor_storage::vault::revisions::read_revisions;
 use tresor_storage::vault::{Vault, VaultError, names};
@@ -47,10 +47,10 @@ use crate::control::{ControlError, Session, fenced};
 use crate::damage::{by_pack, is_in, whole};
 use crate::error::{WorkerError, cause};
 use crate::home::{PROGRAM, now};
-use crate::port::store::{Copied, OwedRow, Reached, StoreStanding, VaultStore};
+use crate::port::store::{CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, VaultStore};
 use crate::port::sweep::ItemShare;
 use crate::port::{AdoptedPoint, LoggedPoint};
-use harmed::Harmed;
+use point_damage::DamagedPointSet;
 
 /// Number of shards in which a vault's points are read, so that a worker never has all of three million in memory.
 const LOOKS: u32 = 16;
@@ -65,7 +65,7 @@ const FIRST_ANSWER: Duration = Duration::from_secs(20);
 #[async_trait]
 pub trait CopyPort: Send + Sync + 'static {
     /// The next backlog rows after this log entry; empty if there are none for now.
-    async fn owed(&self, after: u64) -> Result<Vec<OwedRow>, ControlError>;
+    async fn owed(&self, after: u64) -> Result<Vec<LeaseBacklogRow>, ControlError>;
 
     /// The points of a share of the items, each item's newest first. Includes removed points while this store may still have their manifests.
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError>;
@@ -74,7 +74,7 @@ pub trait CopyPort: Send + Sync + 'static {
     async fn counts(&self, point: PointId) -> Result<bool, ControlError>;
 
     /// Records the store's progress.
-    async fn report(&self, copied: &Copied) -> Result<(), ControlError>;
+    async fn report(&self, copied: &CopyJobResult) -> Result<(), ControlError>;
 
     /// Adopts points that the log did not know. Returns how many of them are new.
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError>;
@@ -93,13 +93,13 @@ pub struct CopyEngine {
     /// The target store.
     pub store: VaultStore,
     /// The target's progress when the job begins.
-    pub from: Reached,
+    pub from: ReplicaProgress,
     /// ◆ Forbids deletions in the target, because data that the newest pack list moved may be lost.
     pub keeps: bool,
     pub port: Arc<dyn CopyPort>,
     /// The claim under which the cluster holds the vault.
     pub claim: ListedClaim,
-    pub keys: Opened,
+    pub keys: OpenedKeys,
     pub session: Session,
     /// The newest committed pack list.
     pub list: Option<KnownList>,
@@ -144,18 +144,18 @@ impl CopyError {
 }
 
 /// Copies what a store lacks, and deletes what was dropped. Cancellation gives [`WorkerError::Interrupted`]; reported progress is kept.
-pub async fn run_copy(engine: &CopyEngine, steering: Steering) -> Result<Copied, WorkerError> {
+pub async fn run_copy(engine: &CopyEngine, steering: Steering) -> Result<CopyJobResult, WorkerError> {
     tokio::select! {
         copied = Box::pin(copy(engine, &steering)) => copied,
         () = steering.cancel.cancelled() => Err(WorkerError::Interrupted),
     }
 }
 
-async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, WorkerError> {
+async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<CopyJobResult, WorkerError> {
     let mut copier = Copier::new(engine, steering)?;
     copier.join().await?;
     copier.check_place().await?;
-    if engine.store.standing == StoreStanding::Drained {
+    if engine.store.standing == LeaseStoreState::Drained {
         // A drained store takes no new data, but must not list removed points.
         copier.delete_given_up().await?;
         return copier.said().await;
@@ -169,7 +169,7 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, Worker
     copier.look_for_damaged().await?;
     if let Err(error) = Box::pin(copier.fill()).await {
         // A full store deletes first, and the next attempt fills it.
-        let is_full = error.kind() == Kind::Full && engine.store.standing == StoreStanding::Counts;
+        let is_full = error.kind() == Kind::Full && engine.store.standing == LeaseStoreState::Counts;
         return Err(match is_full && Box::pin(copier.make_room()).await? {
             true => CopyError::MadeRoom(engine.store.url.clone()).into(),
             false => error,
@@ -181,7 +181,7 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, Worker
 }
 
 /// A pack list, and the index of the log entry that committed it.
-struct Counted {
+struct CommittedPackList {
     list: List,
     at: u64,
 }
@@ -196,8 +196,8 @@ struct Copier<'a> {
     others: Vec<Arc<dyn Backend>>,
     /// Whether the target is the main store, where garbage collection handles lists and deletions.
     is_main: bool,
-    list: Option<Counted>,
-    reached: Reached,
+    list: Option<CommittedPackList>,
+    reached: ReplicaProgress,
     /// The newest pack list row that this job has processed.
     listed: u64,
     keeps: bool,
@@ -207,7 +207,7 @@ struct Copier<'a> {
     lost: Damage,
     /// Packs that the target lacks and no store has intact.
     lacking: BTreeSet<PackId>,
-    harmed: Harmed,
+    harmed: DamagedPointSet,
     mended: Damage,
 }
 
@@ -234,7 +234,7 @@ impl<'a> Copier<'a> {
             last: None,
             lost: Damage::default(),
             lacking: BTreeSet::new(),
-            harmed: Harmed::default(),
+            harmed: DamagedPointSet::default(),
             mended: Damage::default(),
         })
     }
@@ -242,8 +242,10 @@ impl<'a> Copier<'a> {
     /// Copies everything that the store lacks.
     async fn fill(&mut self) -> Result<(), WorkerError> {
         match self.engine.store.standing {
-            StoreStanding::New | StoreStanding::Doubted => self.compare().await?,
-            StoreStanding::Counts | StoreStanding::Drained | StoreStanding::Going => self.mend(BTreeSet::new()).await?,
+            LeaseStoreState::New | LeaseStoreState::Doubted => self.compare().await?,
+            LeaseStoreState::Counts | LeaseStoreState::Drained | LeaseStoreState::Going => {
+                self.mend(BTreeSet::new()).await?;
+            }
         }
         self.work_off().await
     }
@@ -258,7 +260,7 @@ impl<'a> Copier<'a> {
             true => read_or_any_before(&engine.vault, id).await?,
             false => Some(read_or_before(&engine.vault, id).await?),
         };
-        self.list = list.map(|list| Counted { list, at: counted });
+        self.list = list.map(|list| CommittedPackList { list, at: counted });
         Ok(())
     }
 
@@ -274,9 +276,9 @@ impl<'a> Copier<'a> {
     }
 
     /// Builds the next report for the log. Damaged points that do not fit are reported first.
-    async fn said(&mut self) -> Result<Copied, WorkerError> {
+    async fn said(&mut self) -> Result<CopyJobResult, WorkerError> {
         let engine = self.engine;
-        Ok(Copied {
+        Ok(CopyJobResult {
             harmed: self.harmed.rest(engine.port.as_ref(), engine.from).await?,
             reached: self.reached,
             // ◆ The store is not in sync until it has published every point.
@@ -319,7 +321,7 @@ impl<'a> Copier<'a> {
             claimed_at: now(),
             program: PROGRAM.to_owned(),
         });
-        let joining = Joining {
+        let joining = JoinContext {
             claim: &claim,
             keys: &self.engine.keys,
             others: &self.others,
@@ -331,7 +333,7 @@ impl<'a> Copier<'a> {
     /// ◆ An in-sync store has the vault header. Without it, the store was emptied and needs a resync.
     async fn check_header(&self) -> Result<(), WorkerError> {
         let store = &self.engine.store;
-        if store.standing != StoreStanding::Counts || is_there(self.target(), names::HEADER).await? {
+        if store.standing != LeaseStoreState::Counts || is_there(self.target(), names::HEADER).await? {
             return Ok(());
         }
         let error = CopyError::Emptied(store.url.clone());
@@ -369,10 +371,10 @@ impl<'a> Copier<'a> {
     async fn check_place(&self) -> Result<(), WorkerError> {
         let store = &self.engine.store;
         match find_place(self.target(), &self.others).await {
-            Ok(Place::Shared(_)) => {}
-            Ok(Place::Own | Place::Unclear(_)) => return Ok(()),
+            Ok(LocationOverlap::Shared(_)) => {}
+            Ok(LocationOverlap::Own | LocationOverlap::Unclear(_)) => return Ok(()),
             // Continue, because this job's deletions may free space in a full store.
-            Err(error) if store.standing == StoreStanding::Counts => {
+            Err(error) if store.standing == LeaseStoreState::Counts => {
                 tracing::warn!(
                     error = chain(&error),
                     "cannot tell whether this store is a place of its own"
@@ -384,7 +386,7 @@ impl<'a> Copier<'a> {
         let error = VaultError::same_place(&store.url);
         match store.standing {
             // If no other store is in sync, this one has the only copy.
-            StoreStanding::Counts if !self.engine.port.doubt(&error.to_string()).await? => Ok(()),
+            LeaseStoreState::Counts if !self.engine.port.doubt(&error.to_string()).await? => Ok(()),
             _ => Err(tresor_storage::Error::from(error).into()),
         }
     }
@@ -394,7 +396,7 @@ impl<'a> Copier<'a> {
         let engine = self.engine;
         let store = &engine.store;
         let last = store.last.filter(|_| holds(Rule::Newest));
-        let Some(pack) = last.filter(|_| store.standing == StoreStanding::Counts) else {
+        let Some(pack) = last.filter(|_| store.standing == LeaseStoreState::Counts) else {
             return Ok(());
         };
         if is_there(self.target(), &names::pack(pack)).await? || self.was_let_go(pack).await? {
@@ -425,7 +427,7 @@ impl<'a> Copier<'a> {
     ///
     /// ◆ If data that the newest list moved may be lost, the packs that it drops are needed again.
     fn is_explained(&self, pack: PackId) -> bool {
-        let is_gone = |list: &List| list.standing(pack) == Standing::Gone;
+        let is_gone = |list: &List| list.standing(pack) == PackStatus::Gone;
         let list = self.list.as_ref().map(|counted| &counted.list);
         list.is_some_and(|list| list.explains_absence(pack) && !(self.engine.keeps && is_gone(list)))
     }
@@ -433,17 +435,17 @@ impl<'a> Copier<'a> {
     /// Records the result of copying a pack. Returns whether the store has it now.
     ///
     /// ◆ A pack that no store has intact is lost, unless a list dropped it. In that case later rows bring its data.
-    async fn take_pack(&mut self, pack: PackId, copied: Copy) -> Result<bool, WorkerError> {
+    async fn take_pack(&mut self, pack: PackId, copied: CopyOutcome) -> Result<bool, WorkerError> {
         match copied {
             // ◆ A rollback of the store loses the latest upload first.
-            Copy::Put(_) => self.last = Some(pack),
-            Copy::There => {}
-            Copy::Missing | Copy::Damaged if self.is_explained(pack) => {
+            CopyOutcome::Put(_) => self.last = Some(pack),
+            CopyOutcome::There => {}
+            CopyOutcome::Missing | CopyOutcome::Damaged if self.is_explained(pack) => {
                 let counted = self.list.as_ref().map_or(0, |list| list.at);
                 self.reached.passed = self.reached.passed.max(counted);
                 return Ok(false);
             }
-            Copy::Missing | Copy::Damaged => {
+            CopyOutcome::Missing | CopyOutcome::Damaged => {
                 self.check_list_is_newest(pack).await?;
                 // ◆ Another store may have the newest list's moved data that this store lacks. Then nothing is lost.
                 if self.engine.keeps && self.bring_moved(pack).await? {
@@ -517,8 +519,8 @@ impl<'a> Copier<'a> {
             // ◆ A pack that a list has dropped is never written again.
             let is_whole = self.is_explained(pack)
                 || match mend(&self.sources(), self.target(), pack).await? {
-                    Copy::Put(_) | Copy::There => true,
-                    Copy::Missing | Copy::Damaged => false,
+                    CopyOutcome::Put(_) | CopyOutcome::There => true,
+                    CopyOutcome::Missing | CopyOutcome::Damaged => false,
                 };
             if is_whole {
                 self.lacking.remove(&pack);

@@ -12,20 +12,20 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN, PACK_TARGET};
 use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::index::Answer;
+use tresor_storage::index::LookupResult;
 use tresor_storage::pack::{Footer, PACK_ROOM, read_footer};
 use tresor_storage::recipe::NodeSink as _;
 use tresor_storage::seal::FrameKind;
-use tresor_storage::sweep::{Marked, Moved, PackNeeds, Paper, PaperWriter, plan_moves};
+use tresor_storage::sweep::{MarkSet, Moved, PackNeeds, StepResult, StepResultWriter, plan_moves};
 use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::{Before, SweepEngine, in_place, mark, names};
+use super::{PreviousList, SweepEngine, in_place, mark, names};
 use crate::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::port::sweep::{ItemShare, SweepWork, Swept};
+use crate::port::sweep::{ItemShare, SweepJobResult, SweepWork};
 
 /// Most pieces that one job moves, at about 300 bytes of memory each. Further packs wait for the next run.
 const PIECES_MAX: usize = 1 << 18;
@@ -47,9 +47,9 @@ const PLACES_A_PAPER: usize = 1 << 17;
 pub(super) async fn run(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
+    before: Option<&PreviousList>,
     steering: &Steering,
-) -> Result<Swept, WorkerError> {
+) -> Result<SweepJobResult, WorkerError> {
     let names = names::of_papers(engine, work).await?;
     let marked = mark::read(engine, work).await?;
     let (moved, counts) = Box::pin(pieces(
@@ -61,29 +61,29 @@ pub(super) async fn run(
         steering,
     ))
     .await?;
-    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
     put(&mut papers, &moved).await?;
     papers.finish().await?;
-    Ok(Swept {
+    Ok(SweepJobResult {
         counts,
-        ..Swept::default()
+        ..SweepJobResult::default()
     })
 }
 
 /// Writes the new locations of moved pieces as step results.
-pub(super) async fn put(papers: &mut PaperWriter<'_>, moved: &[Moved]) -> Result<(), WorkerError> {
+pub(super) async fn put(papers: &mut StepResultWriter<'_>, moved: &[Moved]) -> Result<(), WorkerError> {
     let (mut some, mut places) = (Vec::new(), 0);
     for one in moved {
         // A pack's name takes space even if the pack has no pieces.
         places += one.places().len() + 2;
         some.push(one.clone());
         if places >= PLACES_A_PAPER {
-            papers.put(&Paper::Moved(std::mem::take(&mut some))).await?;
+            papers.put(&StepResult::Moved(std::mem::take(&mut some))).await?;
             places = 0;
         }
     }
     if !some.is_empty() {
-        papers.put(&Paper::Moved(some)).await?;
+        papers.put(&StepResult::Moved(some)).await?;
     }
     Ok(())
 }
@@ -94,8 +94,8 @@ pub(super) async fn put(papers: &mut PaperWriter<'_>, moved: &[Moved]) -> Result
 pub(super) async fn pieces(
     engine: &SweepEngine,
     work: &SweepWork,
-    (before, moved): (Option<&Before>, &BTreeSet<PackId>),
-    marked: &Marked,
+    (before, moved): (Option<&PreviousList>, &BTreeSet<PackId>),
+    marked: &MarkSet,
     share: ItemShare,
     steering: &Steering,
 ) -> Result<(Vec<Moved>, Counts), WorkerError> {
@@ -122,8 +122,8 @@ pub(super) async fn pieces(
 fn choose(
     engine: &SweepEngine,
     work: &SweepWork,
-    (before, moved): (&Before, &BTreeSet<PackId>),
-    marked: &Marked,
+    (before, moved): (&PreviousList, &BTreeSet<PackId>),
+    marked: &MarkSet,
     share: ItemShare,
 ) -> Result<Vec<PackNeeds>, tresor_storage::Error> {
     let id = engine.attempt(work);
@@ -187,17 +187,17 @@ struct Piece {
 }
 
 /// Pieces to move, by old location: pack, frame, and position in the frame.
-type Wanted = BTreeMap<Location, Piece>;
+type PiecesToMove = BTreeMap<Location, Piece>;
 
 /// Reads the pieces to move from pack footers. Skips packs with unreadable footers, and packs beyond `PIECES_MAX`.
-async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<Wanted, WorkerError> {
+async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<PiecesToMove, WorkerError> {
     let vault = &engine.vault;
     let reads = chosen.into_iter().map(|needs| async move {
         let read = read_footer(vault.backend.as_ref(), &vault.keyring, vault.id, needs.pack, None).await;
         (needs, read)
     });
     let mut reads = Box::pin(stream::iter(reads).buffered(FOOTERS));
-    let mut wanted = Wanted::new();
+    let mut wanted = PiecesToMove::new();
     while let Some((needs, read)) = reads.next().await {
         let pieces = match read {
             Ok((_, footer, _)) => pieces_of(&needs, &footer),
@@ -257,7 +257,7 @@ fn pieces_of(needs: &PackNeeds, footer: &Footer) -> Option<Vec<Piece>> {
 }
 
 /// Orders pieces as restores of the newest points read them. All other pieces follow by location.
-fn in_order(wanted: &Wanted, marked: &Marked) -> Result<Vec<Piece>, tresor_storage::Error> {
+fn in_order(wanted: &PiecesToMove, marked: &MarkSet) -> Result<Vec<Piece>, tresor_storage::Error> {
     let mut order = Vec::with_capacity(wanted.len());
     let mut met = BTreeSet::new();
     for at in marked.order() {
@@ -371,7 +371,7 @@ impl<'a> Mover<'a> {
         };
         let mut found = BTreeMap::new();
         for (piece, answer) in chunks.into_iter().zip(answers) {
-            if let Answer::Known(at) = answer
+            if let LookupResult::Known(at) = answer
                 && at.pack != piece.at.pack
                 && !self.damage.harms(at)
             {
@@ -492,7 +492,7 @@ impl<'a> Mover<'a> {
     }
 
     /// Makes everything durable. ◆ Returns only packs in which every wanted piece has a new location.
-    async fn finish(mut self, wanted: &Wanted) -> Result<(Vec<Moved>, Counts), WorkerError> {
+    async fn finish(mut self, wanted: &PiecesToMove) -> Result<(Vec<Moved>, Counts), WorkerError> {
         self.place_chunks().await?;
         while self.place_first().await? {}
         self.place_nodes().await?;

@@ -14,31 +14,31 @@ use tresor_proto::damage::Damage;
 use tresor_storage::ids::Writer;
 use tresor_storage::index::checkpoint::prune;
 use tresor_storage::index::slot::GROUPS;
-use tresor_storage::sweep::{List, Standing, read_names};
+use tresor_storage::sweep::{List, PackStatus, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 
 use super::deleting::{
-    BATCH, IN_FLIGHT, Leading, Place, delete_all, delete_packs, gone, lead_on, objects, outdated, segments,
-    still_needed,
+    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, delete_packs, gone, lead_on, objects, outdated,
+    segments, still_needed,
 };
-use super::{Before, LOOKS, SweepEngine, SweepError};
+use super::{LOOKS, PreviousList, SweepEngine, SweepError};
 use crate::backup::writer_of;
 use crate::control::lists::read_or_before;
 use crate::control::{ControlError, manifests};
 use crate::damage::by_pack;
 use crate::error::WorkerError;
 use crate::port::LoggedPoint;
-use crate::port::sweep::{Freed, ItemShare, SweepWork, Swept};
+use crate::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
 
 /// The main store, in which garbage collection deletes.
-pub(super) struct Main<'a> {
+pub(super) struct MainStoreTarget<'a> {
     engine: &'a SweepEngine,
     here: Arc<Vault>,
 }
 
 #[async_trait]
-impl Place for Main<'_> {
+impl DeletionTarget for MainStoreTarget<'_> {
     fn here(&self) -> &Vault {
         &self.here
     }
@@ -48,7 +48,7 @@ impl Place for Main<'_> {
     }
 }
 
-impl<'a> Main<'a> {
+impl<'a> MainStoreTarget<'a> {
     /// ◆ In replicas, the copy jobs delete once the moved data have arrived.
     pub(super) fn of(engine: &'a SweepEngine) -> Self {
         let here = Vault::in_main(&engine.vault);
@@ -56,7 +56,7 @@ impl<'a> Main<'a> {
     }
 }
 
-pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept, WorkerError> {
+pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJobResult, WorkerError> {
     let id = engine.list.map(|list| list.id);
     let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
     // If the list is damaged, the previous list decides what is deleted. The next run also starts from that one, and deletes the rest.
@@ -69,11 +69,11 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept,
             return Err(SweepError::Undeletable.into());
         }
     }
-    let main = Main::of(engine);
+    let main = MainStoreTarget::of(engine);
     let names = read_names(&main.here).await?;
     let mut gone = gone(&list, &names);
 
-    let leading = Leading {
+    let leading = RedirectContext {
         papers: &engine.vault,
         writer: writer_of(engine.session),
     };
@@ -95,27 +95,27 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept,
     let (packs, bytes) = freed.fold((0, 0), |(packs, bytes), (_, length)| {
         (packs + 1, bytes + u64::from(*length))
     });
-    let is_harmless = |pack| list.standing(pack) == Standing::Gone && !kept.contains(&pack);
+    let is_harmless = |pack| list.standing(pack) == PackStatus::Gone && !kept.contains(&pack);
     let damage: Damage = by_pack(&engine.damage)
         .filter(|(pack, _)| is_harmless(*pack))
         .map(|(_, span)| span)
         .collect();
-    Ok(Swept {
-        freed: Some(Freed {
+    Ok(SweepJobResult {
+        freed: Some(DeletionTotals {
             packs,
             bytes,
             points,
             damage,
         }),
-        ..Swept::default()
+        ..SweepJobResult::default()
     })
 }
 
 /// Frees space in a full store: deletes the remaining gone packs of the previous list, and old slot checkpoints.
 ///
 /// The previous run has ended, so all objects in `moved/` exist, and the catalogue names its list.
-pub(super) async fn make_room(engine: &SweepEngine, before: Option<&Before>) -> Result<(), WorkerError> {
-    let main = Main::of(engine);
+pub(super) async fn make_room(engine: &SweepEngine, before: Option<&PreviousList>) -> Result<(), WorkerError> {
+    let main = MainStoreTarget::of(engine);
     if let Some(before) = before {
         let names = read_names(&main.here).await?;
         let mut gone = gone(&before.list, &names);
@@ -134,7 +134,7 @@ pub(super) async fn make_room(engine: &SweepEngine, before: Option<&Before>) -> 
 ///
 /// ◆ A cluster that takes the vault over uses this list. The list hides a point only if the marks missed it and its session had ended at Begin.
 /// All other points therefore keep their manifests until a later list has released their data.
-async fn give_up(main: &Main<'_>, list: &List) -> Result<u64, WorkerError> {
+async fn give_up(main: &MainStoreTarget<'_>, list: &List) -> Result<u64, WorkerError> {
     let (engine, here) = (main.engine, &main.here);
     let mut count = 0;
     for number in 0..LOOKS {

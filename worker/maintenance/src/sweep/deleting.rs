@@ -9,9 +9,9 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
 use tresor_storage::ids::{ListId, PackId, Writer};
-use tresor_storage::sweep::{List, Moved, Names, Paper, Standing, put_moved, read_moved, read_papers};
+use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
-use tresor_storage::{Doing as _, Error};
+use tresor_storage::{Error, ErrorContext as _};
 
 use super::SweepError;
 use crate::control::{ControlError, catalogue};
@@ -25,7 +25,7 @@ pub(super) const IN_FLIGHT: usize = 16;
 
 /// A store in which objects are deleted.
 #[async_trait]
-pub trait Place: Sync {
+pub trait DeletionTarget: Sync {
     /// The vault, restricted to this store.
     fn here(&self) -> &Vault;
 
@@ -34,15 +34,15 @@ pub trait Place: Sync {
 }
 
 /// Packs that the list calls gone and that still exist, with their lengths.
-pub fn gone(list: &List, names: &Names) -> BTreeMap<PackId, u32> {
+pub fn gone(list: &List, names: &VaultListing) -> BTreeMap<PackId, u32> {
     let packs = names.packs.iter();
     packs
-        .filter(|(pack, _)| list.standing(*pack) == Standing::Gone)
+        .filter(|(pack, _)| list.standing(*pack) == PackStatus::Gone)
         .collect()
 }
 
 /// The inputs for writing redirects.
-pub(crate) struct Leading<'a> {
+pub(crate) struct RedirectContext<'a> {
     /// The vault from which the run's step results are read.
     pub papers: &'a Vault,
     /// The writer of the objects in `moved/`.
@@ -52,9 +52,9 @@ pub(crate) struct Leading<'a> {
 /// Writes the redirects from gone packs to their moved pieces, in the store of `here`. Returns the packs whose objects in `moved/` no hint needs.
 pub(crate) async fn lead_on(
     here: &Vault,
-    leading: &Leading<'_>,
+    leading: &RedirectContext<'_>,
     list: &List,
-    (names, gone): (&Names, &BTreeMap<PackId, u32>),
+    (names, gone): (&VaultListing, &BTreeMap<PackId, u32>),
 ) -> Result<BTreeSet<PackId>, WorkerError> {
     let mut unneeded = BTreeSet::new();
     for session in &list.moves {
@@ -65,7 +65,7 @@ pub(crate) async fn lead_on(
         let mut papers = read_papers(leading.papers, attempt);
         while let Some(paper) = papers.try_next().await.transpose() {
             let some = match paper {
-                Ok(Paper::Moved(some)) => some,
+                Ok(StepResult::Moved(some)) => some,
                 Ok(_) => continue,
                 // A later run deletes step results only after this work. By then each gone pack has its redirect or is deleted.
                 Err(error)
@@ -80,7 +80,7 @@ pub(crate) async fn lead_on(
             unneeded.extend(empty.into_iter().map(|moved| moved.pack));
             let moved = moved
                 .into_iter()
-                .filter(|moved| list.standing(moved.pack) == Standing::Gone);
+                .filter(|moved| list.standing(moved.pack) == PackStatus::Gone);
             let puts = moved.map(|moved| put_and_read(here, leading.writer, moved));
             let puts = stream::iter(puts.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
             puts.try_for_each(|()| async { Ok(()) }).await?;
@@ -100,7 +100,7 @@ pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, Wo
         let mut papers = read_papers(vault, attempt);
         while let Some(paper) = papers.try_next().await.transpose() {
             match paper {
-                Ok(Paper::Moved(some)) => {
+                Ok(StepResult::Moved(some)) => {
                     let empty = some.into_iter().filter(|moved| moved.places().len() == 0);
                     unneeded.extend(empty.map(|moved| moved.pack));
                 }
@@ -157,7 +157,7 @@ pub(crate) async fn still_needed(
 
 /// Deletes packs. Returns those that the store keeps, for example under an object lock. Fails with [`SweepError::Undeletable`] if it keeps all.
 pub(crate) async fn delete_packs(
-    place: &dyn Place,
+    place: &dyn DeletionTarget,
     packs: &BTreeMap<PackId, u32>,
 ) -> Result<BTreeSet<PackId>, WorkerError> {
     let names: Vec<String> = packs.keys().map(|pack| names::pack(*pack)).collect();
@@ -169,7 +169,7 @@ pub(crate) async fn delete_packs(
 }
 
 /// Deletes objects, and checks the claims before each batch. Returns those that the store keeps.
-pub async fn delete_all(place: &dyn Place, names: &[String]) -> Result<BTreeSet<String>, WorkerError> {
+pub async fn delete_all(place: &dyn DeletionTarget, names: &[String]) -> Result<BTreeSet<String>, WorkerError> {
     let mut kept = BTreeSet::new();
     for some in names.chunks(BATCH) {
         place.check_claim().await?;
@@ -202,9 +202,9 @@ pub async fn objects(backend: &dyn Backend, names: &[String]) -> Result<BTreeSet
 }
 
 /// Index segments of ended sessions that have no pack left.
-pub fn segments(list: &List, names: &Names, kept: &BTreeSet<PackId>) -> Vec<String> {
+pub fn segments(list: &List, names: &VaultListing, kept: &BTreeSet<PackId>) -> Vec<String> {
     let packs = names.packs.iter().map(|(pack, _)| pack);
-    let left = packs.filter(|pack| list.standing(*pack) != Standing::Gone || kept.contains(pack));
+    let left = packs.filter(|pack| list.standing(*pack) != PackStatus::Gone || kept.contains(pack));
     let left: BTreeSet<Writer> = left.map(|pack| pack.writer).collect();
     let segments = names.segments.iter();
     let unneeded = segments.filter(|segment| list.had_ended(segment.writer) && !left.contains(&segment.writer));
@@ -213,7 +213,7 @@ pub fn segments(list: &List, names: &Names, kept: &BTreeSet<PackId>) -> Vec<Stri
 
 /// Pack lists and step results of earlier runs, except those in `stay` or named by a catalogue.
 pub(crate) async fn outdated(
-    place: &dyn Place,
+    place: &dyn DeletionTarget,
     list: &List,
     mut stay: BTreeSet<ListId>,
 ) -> Result<Vec<String>, WorkerError> {

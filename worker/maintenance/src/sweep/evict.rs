@@ -16,13 +16,13 @@ use bytes::Bytes;
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
 use tresor_storage::ids::PackId;
-use tresor_storage::sweep::{Names, Standing, read_names};
+use tresor_storage::sweep::{PackStatus, VaultListing, read_names};
 use tresor_storage::vault::names;
 use tresor_vocabulary::ids::{hex, random_bytes};
 
-use super::delete::Main;
-use super::deleting::{Place as _, delete_all, delete_packs, still_needed};
-use super::{Before, LOOKS, SweepEngine, SweepError, in_place, mark};
+use super::delete::MainStoreTarget;
+use super::deleting::{DeletionTarget as _, delete_all, delete_packs, still_needed};
+use super::{LOOKS, PreviousList, SweepEngine, SweepError, in_place, mark};
 use crate::control::ControlError;
 use crate::damage::{is_in, of_packs};
 use crate::error::WorkerError;
@@ -61,7 +61,7 @@ pub async fn evict(
     if super::names::read(engine, work, before.as_ref()).await?.is_none() {
         return Ok(true);
     }
-    let main = Main::of(engine);
+    let main = MainStoreTarget::of(engine);
     let names = read_names(main.here()).await?;
     let candidates = names.packs.iter().filter(|(pack, _)| {
         let is_damaged = is_in(&engine.damage, *pack) && !is_in(fenced, *pack);
@@ -101,12 +101,12 @@ pub async fn evict(
 }
 
 /// Whether a pack may be deleted if no point needs it. Its grace period must have passed, unless the user asked for the space now.
-fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>, pack: PackId) -> bool {
+fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&PreviousList>, pack: PackId) -> bool {
     let (cluster, session) = (engine.claim.cluster, pack.writer.session);
     let is_open = session.0 >= work.begin || work.open.contains(&session);
     let is_young = work.young != 0 && session.0 >= work.young;
     let struck = before.and_then(|before| before.list.struck_at(pack, before.counted, cluster));
-    let is_gone = before.is_some_and(|before| before.list.standing(pack) == Standing::Gone);
+    let is_gone = before.is_some_and(|before| before.list.standing(pack) == PackStatus::Gone);
     let is_ripe = work.ripe == u64::MAX || is_gone || struck.is_some_and(|at| at <= work.ripe);
     is_ripe && (pack.writer.cluster != cluster || !is_open && !is_young)
 }
@@ -115,8 +115,8 @@ fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>, pa
 async fn unneeded(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
-    names: &Names,
+    before: Option<&PreviousList>,
+    names: &VaultListing,
     mut packs: BTreeMap<PackId, u32>,
 ) -> Result<BTreeMap<PackId, u32>, WorkerError> {
     let marked = mark::all(engine, work, before, names.moved.clone()).await?;

@@ -6,23 +6,24 @@ use futures::TryStreamExt as _;
 use tresor_storage::Error;
 use tresor_storage::ids::PackId;
 use tresor_storage::sweep::{
-    Marked, Moved, Names, Paper, PaperWriter, PlanInput, Planned, plan_list, put_list, read_papers,
+    MarkSet, Moved, PlanInput, PlannedList, StepResult, StepResultWriter, VaultListing, plan_list, put_list,
+    read_papers,
 };
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::SessionId;
 
-use super::{Before, SweepEngine, copy, in_place, mark, names};
+use super::{PreviousList, SweepEngine, copy, in_place, mark, names};
 use crate::backup::Steering;
 use crate::damage::is_in;
 use crate::error::WorkerError;
-use crate::port::sweep::{ItemShare, ListSaid, PaperOf, SweepStep, SweepWork, Swept};
+use crate::port::sweep::{ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// The results of the earlier steps.
-struct Found {
-    names: Names,
-    marked: Marked,
+struct ListInputs {
+    names: VaultListing,
+    marked: MarkSet,
     /// Packs whose live pieces were all moved.
     moved: BTreeSet<PackId>,
     /// Attempts whose step results have the new locations.
@@ -33,11 +34,11 @@ struct Found {
 pub(super) async fn alone(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
+    before: Option<&PreviousList>,
     steering: &Steering,
-) -> Result<Swept, WorkerError> {
+) -> Result<SweepJobResult, WorkerError> {
     let Some(names) = names::read(engine, work, before).await? else {
-        return Ok(Swept::default());
+        return Ok(SweepJobResult::default());
     };
     let marked = match reuses_marks(engine, work) {
         true => mark::read(engine, work).await?,
@@ -67,7 +68,7 @@ pub(super) async fn alone(
         }
         moving => moving?,
     };
-    let found = Found {
+    let found = ListInputs {
         names,
         marked,
         moved: moved.iter().map(|moved| moved.pack).collect(),
@@ -75,7 +76,7 @@ pub(super) async fn alone(
     };
     let mut list = make(engine, &work, before, found, moved).await?;
     count_moved(&mut list, counts.bytes_stored);
-    Ok(Swept {
+    Ok(SweepJobResult {
         counts,
         list: Some(list),
         freed: None,
@@ -83,18 +84,22 @@ pub(super) async fn alone(
 }
 
 /// Builds the list from the step results of other jobs.
-pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+pub(super) async fn run(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&PreviousList>,
+) -> Result<SweepJobResult, WorkerError> {
     let moves = engine.attempts_at(work, |paper| paper.step == SweepStep::Move && paper.begin == work.begin);
     let mut moved = BTreeSet::new();
     for attempt in &moves {
         let mut papers = read_papers(&engine.vault, *attempt);
         while let Some(paper) = papers.try_next().await? {
-            if let Paper::Moved(some) = paper {
+            if let StepResult::Moved(some) = paper {
                 moved.extend(some.into_iter().map(|moved| moved.pack));
             }
         }
     }
-    let found = Found {
+    let found = ListInputs {
         names: names::of_papers(engine, work).await?,
         marked: mark::read(engine, work).await?,
         moved,
@@ -103,21 +108,21 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&
     let mut list = make(engine, work, before, found, Vec::new()).await?;
     let bytes_moved = list.bytes_moved;
     count_moved(&mut list, bytes_moved);
-    Ok(Swept {
+    Ok(SweepJobResult {
         list: Some(list),
-        ..Swept::default()
+        ..SweepJobResult::default()
     })
 }
 
 /// Adds the packs that this run wrote after it listed the store. Otherwise a small vault would seem to need nothing.
-fn count_moved(said: &mut ListSaid, bytes: u64) {
+fn count_moved(said: &mut PackListReport, bytes: u64) {
     said.numbers.stored += bytes;
     said.numbers.needed += bytes;
 }
 
 /// Whether an earlier run made the marks.
 fn reuses_marks(engine: &SweepEngine, work: &SweepWork) -> bool {
-    let is_earlier = |paper: &PaperOf| paper.begin != work.begin;
+    let is_earlier = |paper: &StepResultRef| paper.begin != work.begin;
     !engine.attempts_at(work, is_earlier).is_empty()
 }
 
@@ -125,13 +130,13 @@ fn reuses_marks(engine: &SweepEngine, work: &SweepWork) -> bool {
 async fn make(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
-    found: Found,
+    before: Option<&PreviousList>,
+    found: ListInputs,
     moved: Vec<Moved>,
-) -> Result<ListSaid, WorkerError> {
+) -> Result<PackListReport, WorkerError> {
     let (planned, bytes_moved) = in_place(|| plan(engine, work, before, &found))?;
     let (mut list, numbers) = planned.checked(&engine.vault).await?;
-    let mut said = ListSaid {
+    let mut said = PackListReport {
         numbers,
         bytes_moved,
         has_marks: false,
@@ -139,7 +144,7 @@ async fn make(
     if work.dry {
         return Ok(said);
     }
-    let Found { marked, mut moves, .. } = found;
+    let ListInputs { marked, mut moves, .. } = found;
     let reuses_marks = reuses_marks(engine, work);
     // Old marks do not know which hints now go through `moved/`. In a full store, write as little as possible.
     let unneeded: Vec<Moved> = match reuses_marks || work.urgent {
@@ -161,7 +166,7 @@ async fn make(
     // ◆ Write all step results before the list, so that every reader of the list finds the moved pieces.
     let tells_moves = !moved.is_empty() || !unneeded.is_empty();
     if tells_moves || puts_marks {
-        let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+        let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
         copy::put(&mut papers, &moved).await?;
         copy::put(&mut papers, &unneeded).await?;
         if puts_marks {
@@ -182,9 +187,9 @@ async fn make(
 fn plan(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
-    found: &Found,
-) -> Result<(Planned, u64), Error> {
+    before: Option<&PreviousList>,
+    found: &ListInputs,
+) -> Result<(PlannedList, u64), Error> {
     let is_ours = |pack: PackId| pack.writer.cluster == engine.claim.cluster;
     let input = PlanInput {
         id: engine.attempt(work),

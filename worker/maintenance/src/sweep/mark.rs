@@ -6,21 +6,21 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
-use tresor_storage::Doing as _;
+use tresor_storage::ErrorContext as _;
 use tresor_storage::ids::{ListId, Location, PackId};
 use tresor_storage::manifest::Manifest;
-use tresor_storage::sweep::{MarkOptions, Marked, Marker, MovedPlaces, PaperWriter, Standing, may_go};
+use tresor_storage::sweep::{MarkOptions, MarkSet, Marker, PackStatus, RelocationResolver, StepResultWriter, may_go};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::{Before, LOOKS, SweepEngine};
+use super::{LOOKS, PreviousList, SweepEngine};
 use crate::backup::KnownDamage;
 use crate::blocking::blocking;
 use crate::control::manifests;
 use crate::error::WorkerError;
 use crate::port::LoggedPoint;
-use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// Memory for marks. The rest spills to disk.
 const MEMORY: usize = 64 << 20;
@@ -29,35 +29,39 @@ const MEMORY_URGENT: usize = 512 << 20;
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
 
-pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+pub(super) async fn run(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&PreviousList>,
+) -> Result<SweepJobResult, WorkerError> {
     let marked = walk(engine, work, before, None, &[work.share]).await?;
-    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
     put(&mut papers, marked).await?;
     papers.finish().await?;
-    Ok(Swept::default())
+    Ok(SweepJobResult::default())
 }
 
 /// Marks what all points need, for a job that does everything. `moved` are the packs that have an object in `moved/`.
 pub(super) async fn all(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
+    before: Option<&PreviousList>,
     moved: BTreeSet<PackId>,
-) -> Result<Marked, WorkerError> {
+) -> Result<MarkSet, WorkerError> {
     let shares: Vec<ItemShare> = (0..LOOKS).map(|number| ItemShare { number, parts: LOOKS }).collect();
     walk(engine, work, before, Some(moved), &shares).await
 }
 
 /// Attempts that wrote marks for this run. Reused marks come from an earlier run.
 pub(super) fn attempts(engine: &SweepEngine, work: &SweepWork) -> Vec<ListId> {
-    let has_marks = |paper: &PaperOf| matches!(paper.step, SweepStep::Alone | SweepStep::Mark);
+    let has_marks = |paper: &StepResultRef| matches!(paper.step, SweepStep::Alone | SweepStep::Mark);
     engine.attempts_at(work, has_marks)
 }
 
 /// Reads the marks that other attempts wrote.
-pub(super) async fn read(engine: &SweepEngine, work: &SweepWork) -> Result<Marked, WorkerError> {
+pub(super) async fn read(engine: &SweepEngine, work: &SweepWork) -> Result<MarkSet, WorkerError> {
     let (parts, memory) = (attempts(engine, work), memory(work));
-    Ok(Marked::read(&engine.vault, &parts, &engine.spill, memory).await?)
+    Ok(MarkSet::read(&engine.vault, &parts, &engine.spill, memory).await?)
 }
 
 fn memory(work: &SweepWork) -> usize {
@@ -65,7 +69,7 @@ fn memory(work: &SweepWork) -> usize {
 }
 
 /// Writes marks as step results for other jobs, and returns the marks.
-pub(super) async fn put(papers: &mut PaperWriter<'_>, marked: Marked) -> Result<Marked, WorkerError> {
+pub(super) async fn put(papers: &mut StepResultWriter<'_>, marked: MarkSet) -> Result<MarkSet, WorkerError> {
     let (to_store, mut from_marks) = mpsc::channel(1);
     // This may read a spill file.
     let telling = blocking(move || {
@@ -100,13 +104,13 @@ pub(super) async fn put(papers: &mut PaperWriter<'_>, marked: Marked) -> Result<
 async fn walk(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
+    before: Option<&PreviousList>,
     moved: Option<BTreeSet<PackId>>,
     shares: &[ItemShare],
-) -> Result<Marked, WorkerError> {
+) -> Result<MarkSet, WorkerError> {
     let vault = &engine.vault;
     // ◆ Read redirects from the main store only. A replica may still point to where an earlier run moved the pieces.
-    let moves = Arc::new(MovedPlaces::new(Vault::in_main(vault), moved));
+    let moves = Arc::new(RelocationResolver::new(Vault::in_main(vault), moved));
     let options = options(engine, work, before).await;
     let mut marker = Marker::new(Arc::clone(vault), Arc::clone(&engine.index), moves, options);
     let (mut forgotten, mut walked) = (Vec::new(), 0);
@@ -131,7 +135,7 @@ async fn walk(
     Ok(marked)
 }
 
-async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> MarkOptions {
+async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&PreviousList>) -> MarkOptions {
     let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
     let before = before.cloned();
     let struck = before.clone().filter(|_| !work.dry && !work.urgent);
@@ -146,7 +150,7 @@ async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>
         }),
         // ◆ A gone pack may be deleted at any moment. So a hint into it without a redirect in `moved/` must resolve to another copy.
         damaged: Arc::new(move |at: &Location| {
-            let is_gone = |before: &Before| before.list.standing(at.pack) == Standing::Gone;
+            let is_gone = |before: &PreviousList| before.list.standing(at.pack) == PackStatus::Gone;
             damage.harms(*at) || before.as_ref().is_some_and(is_gone)
         }),
     }

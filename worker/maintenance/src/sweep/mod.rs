@@ -8,15 +8,15 @@
 //!
 //! ◆ Each job first writes the fence, which keeps out versions that do not know pack lists. It checks the claims before it deletes.
 
+mod adoption;
 mod copy;
 mod delete;
 pub mod deleting;
 mod evict;
-mod found;
 mod list;
 mod mark;
 mod names;
-mod taken;
+mod takeover;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,13 +39,13 @@ use crate::control::lists::{KnownList, read_or_any_before, read_or_before};
 use crate::control::{ControlError, Session};
 use crate::error::WorkerError;
 use crate::home::{PROGRAM, now};
-use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 use crate::port::{AdoptedPoint, LoggedPoint};
 
+pub use adoption::ManifestProbe;
+pub use adoption::read as read_found;
 pub use evict::{Evictor, evict};
-pub use found::Found;
-pub use found::read as read_found;
-pub use taken::{given_up_by_former, list_of_former, points_of_former};
+pub use takeover::{given_up_by_former, list_of_former, points_of_former};
 
 /// Number of queries over which a vault's points are read, so that a worker never holds three million in memory.
 const LOOKS: u32 = 16;
@@ -132,7 +132,7 @@ impl SweepError {
 
 /// The previous pack list.
 #[derive(Clone)]
-struct Before {
+struct PreviousList {
     list: Arc<List>,
     /// The log index at which the list was committed.
     counted: u64,
@@ -149,7 +149,7 @@ impl SweepEngine {
     }
 
     /// The id under which another attempt wrote its objects.
-    fn other(&self, paper: &PaperOf) -> ListId {
+    fn other(&self, paper: &StepResultRef) -> ListId {
         ListId {
             cluster: self.claim.cluster,
             begin: paper.begin,
@@ -158,7 +158,7 @@ impl SweepEngine {
     }
 
     /// The attempts whose step results this job uses, filtered by `is_meant`.
-    fn attempts_at(&self, work: &SweepWork, is_meant: impl Fn(&PaperOf) -> bool) -> Vec<ListId> {
+    fn attempts_at(&self, work: &SweepWork, is_meant: impl Fn(&StepResultRef) -> bool) -> Vec<ListId> {
         let meant = work.papers.iter().filter(|paper| is_meant(paper));
         meant.map(|paper| self.other(paper)).collect()
     }
@@ -171,7 +171,7 @@ impl SweepEngine {
         }
     }
 
-    async fn list_before(&self, work: &SweepWork) -> Result<Option<Before>, WorkerError> {
+    async fn list_before(&self, work: &SweepWork) -> Result<Option<PreviousList>, WorkerError> {
         let Some(KnownList { id, counted, .. }) = self.list else {
             return Ok(None);
         };
@@ -179,19 +179,23 @@ impl SweepEngine {
             true => read_or_any_before(&self.vault, id).await?.map(List::returned),
             false => Some(read_or_before(&self.vault, id).await?),
         };
-        Ok(list.map(Arc::new).map(|list| Before { list, counted }))
+        Ok(list.map(Arc::new).map(|list| PreviousList { list, counted }))
     }
 }
 
 /// Runs one job of a garbage collection run. Returns [`WorkerError::Interrupted`] when cancelled; a later run deletes what the job wrote.
-pub async fn run_part(engine: &SweepEngine, work: &SweepWork, steering: Steering) -> Result<Swept, WorkerError> {
+pub async fn run_part(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    steering: Steering,
+) -> Result<SweepJobResult, WorkerError> {
     tokio::select! {
         swept = Box::pin(part(engine, work, &steering)) => swept,
         () = steering.cancel.cancelled() => Err(WorkerError::Interrupted),
     }
 }
 
-async fn part(engine: &SweepEngine, work: &SweepWork, steering: &Steering) -> Result<Swept, WorkerError> {
+async fn part(engine: &SweepEngine, work: &SweepWork, steering: &Steering) -> Result<SweepJobResult, WorkerError> {
     engine.check_claim().await?;
     // A full store accepts no object. A store with a pack list already has the fence.
     if !(work.dry || work.urgent && engine.list.is_some()) {

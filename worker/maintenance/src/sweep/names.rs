@@ -5,20 +5,20 @@ use std::collections::{BTreeSet, HashSet};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::ids::PackId;
 use tresor_storage::index::rebuild::PackList;
-use tresor_storage::sweep::{KEPT_MAX, Names, Paper, PaperWriter, read_names, read_papers};
+use tresor_storage::sweep::{KEPT_MAX, StepResult, StepResultWriter, VaultListing, read_names, read_papers};
 use tresor_storage::vault::claim::list_claims;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 
+use super::adoption::{self, ManifestProbe};
 use super::deleting::objects;
-use super::found::{self, Found};
-use super::{Before, LOOKS, SweepEngine, SweepError};
+use super::{LOOKS, PreviousList, SweepEngine, SweepError};
 use crate::control::catalogue::read_newest;
 use crate::control::stores::is_there;
 use crate::error::WorkerError;
 use crate::port::AdoptedPoint;
-use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// Packs in one step result: a few megabytes.
 const PACKS_A_PAPER: usize = 1 << 20;
@@ -27,24 +27,28 @@ const READS: usize = 24;
 /// Points in one call: a few hundred kilobytes, one log entry.
 const BATCH: usize = 500;
 
-pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+pub(super) async fn run(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&PreviousList>,
+) -> Result<SweepJobResult, WorkerError> {
     let Some(names) = read(engine, work, before).await? else {
-        return Ok(Swept::default());
+        return Ok(SweepJobResult::default());
     };
-    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
     for paper in papers_of(&names) {
         papers.put(&paper).await?;
     }
     papers.finish().await?;
-    Ok(Swept::default())
+    Ok(SweepJobResult::default())
 }
 
 /// Lists the vault, and handles manifests that the log does not know. None: some were adopted, so the run restarts.
 pub(super) async fn read(
     engine: &SweepEngine,
     work: &SweepWork,
-    before: Option<&Before>,
-) -> Result<Option<Names>, WorkerError> {
+    before: Option<&PreviousList>,
+) -> Result<Option<VaultListing>, WorkerError> {
     let names = read_names(&engine.vault).await?;
     if !work.dry && holds(Rule::Found) {
         let adopted = take_in(engine, before, &names).await?;
@@ -60,7 +64,7 @@ pub(super) async fn read(
 }
 
 /// The parts of the listing that later jobs need, as step results.
-fn papers_of(names: &Names) -> Vec<Paper> {
+fn papers_of(names: &VaultListing) -> Vec<StepResult> {
     let mut papers = Vec::new();
     let mut packs = names.packs.iter();
     loop {
@@ -68,33 +72,33 @@ fn papers_of(names: &Names) -> Vec<Paper> {
         if some.is_empty() {
             break;
         }
-        papers.push(Paper::Packs(some));
+        papers.push(StepResult::Packs(some));
     }
     let moved: Vec<PackId> = names.moved.iter().copied().collect();
     let moved = moved.chunks(KEPT_MAX).map(|some| some.iter().copied().collect());
-    papers.extend(moved.map(Paper::Kept));
+    papers.extend(moved.map(StepResult::Kept));
     papers
 }
 
 /// Reads this run's listing back from its step results, as far as a pack list needs it.
-pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<Names, WorkerError> {
-    let is_of_names = |paper: &PaperOf| paper.step == SweepStep::Names && paper.begin == work.begin;
+pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<VaultListing, WorkerError> {
+    let is_of_names = |paper: &StepResultRef| paper.step == SweepStep::Names && paper.begin == work.begin;
     let attempt = engine.attempts_at(work, is_of_names).pop();
     let attempt = attempt.ok_or_else(|| SweepError::Lacks(String::from("the names of packs")))?;
     let (mut packs, mut moved): (Vec<(PackId, u32)>, BTreeSet<PackId>) = Default::default();
     let mut papers = read_papers(&engine.vault, attempt);
     while let Some(paper) = papers.try_next().await? {
         match paper {
-            Paper::Packs(some) => packs.extend(some.iter()),
-            Paper::Kept(some) => moved.extend(some),
+            StepResult::Packs(some) => packs.extend(some.iter()),
+            StepResult::Kept(some) => moved.extend(some),
             _ => {}
         }
     }
-    Ok(Names {
+    Ok(VaultListing {
         packs: packs.into_iter().collect(),
         moved,
         claims: list_claims(engine.vault.backend.as_ref()).await?.listed,
-        ..Names::default()
+        ..VaultListing::default()
     })
 }
 
@@ -104,7 +108,11 @@ pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<
 /// Its data may be gone, so it is deleted. The marks may have seen a point that the log lacks, if its manifest was unreadable at a takeover.
 ///
 /// A session may be about to commit its manifest, so the log skips open sessions. A worker cannot tell: a rolled-back log reuses session numbers.
-async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -> Result<u64, WorkerError> {
+async fn take_in(
+    engine: &SweepEngine,
+    before: Option<&PreviousList>,
+    names: &VaultListing,
+) -> Result<u64, WorkerError> {
     // Query the log after listing the manifests, so that it knows every one committed until then.
     let known = known_points(engine).await?;
     let unknown = names.manifests.iter().filter(|(_, point)| !known.contains(point));
@@ -116,17 +124,17 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
     let catalogue = read_newest(vault).await?.catalogue;
     let reads = unknown.into_iter().map(|name| {
         let catalogue = &catalogue;
-        async move { (name.clone(), found::read(vault, catalogue, name).await) }
+        async move { (name.clone(), adoption::read(vault, catalogue, name).await) }
     });
     let mut reads = Box::pin(stream::iter(reads).buffered(READS));
     let (mut found, mut late): (Vec<AdoptedPoint>, Vec<String>) = Default::default();
     let mut elsewhere = None;
     while let Some((name, read)) = reads.next().await {
         let (mut point, writer) = match read? {
-            Found::Point(point, writer) => (point, writer),
+            ManifestProbe::Point(point, writer) => (point, writer),
             // ◆ The point's needs are unknown. An error never means that nothing is needed.
-            Found::Unreadable => return Err(SweepError::Unreadable(name).into()),
-            Found::Gone => continue,
+            ManifestProbe::Unreadable => return Err(SweepError::Unreadable(name).into()),
+            ManifestProbe::Gone => continue,
         };
         let is_late = before.is_some_and(|before| !before.list.counts(point.point, writer));
         if is_late {

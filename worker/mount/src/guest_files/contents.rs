@@ -10,7 +10,7 @@ use super::{Archived, FilesError, GuestPath};
 /// Fills the holes of a sparse file.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-struct Coming {
+struct ContentsReader {
     path: GuestPath,
     pieces: Archived,
     archive: Archive,
@@ -25,7 +25,7 @@ struct Coming {
 
 /// Streams the contents of the file in an archive of `path`.
 pub(super) fn contents(path: GuestPath, pieces: Archived) -> Archived {
-    let coming = Coming {
+    let coming = ContentsReader {
         path,
         pieces,
         archive: Archive::new(),
@@ -37,7 +37,7 @@ pub(super) fn contents(path: GuestPath, pieces: Archived) -> Archived {
     stream::try_unfold(coming, next).boxed()
 }
 
-async fn next(mut file: Coming) -> Result<Option<(Bytes, Coming)>, FilesError> {
+async fn next(mut file: ContentsReader) -> Result<Option<(Bytes, ContentsReader)>, FilesError> {
     loop {
         let hole_ends = match &file.data {
             Some((offset, _)) => *offset,

@@ -13,9 +13,9 @@
 mod archive;
 mod contents;
 mod error;
-mod foreign;
-mod here;
+mod fuzz_entry;
 mod image;
+mod in_process;
 mod monitor;
 mod mounts;
 mod open_points;
@@ -37,24 +37,24 @@ use tresor_storage::vault::VaultReader;
 use zeroize::Zeroizing;
 
 pub use error::FilesError;
-pub use foreign::read_foreign;
-pub use here::FilesHere;
+pub use fuzz_entry::read_foreign;
 pub use image::{Image, image};
-pub use open_points::{Notes, Seen};
+pub use in_process::InProcessFiles;
+pub use open_points::{AccessAudit, FileAccess};
 pub use path::{GuestPath, PathError};
 pub use remote::RemotePoint;
 pub use unpack::{UnpackOptions, Unpacked, check_room, unpack};
 pub use wire::{FileKind, ProtocolError};
 
-pub use open_points::{Desk, Reading};
+pub use open_points::{BrowseSession, PointRegistry};
 pub use service::FilesService;
 
-use archive::filter::{Telling, sieved};
-use mounts::{Place, System, candidates, led_by_drive, name_of, named_root, of_linux, of_windows, several};
-use path::{Step, Way};
-use port::{Answer, Ports, Question, said, unreadable};
+use archive::filter::{OmissionReport, sieved};
+use mounts::{GuestMount, System, candidates, led_by_drive, name_of, named_root, of_linux, of_windows, several};
+use path::{PathResolver, Step};
+use port::{ImageRequest, ImageResponse, Ports, said, unreadable};
 use vm::Memory;
-use wire::{Device, Found, Listing, TEXT_MAX, devices};
+use wire::{Device, FileStat, Listing, TEXT_MAX, devices};
 
 use crate::nbd::server::Exported;
 use crate::served;
@@ -164,9 +164,11 @@ impl OpenPoint {
         };
         let ports = Ports::begin(image, &disks, memory).await?;
         for passphrase in passphrases {
-            ports.done(Question::new("unlock").with(passphrase.as_slice())).await?;
+            ports
+                .done(ImageRequest::new("unlock").with(passphrase.as_slice()))
+                .await?;
         }
-        let (devices, complaint) = devices(&ports.done(Question::new("scan")).await?)?;
+        let (devices, complaint) = devices(&ports.done(ImageRequest::new("scan")).await?)?;
         ports.has_begun();
         let mut opened = Self {
             ports,
@@ -206,12 +208,16 @@ impl OpenPoint {
     }
 
     /// Mounts each file system at the guest's mount point, and under its own name. Also returns warnings for the user.
-    async fn mount(&mut self, devices: &[Device], names: &[String]) -> Result<(Vec<Place>, Vec<String>), FilesError> {
+    async fn mount(
+        &mut self,
+        devices: &[Device],
+        names: &[String],
+    ) -> Result<(Vec<GuestMount>, Vec<String>), FilesError> {
         for device in devices {
             if let Some(folder) = &device.folder {
                 let name = name_of(devices, device, names);
                 let at = format!("{VOLUMES}/{name}");
-                match self.ports.done(Question::new("bind").with(folder).with(at)).await {
+                match self.ports.done(ImageRequest::new("bind").with(folder).with(at)).await {
                     // Another file system occupies this directory. The guest's paths may still reach this one.
                     Err(FilesError::Incomplete(why)) => {
                         tracing::warn!(name, why, "a file system is not shown under its own name");
@@ -245,13 +251,13 @@ impl OpenPoint {
             None => {
                 let named = devices.iter().enumerate().filter_map(|(number, device)| {
                     let name = name_of(devices, device, names);
-                    Some(Place {
+                    Some(GuestMount {
                         device: number,
                         folder: device.folder.clone()?.into_bytes(),
                         at: GuestPath::parse(name.as_bytes()).ok()?,
                     })
                 });
-                let named: Vec<Place> = named.collect();
+                let named: Vec<GuestMount> = named.collect();
                 if let [place] = &named[..] {
                     only = Some(place.at.clone());
                 }
@@ -273,7 +279,7 @@ impl OpenPoint {
                 self.bind(&self.resolve(&Tree::Machine, &from, true).await?, &at)
                     .await?;
                 // The bind mount hides the file systems mounted below it, so mount them again.
-                let hidden: Vec<&Place> = places
+                let hidden: Vec<&GuestMount> = places
                     .iter()
                     .filter(|place| place.at.parts().starts_with(at.parts()) && place.at != at)
                     .collect();
@@ -300,14 +306,14 @@ impl OpenPoint {
             at => at?,
         };
         self.ports
-            .done(Question::new("bind").with(folder).with(at))
+            .done(ImageRequest::new("bind").with(folder).with(at))
             .await
             .map(drop)
     }
 
     /// Reads a system's `fstab` or registry hive.
     async fn mounts_of(&self, system: &System) -> Result<Vec<u8>, FilesError> {
-        let question = Question::new("read").with(HIVE_MAX.to_string()).with(&system.file);
+        let question = ImageRequest::new("read").with(HIVE_MAX.to_string()).with(&system.file);
         Ok(self.ports.text(question, HIVE_MAX).await?.0)
     }
 
@@ -317,9 +323,9 @@ impl OpenPoint {
         if systems.is_empty() {
             return Ok((systems, None));
         }
-        let question = systems
-            .iter()
-            .fold(Question::new("stat"), |question, system| question.with(&system.file));
+        let question = systems.iter().fold(ImageRequest::new("stat"), |question, system| {
+            question.with(&system.file)
+        });
         // Most candidates do not exist, which is no error here.
         let (found, end) = self.ports.text(question, TEXT_MAX).await?;
         let found = Listing::default().feed(&found)?;
@@ -381,7 +387,7 @@ impl OpenPoint {
     /// Resolves a guest path to a path in the image, following links. `to_end`: also follow a link in the last component.
     async fn resolve(&self, tree: &Tree, path: &GuestPath, to_end: bool) -> Result<Vec<u8>, FilesError> {
         let (base, rest) = self.begin(tree, path)?;
-        let mut way = Way::new(rest, to_end);
+        let mut way = PathResolver::new(rest, to_end);
         let drives = self.drives.iter().filter_map(|(folder, at)| match tree {
             Tree::Machine => Some((folder.as_str(), at.clone()?)),
             Tree::Volume(_) => Some((folder.as_str(), GuestPath::default())),
@@ -395,7 +401,7 @@ impl OpenPoint {
             let places: Vec<Vec<u8>> = stops.iter().map(|stop| within(&base, stop)).collect();
             let question = places
                 .iter()
-                .fold(Question::new("stat"), |question, place| question.with(place));
+                .fold(ImageRequest::new("stat"), |question, place| question.with(place));
             let (text, end) = self.ports.text(question, TEXT_MAX).await?;
             let mut found = Listing::default().feed(&text)?;
             for found in &mut found {
@@ -403,7 +409,7 @@ impl OpenPoint {
                     found.target = target;
                 }
             }
-            let found: Vec<Option<&Found>> = places
+            let found: Vec<Option<&FileStat>> = places
                 .iter()
                 .map(|place| found.iter().find(|found| found.path == *place))
                 .collect();
@@ -427,7 +433,7 @@ impl OpenPoint {
 
     /// The only name in `folder` that differs from `name` just in case. Windows ignores case, and users type either form.
     async fn other_spelling(&self, folder: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, FilesError> {
-        let mut answer = self.ports.ask(Question::new("list").with(folder)).await?;
+        let mut answer = self.ports.ask(ImageRequest::new("list").with(folder)).await?;
         let (mut listing, mut others) = (Listing::default(), Vec::new());
         while let Some(piece) = answer.next().await? {
             for found in listing.feed(&piece)? {
@@ -444,35 +450,38 @@ impl OpenPoint {
     /// Lists a file or a directory's entries, unordered. Fails if the path is missing. Later errors come in the stream, after the readable entries.
     pub async fn list(&self, tree: &Tree, path: &GuestPath) -> Result<Entries, FilesError> {
         let place = self.resolve(tree, path, true).await?;
-        let (text, _) = self.ports.text(Question::new("stat").with(&place), TEXT_MAX).await?;
+        let (text, _) = self
+            .ports
+            .text(ImageRequest::new("stat").with(&place), TEXT_MAX)
+            .await?;
         let found = Listing::default().feed(&text)?;
         let is_folder = found.first().is_some_and(|found| found.kind == FileKind::Folder);
         let verb = if is_folder { "list" } else { "stat" };
         let above = if is_folder { path.clone() } else { path.parent() };
-        let to_entry = move |found: Found| {
+        let to_entry = move |found: FileStat| {
             let path = above.join(last_name(&found.path));
             entry(found, path)
         };
-        self.entries(Question::new(verb).with(&place), to_entry).await
+        self.entries(ImageRequest::new(verb).with(&place), to_entry).await
     }
 
     /// Streams all files whose names match a pattern with the wildcards `*` and `?`, as they are found. Errors are as for [`Self::list`].
     pub async fn find(&self, pattern: &[u8]) -> Result<Entries, FilesError> {
-        let to_entry = |found: Found| {
+        let to_entry = |found: FileStat| {
             let path = found.path.strip_prefix(MACHINE.as_bytes()).unwrap_or(&found.path);
             let path = GuestPath::found(path);
             entry(found, path)
         };
-        self.entries(Question::new("find").with(pattern).with(MACHINE), to_entry)
+        self.entries(ImageRequest::new("find").with(pattern).with(MACHINE), to_entry)
             .await
     }
 
     async fn entries(
         &self,
-        question: Question,
-        to_entry: impl Fn(Found) -> Entry + Send + 'static,
+        question: ImageRequest,
+        to_entry: impl Fn(FileStat) -> Entry + Send + 'static,
     ) -> Result<Entries, FilesError> {
-        let coming = Coming {
+        let coming = ListingStream {
             answer: self.ports.ask(question).await?,
             listing: Listing::default(),
             to_entry,
@@ -483,7 +492,7 @@ impl OpenPoint {
     /// The bytes allocated to a file or a directory tree.
     pub async fn room(&self, tree: &Tree, path: &GuestPath) -> Result<u64, FilesError> {
         let place = self.resolve(tree, path, false).await?;
-        let (text, _) = self.ports.text(Question::new("room").with(place), TEXT_MAX).await?;
+        let (text, _) = self.ports.text(ImageRequest::new("room").with(place), TEXT_MAX).await?;
         let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let kib = std::str::from_utf8(&text[..digits]).ok();
         let kib = kib.and_then(|kib| kib.parse::<u64>().ok());
@@ -496,11 +505,16 @@ impl OpenPoint {
     /// The stream ends with an error if some files could not be opened, or only Windows can read them. The archive has all other files.
     /// ◆ If a file's contents cannot be read, the archive ends before that file, so that nobody gets zeros in their place.
     pub async fn archive(&self, tree: &Tree, path: &GuestPath) -> Result<Archived, FilesError> {
-        self.archive_telling(tree, path, Telling::Error).await
+        self.archive_telling(tree, path, OmissionReport::Error).await
     }
 
     /// Like `archive`, but the caller chooses how missing files are reported.
-    async fn archive_telling(&self, tree: &Tree, path: &GuestPath, telling: Telling) -> Result<Archived, FilesError> {
+    async fn archive_telling(
+        &self,
+        tree: &Tree,
+        path: &GuestPath,
+        telling: OmissionReport,
+    ) -> Result<Archived, FilesError> {
         let place = self.resolve(tree, path, false).await?;
         Ok(sieved(self.packed(&place, path).await?, telling))
     }
@@ -518,14 +532,14 @@ impl OpenPoint {
             true => (place, &b"."[..]),
             false => (&place[..at], &place[at + 1..]),
         };
-        let answer = self.ports.ask(Question::new("tar").with(folder).with(name)).await?;
+        let answer = self.ports.ask(ImageRequest::new("tar").with(folder).with(name)).await?;
         Ok(stream::try_unfold(Some(answer), next_piece).boxed())
     }
 }
 
 /// The state of a streamed listing.
-struct Coming<F> {
-    answer: Answer,
+struct ListingStream<F> {
+    answer: ImageResponse,
     listing: Listing,
     to_entry: F,
 }
@@ -533,7 +547,9 @@ struct Coming<F> {
 /// A stream's next item and state.
 type Next<T, State> = Result<Option<(T, Option<State>)>, FilesError>;
 
-async fn next_entries<F: Fn(Found) -> Entry>(coming: Option<Coming<F>>) -> Next<Vec<Entry>, Coming<F>> {
+async fn next_entries<F: Fn(FileStat) -> Entry>(
+    coming: Option<ListingStream<F>>,
+) -> Next<Vec<Entry>, ListingStream<F>> {
     let Some(mut coming) = coming else { return Ok(None) };
     while let Some(piece) = coming.answer.next().await? {
         let found = coming.listing.feed(&piece)?.into_iter();
@@ -546,7 +562,7 @@ async fn next_entries<F: Fn(Found) -> Entry>(coming: Option<Coming<F>>) -> Next<
     ended(coming.answer)
 }
 
-async fn next_piece(answer: Option<Answer>) -> Next<Bytes, Answer> {
+async fn next_piece(answer: Option<ImageResponse>) -> Next<Bytes, ImageResponse> {
     let Some(mut answer) = answer else { return Ok(None) };
     match answer.next().await? {
         Some(piece) => Ok(Some((piece, Some(answer)))),
@@ -555,7 +571,7 @@ async fn next_piece(answer: Option<Answer>) -> Next<Bytes, Answer> {
 }
 
 /// The end of a stream: an error if the tools could not read everything.
-fn ended<T, State>(answer: Answer) -> Next<T, State> {
+fn ended<T, State>(answer: ImageResponse) -> Next<T, State> {
     let end = answer.end();
     match end.status {
         0 => Ok(None),
@@ -575,7 +591,7 @@ fn last_name(path: &[u8]) -> &[u8] {
     path.rsplit(|byte| *byte == b'/').next().unwrap_or_default()
 }
 
-fn entry(found: Found, path: GuestPath) -> Entry {
+fn entry(found: FileStat, path: GuestPath) -> Entry {
     Entry {
         path,
         kind: found.kind,

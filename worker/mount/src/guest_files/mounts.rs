@@ -38,7 +38,7 @@ impl System {
 
 /// A directory of the image, and its mount point in the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct GuestMount {
     pub(super) device: usize,
     pub(super) folder: Vec<u8>,
     pub(super) at: GuestPath,
@@ -246,27 +246,27 @@ fn means(what: &str, device: &Device) -> bool {
 }
 
 /// The mounts of a Linux guest, the root first. `root` is the root's device and its directory in the image.
-pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) -> Vec<Place> {
+pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) -> Vec<GuestMount> {
     let place = |line: Line| {
         let found = |device: &Device| device.folder.is_some() && means(&line.what, device);
         let device = devices.iter().position(found)?;
         let subvolume = line.subvolume.or_else(|| devices[device].subvolume.clone());
         let folder = within(devices[device].folder.as_deref()?, &subvolume.unwrap_or_default());
-        Some(Place {
+        Some(GuestMount {
             device,
             folder: folder.into_bytes(),
             at: line.at,
         })
     };
     let is_root = |line: &Line| line.at.parts().is_empty();
-    let mut places: Vec<Place> = lines(fstab)
+    let mut places: Vec<GuestMount> = lines(fstab)
         .into_iter()
         .filter(|line| !is_root(line))
         .filter_map(place)
         .collect();
     // Mount parents before their children.
     places.sort_by_key(|place| place.at.parts().len());
-    let root = Place {
+    let root = GuestMount {
         device: root.0,
         folder: root.1.as_bytes().to_vec(),
         at: GuestPath::default(),
@@ -283,7 +283,7 @@ pub(super) fn binds(fstab: &[u8]) -> Vec<(GuestPath, GuestPath)> {
 }
 
 /// A warning if an `fstab` has mounts that `places` lacks, such as a network share.
-pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
+pub(super) fn unmounted(fstab: &[u8], places: &[GuestMount]) -> Option<String> {
     let has_files = |line: &Line| {
         (line.what.contains(['/', '=']) || line.says(&["overlay"]))
             && !line.says(&["noauto", "swap", "proc", "tmpfs", "devpts", "sysfs"])
@@ -300,7 +300,7 @@ pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
 }
 
 /// The drives of a Windows guest. `system` is the device with Windows, which is C: unless the registry says otherwise.
-pub(super) fn of_windows(devices: &[Device], system: usize, drives: &[(char, Drive)]) -> Vec<Place> {
+pub(super) fn of_windows(devices: &[Device], system: usize, drives: &[(char, Drive)]) -> Vec<GuestMount> {
     let means = |drive: &Drive, device: &Device| match drive {
         Drive::Gpt(id) => device.partition_uuid.eq_ignore_ascii_case(id),
         Drive::Dos { signature, offset } => {
@@ -322,7 +322,7 @@ pub(super) fn of_windows(devices: &[Device], system: usize, drives: &[(char, Dri
         letters.push(('C', system));
     }
     let place = |(letter, device): (char, usize)| {
-        Some(Place {
+        Some(GuestMount {
             device,
             folder: devices[device].folder.clone()?.into_bytes(),
             at: GuestPath::default().join(format!("{letter}:").as_bytes()),
@@ -373,8 +373,8 @@ mod tests {
         }
     }
 
-    fn shown(devices: &[Device], places: &[Place]) -> Vec<String> {
-        let text = |place: &Place| {
+    fn shown(devices: &[Device], places: &[GuestMount]) -> Vec<String> {
+        let text = |place: &GuestMount| {
             let folder = String::from_utf8_lossy(&place.folder);
             format!("{} {folder} {}", devices[place.device].name, place.at)
         };

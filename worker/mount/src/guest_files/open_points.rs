@@ -33,7 +33,7 @@ const TOUCH: Duration = Duration::from_secs(60);
 
 /// An access to a point, for the audit trail.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen {
+pub enum FileAccess {
     /// Names and sizes.
     Names(String),
     /// The contents of this file or directory tree.
@@ -42,19 +42,19 @@ pub enum Seen {
 
 /// Records accesses in the audit trail.
 #[async_trait]
-pub trait Notes: Send + Sync + 'static {
+pub trait AccessAudit: Send + Sync + 'static {
     /// The client gets no data if this fails.
-    async fn note(&self, point: PointId, by: &str, seen: Seen) -> Result<(), (Kind, String)>;
+    async fn note(&self, point: PointId, by: &str, seen: FileAccess) -> Result<(), (Kind, String)>;
 }
 
 /// The registry of open points. Clones share it.
 #[derive(Clone)]
-pub struct Desk {
-    seats: Arc<Mutex<BTreeMap<JobId, Arc<Reading>>>>,
+pub struct PointRegistry {
+    seats: Arc<Mutex<BTreeMap<JobId, Arc<BrowseSession>>>>,
     room: Arc<Semaphore>,
 }
 
-impl Default for Desk {
+impl Default for PointRegistry {
     fn default() -> Self {
         Self {
             seats: Arc::default(),
@@ -65,13 +65,13 @@ impl Default for Desk {
 
 /// A point with a running image. Clones share the image, which stops when the last one is dropped.
 #[derive(Clone)]
-pub(super) struct Opened {
+pub(super) struct RunningImage {
     pub(super) point: OpenPoint,
     /// One of this host's `IMAGES_MAX` permits.
     room: Arc<OwnedSemaphorePermit>,
 }
 
-impl Opened {
+impl RunningImage {
     /// Whether no caller uses the image, which is only cached for the next one.
     fn is_idle(&self) -> bool {
         Arc::strong_count(&self.room) == 1
@@ -79,27 +79,27 @@ impl Opened {
 }
 
 /// A point that a job has opened.
-pub struct Reading {
+pub struct BrowseSession {
     job: JobId,
     secret: TicketSecret,
-    notes: Arc<dyn Notes>,
+    notes: Arc<dyn AccessAudit>,
     pub reader: Arc<VaultReader>,
     pub point: Manifest,
     pub image: Image,
     /// Cancelled when the job ends and may release its point.
     over: CancellationToken,
     /// Callers with other passphrases get another image.
-    open: tokio::sync::Mutex<Vec<(Passphrases, Opened)>>,
+    open: tokio::sync::Mutex<Vec<(Passphrases, RunningImage)>>,
     used: Mutex<Instant>,
 }
 
 /// A job's entry in the registry. Dropping it ends all access to the point's files.
-pub struct Seat {
-    desk: Desk,
-    reading: Arc<Reading>,
+pub struct PointRegistration {
+    desk: PointRegistry,
+    reading: Arc<BrowseSession>,
 }
 
-impl Drop for Seat {
+impl Drop for PointRegistration {
     fn drop(&mut self) {
         self.reading.over.cancel();
         let mut seats = lock(&self.desk.seats);
@@ -116,7 +116,7 @@ fn is_over(idle: Duration, later: usize, is_read: bool) -> bool {
     idle >= IDLE_MAX || idle >= IDLE_MIN && later >= LATER_MAX && !is_read
 }
 
-impl Seat {
+impl PointRegistration {
     /// Whether the job may close its point.
     pub fn is_over(&self) -> bool {
         let idle = self.reading.idle();
@@ -127,22 +127,22 @@ impl Seat {
         is_over(idle, later, self.reading.is_read())
     }
 
-    pub(super) fn reading(&self) -> &Reading {
+    pub(super) fn reading(&self) -> &BrowseSession {
         &self.reading
     }
 }
 
-impl Desk {
+impl PointRegistry {
     /// Registers a point, so that callers can read its files.
-    pub fn sit(&self, reading: Arc<Reading>) -> Seat {
+    pub fn sit(&self, reading: Arc<BrowseSession>) -> PointRegistration {
         lock(&self.seats).insert(reading.job, Arc::clone(&reading));
-        Seat {
+        PointRegistration {
             desk: self.clone(),
             reading,
         }
     }
 
-    pub(super) fn find(&self, job: JobId) -> Option<Arc<Reading>> {
+    pub(super) fn find(&self, job: JobId) -> Option<Arc<BrowseSession>> {
         lock(&self.seats).get(&job).cloned()
     }
 
@@ -152,7 +152,7 @@ impl Desk {
             if let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() {
                 return Arc::new(permit);
             }
-            let mut readings: Vec<Arc<Reading>> = lock(&self.seats).values().cloned().collect();
+            let mut readings: Vec<Arc<BrowseSession>> = lock(&self.seats).values().cloned().collect();
             readings.sort_by_key(|reading| Reverse(reading.idle()));
             if !readings.iter().any(|reading| reading.end_idle()) {
                 tokio::time::sleep(WAIT).await;
@@ -161,10 +161,10 @@ impl Desk {
     }
 }
 
-impl Reading {
+impl BrowseSession {
     pub fn new(
         (job, secret): (JobId, TicketSecret),
-        notes: Arc<dyn Notes>,
+        notes: Arc<dyn AccessAudit>,
         reader: Arc<VaultReader>,
         point: Manifest,
         image: Image,
@@ -213,12 +213,16 @@ impl Reading {
     }
 
     /// Records an access in the audit trail.
-    pub(super) async fn note(&self, by: &str, seen: Seen) -> Result<(), (Kind, String)> {
+    pub(super) async fn note(&self, by: &str, seen: FileAccess) -> Result<(), (Kind, String)> {
         self.notes.note(self.point.point, by, seen).await
     }
 
     /// Opens the point with these passphrases. The first caller waits for the image to boot.
-    pub(super) async fn open(&self, desk: &Desk, passphrases: Passphrases) -> Result<Opened, FilesError> {
+    pub(super) async fn open(
+        &self,
+        desk: &PointRegistry,
+        passphrases: Passphrases,
+    ) -> Result<RunningImage, FilesError> {
         let mut open = self.open.lock().await;
         let there = open.iter().position(|(with, _)| *with == passphrases);
         if let Some((at, opened)) = there.map(|at| (at, open[at].1.clone())) {
@@ -232,7 +236,7 @@ impl Reading {
         let room = desk.room().await;
         let opening = OpenPoint::open(&self.reader, &self.point, &self.image, &passphrases);
         let point = Box::pin(opening).await?;
-        let opened = Opened { point, room };
+        let opened = RunningImage { point, room };
         open.push((passphrases, opened.clone()));
         Ok(opened)
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tresor_vocabulary::escaped::escaped;
 
-use super::wire::{FileKind, Found, is_for_windows};
+use super::wire::{FileKind, FileStat, is_for_windows};
 
 /// Most links that one path may follow, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -113,7 +113,7 @@ impl fmt::Debug for GuestPath {
 
 /// The state of resolving a path through links.
 #[derive(Debug, Clone)]
-pub(super) struct Way {
+pub(super) struct PathResolver {
     path: GuestPath,
     /// Also follow a link in the last component.
     to_end: bool,
@@ -135,7 +135,7 @@ pub(super) enum Step {
     ForWindows(GuestPath),
 }
 
-impl Way {
+impl PathResolver {
     pub(super) fn new(path: GuestPath, to_end: bool) -> Self {
         Self { path, to_end, links: 0 }
     }
@@ -156,7 +156,7 @@ impl Way {
     }
 
     /// Advances with the `stat` result of each of the `stops`; None where the file is missing.
-    pub(super) fn go(&mut self, found: &[Option<&Found>]) -> Step {
+    pub(super) fn go(&mut self, found: &[Option<&FileStat>]) -> Step {
         let last = found.len().saturating_sub(1);
         for (at, found) in found.iter().enumerate() {
             let folder = GuestPath {
@@ -224,14 +224,14 @@ mod tests {
 
     /// Follows a path through links.
     fn follow(links: &BTreeMap<&str, &str>, text: &str) -> Step {
-        let mut way = Way::new(path(text), false);
+        let mut way = PathResolver::new(path(text), false);
         loop {
             let stops = way.stops();
-            let found: Vec<Found> = stops
+            let found: Vec<FileStat> = stops
                 .iter()
                 .map(|stop| {
                     let target = links.get(stop.to_string().as_str());
-                    Found {
+                    FileStat {
                         path: Vec::new(),
                         kind: target.map_or(FileKind::Folder, |_| FileKind::Link),
                         mode: 0,
@@ -245,7 +245,7 @@ mod tests {
                     }
                 })
                 .collect();
-            let found: Vec<Option<&Found>> = found.iter().map(Some).collect();
+            let found: Vec<Option<&FileStat>> = found.iter().map(Some).collect();
             match way.go(&found) {
                 Step::Again => {}
                 step => return step,
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_name_that_is_missing_may_be_spelled_in_another_way() {
-        let mut way = Way::new(path("/C:/windows/x"), false);
+        let mut way = PathResolver::new(path("/C:/windows/x"), false);
         let folder = path("/C:");
         let missing = way.go(&[None]);
         assert_eq!(

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::error::FilesError;
 use super::image::Image;
-use super::vm::{Memory, PORTS, Runner, Vm};
+use super::vm::{Memory, PORTS, QemuAccelerator, Vm};
 use super::wire::{End, Piece, ProtocolError, Reply, TEXT_MAX, word};
 use crate::blocking::lock;
 use crate::nbd::server::Exported;
@@ -30,13 +30,13 @@ const PIECE: usize = 64 << 10;
 
 /// A request: a verb of `files-image/answer`, and its arguments.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct ImageRequest {
     verb: &'static str,
     /// One of them may be a passphrase.
     words: Vec<Zeroizing<String>>,
 }
 
-impl Question {
+impl ImageRequest {
     pub(super) fn new(verb: &'static str) -> Self {
         Self {
             verb,
@@ -57,7 +57,7 @@ struct Port {
 }
 
 impl Port {
-    async fn ask(&mut self, question: &Question) -> Result<Reply, FilesError> {
+    async fn ask(&mut self, question: &ImageRequest) -> Result<Reply, FilesError> {
         // The end marker is random, so that no file of the point can contain it.
         let token = hex(&random_bytes::<16>());
         let length = question.words.iter().map(|word| word.len() + 1).sum::<usize>();
@@ -101,12 +101,12 @@ impl Ports {
         disks: &[Arc<dyn Exported>],
         memory: Memory,
     ) -> Result<Arc<Self>, FilesError> {
-        let runner = crate::blocking::blocking(Runner::next).await;
+        let runner = crate::blocking::blocking(QemuAccelerator::next).await;
         match Self::boot(image, disks, (memory, runner)).await {
-            Err(error @ (FilesError::Ended(_) | FilesError::Silent)) if runner == Runner::Processor => {
+            Err(error @ (FilesError::Ended(_) | FilesError::Silent)) if runner == QemuAccelerator::Processor => {
                 tracing::warn!(%error, "trying again without KVM");
-                let ports = Self::boot(image, disks, (memory, Runner::Qemu)).await?;
-                Runner::note_failure();
+                let ports = Self::boot(image, disks, (memory, QemuAccelerator::Qemu)).await?;
+                QemuAccelerator::note_failure();
                 Ok(ports)
             }
             booted => booted,
@@ -116,11 +116,11 @@ impl Ports {
     async fn boot(
         image: &Image,
         disks: &[Arc<dyn Exported>],
-        (memory, runner): (Memory, Runner),
+        (memory, runner): (Memory, QemuAccelerator),
     ) -> Result<Arc<Self>, FilesError> {
         let (vm, streams) = Vm::start(image, disks.to_vec(), (memory, runner)).await?;
         let ports = Arc::new(Self::new(vm, streams));
-        let answering = ports.done(Question::new("stat").with("/"));
+        let answering = ports.done(ImageRequest::new("stat").with("/"));
         match timeout(runner.boot_max(), answering).await {
             Ok(answered) => answered.map(|_| ports),
             Err(_) => {
@@ -165,7 +165,7 @@ impl Ports {
     }
 
     /// Sends a request as soon as a port is free.
-    pub(super) async fn ask(self: &Arc<Self>, question: Question) -> Result<Answer, FilesError> {
+    pub(super) async fn ask(self: &Arc<Self>, question: ImageRequest) -> Result<ImageResponse, FilesError> {
         let waiting = async { self.free.lock().await.recv().await };
         let port = timeout(SILENT_MAX, waiting).await.map_err(|_| FilesError::Silent)?;
         let mut port = port.expect("we have a sender ourselves");
@@ -173,7 +173,7 @@ impl Ports {
             Ok(reply) => reply,
             Err(_) => return Err(self.vm.why().await),
         };
-        Ok(Answer {
+        Ok(ImageResponse {
             ports: Arc::clone(self),
             at: Some((port, reply)),
             end: None,
@@ -181,7 +181,11 @@ impl Ports {
     }
 
     /// Sends a request, and collects the whole answer. Fails if the answer is longer than `most`.
-    pub(super) async fn text(self: &Arc<Self>, question: Question, most: usize) -> Result<(Vec<u8>, End), FilesError> {
+    pub(super) async fn text(
+        self: &Arc<Self>,
+        question: ImageRequest,
+        most: usize,
+    ) -> Result<(Vec<u8>, End), FilesError> {
         let mut answer = self.ask(question).await?;
         let mut text = Vec::new();
         while let Some(piece) = answer.next().await? {
@@ -194,7 +198,7 @@ impl Ports {
     }
 
     /// Like [`Self::text`], but a nonzero exit status is an error.
-    pub(super) async fn done(self: &Arc<Self>, question: Question) -> Result<Vec<u8>, FilesError> {
+    pub(super) async fn done(self: &Arc<Self>, question: ImageRequest) -> Result<Vec<u8>, FilesError> {
         let (text, end) = self.text(question, TEXT_MAX).await?;
         match end.status {
             0 => Ok(text),
@@ -204,7 +208,7 @@ impl Ports {
 
     /// Cancels an abandoned request, and frees its port.
     async fn recover(self: Arc<Self>, mut port: Port, mut reply: Reply) {
-        let question = Question::new("stop").with(&port.name);
+        let question = ImageRequest::new("stop").with(&port.name);
         let ending = async {
             loop {
                 // Read both ports: the request may be blocked on writing to its own.
@@ -228,7 +232,7 @@ impl Ports {
     }
 
     /// Tells the image to cancel the request on a port. The image answers even if none is running.
-    async fn stop(&self, question: &Question) -> Result<(), FilesError> {
+    async fn stop(&self, question: &ImageRequest) -> Result<(), FilesError> {
         let mut stops = self.stops.lock().await;
         let mut stopped = stops.ask(question).await?;
         drain(&mut stops, &mut stopped).await
@@ -272,13 +276,13 @@ pub(super) fn unreadable(end: &End) -> Option<String> {
 }
 
 /// A streamed answer. Dropping it cancels the request.
-pub(super) struct Answer {
+pub(super) struct ImageResponse {
     ports: Arc<Ports>,
     at: Option<(Port, Reply)>,
     end: Option<End>,
 }
 
-impl Answer {
+impl ImageResponse {
     /// The next bytes; none at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, FilesError> {
         while let Some((port, reply)) = &mut self.at {
@@ -310,7 +314,7 @@ impl Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for ImageResponse {
     fn drop(&mut self) {
         if let Some((port, reply)) = self.at.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

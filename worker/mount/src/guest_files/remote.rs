@@ -10,7 +10,7 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::causes::innermost;
 use tresor_vocabulary::failure::Kind;
 
-use super::archive::filter::{Telling, sieved};
+use super::archive::filter::{OmissionReport, sieved};
 use super::service::JOB;
 use super::{Archived, Entries, Entry, FileKind, FilesError, GuestPath, Passphrases, Tree, Volume};
 
@@ -122,7 +122,7 @@ impl RemotePoint {
 fn archived(pieces: Streaming<v1::ArchivePiece>) -> Archived {
     let data = pieces.map_ok(|piece| piece.data);
     // An older worker does not filter out the files that only Windows can read.
-    sieved(data.map_err(|status| said(&status)).boxed(), Telling::Error)
+    sieved(data.map_err(|status| said(&status)).boxed(), OmissionReport::Error)
 }
 
 fn entries(found: Streaming<v1::FilesFound>) -> Entries {

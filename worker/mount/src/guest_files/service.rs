@@ -13,8 +13,8 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::JobId;
 use zeroize::Zeroizing;
 
-use super::archive::filter::Telling;
-use super::open_points::{Desk, Opened, Reading, Seen};
+use super::archive::filter::OmissionReport;
+use super::open_points::{BrowseSession, FileAccess, PointRegistry, RunningImage};
 use super::{Entry, FilesError, GuestPath, Tree, Volume};
 
 /// Most passphrases in one call.
@@ -22,7 +22,7 @@ const PASSPHRASES_MAX: usize = 16;
 
 #[derive(Clone)]
 pub struct FilesService {
-    pub desk: Desk,
+    pub desk: PointRegistry,
 }
 
 /// The error's `field` if the job does not have its point open.
@@ -62,8 +62,8 @@ impl FilesService {
     async fn enter(
         &self,
         access: Option<v1::FilesAccess>,
-        seen: impl FnOnce() -> Seen,
-    ) -> Result<(Arc<Reading>, Opened), Status> {
+        seen: impl FnOnce() -> FileAccess,
+    ) -> Result<(Arc<BrowseSession>, RunningImage), Status> {
         let access = access.unwrap_or_default();
         // The job may not have reached this worker yet.
         let reading = self.desk.find(JobId(access.job));
@@ -86,7 +86,7 @@ impl FilesService {
 
 /// Streams results to the client while the point is open.
 fn sent<T: Send + 'static, M: Send + 'static>(
-    (reading, opened): (Arc<Reading>, Opened),
+    (reading, opened): (Arc<BrowseSession>, RunningImage),
     found: BoxStream<'static, Result<T, FilesError>>,
     message: fn(T) -> M,
 ) -> BoxStream<'static, Result<M, Status>> {
@@ -107,8 +107,10 @@ impl Files for FilesService {
     type ContentsStream = BoxStream<'static, Result<v1::ArchivePiece, Status>>;
 
     async fn volumes(&self, request: Request<v1::FilesAccess>) -> Result<Response<v1::VolumesFound>, Status> {
-        let entering = self.enter(Some(request.into_inner()), || Seen::Names(String::from("its volumes")));
-        let (_, Opened { point, .. }) = Box::pin(entering).await?;
+        let entering = self.enter(Some(request.into_inner()), || {
+            FileAccess::Names(String::from("its volumes"))
+        });
+        let (_, RunningImage { point, .. }) = Box::pin(entering).await?;
         Ok(Response::new(v1::VolumesFound {
             volumes: point.volumes().iter().map(volume).collect(),
             complaint: point.complaint().unwrap_or_default().to_owned(),
@@ -121,7 +123,9 @@ impl Files for FilesService {
         } = request.into_inner();
         let path = GuestPath::parse(&path).map_err(FilesError::from)?;
         let tree = tree(volume);
-        let entering = self.enter(access, || Seen::Names(format!("the list of {}", named(&tree, &path))));
+        let entering = self.enter(access, || {
+            FileAccess::Names(format!("the list of {}", named(&tree, &path)))
+        });
         let there = Box::pin(entering).await?;
         let entries = there.0.while_open(there.1.point.list(&tree, &path)).await?;
         Ok(Response::new(sent(there, entries, files)))
@@ -129,7 +133,9 @@ impl Files for FilesService {
 
     async fn find(&self, request: Request<v1::FindFilesRequest>) -> Result<Response<Self::FindStream>, Status> {
         let v1::FindFilesRequest { access, pattern } = request.into_inner();
-        let entering = self.enter(access, || Seen::Names(format!("names like {}", escaped(&pattern))));
+        let entering = self.enter(access, || {
+            FileAccess::Names(format!("names like {}", escaped(&pattern)))
+        });
         let there = Box::pin(entering).await?;
         let entries = there.0.while_open(there.1.point.find(&pattern)).await?;
         Ok(Response::new(sent(there, entries, files)))
@@ -145,7 +151,7 @@ impl Files for FilesService {
         } = request.into_inner();
         let path = GuestPath::parse(&path).map_err(FilesError::from)?;
         let tree = tree(volume);
-        let entering = self.enter(access, || Seen::Contents(named(&tree, &path)));
+        let entering = self.enter(access, || FileAccess::Contents(named(&tree, &path)));
         let there = Box::pin(entering).await?;
         let mut first = None;
         if room {
@@ -156,7 +162,11 @@ impl Files for FilesService {
                 ..Default::default()
             }));
         }
-        let telling = if note { Telling::Note } else { Telling::Error };
+        let telling = if note {
+            OmissionReport::Note
+        } else {
+            OmissionReport::Error
+        };
         let packing = there.1.point.archive_telling(&tree, &path, telling);
         let pieces = there.0.while_open(packing).await?;
         let pieces = sent(there, pieces, |data| v1::ArchivePiece { data, room: 0 });
@@ -169,7 +179,7 @@ impl Files for FilesService {
         } = request.into_inner();
         let path = GuestPath::parse(&path).map_err(FilesError::from)?;
         let tree = tree(volume);
-        let entering = self.enter(access, || Seen::Contents(named(&tree, &path)));
+        let entering = self.enter(access, || FileAccess::Contents(named(&tree, &path)));
         let there = Box::pin(entering).await?;
         let pieces = there.0.while_open(there.1.point.contents(&tree, &path)).await?;
         Ok(Response::new(sent(there, pieces, |data| v1::ArchivePiece {
@@ -231,16 +241,16 @@ mod tests {
     use tresor_vocabulary::consistency::Consistency;
     use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId};
 
-    use super::super::open_points::Notes;
-    use super::super::{FilesHere, Image};
+    use super::super::open_points::AccessAudit;
+    use super::super::{Image, InProcessFiles};
     use super::*;
 
     /// An audit trail that cannot be written.
     struct Full;
 
     #[async_trait]
-    impl Notes for Full {
-        async fn note(&self, _: PointId, _: &str, _: Seen) -> Result<(), (Kind, String)> {
+    impl AccessAudit for Full {
+        async fn note(&self, _: PointId, _: &str, _: FileAccess) -> Result<(), (Kind, String)> {
             Err((Kind::Full, String::from("the disk is full")))
         }
     }
@@ -280,7 +290,7 @@ mod tests {
             Keyring::generate(),
         );
         let reader = Arc::new(VaultReader::new(Arc::new(vault), None));
-        let here = FilesHere::new(Arc::new(Full));
+        let here = InProcessFiles::new(Arc::new(Full));
         // Nothing could be read with it, so a point that is opened gives another error.
         let image = Image {
             kernel: "none".into(),

@@ -115,7 +115,7 @@ struct Writer {
     options: UnpackOptions,
     is_root: bool,
     /// The file being written.
-    open: Option<(File, Member, Making)>,
+    open: Option<(File, Member, PendingExtraction)>,
     /// The prefix of temporary file names. `number` completes them.
     made: String,
     number: u64,
@@ -125,14 +125,14 @@ struct Writer {
 }
 
 /// An incomplete file. Dropping this value deletes the file unless it was renamed.
-struct Making {
+struct PendingExtraction {
     folder: OwnedFd,
     /// The temporary name.
     made: String,
     name: Vec<u8>,
 }
 
-impl Making {
+impl PendingExtraction {
     fn complete(self, overwrite: bool) -> io::Result<()> {
         let (from, to) = (&self.folder, self.name.as_slice());
         if !overwrite {
@@ -146,7 +146,7 @@ impl Making {
     }
 }
 
-impl Drop for Making {
+impl Drop for PendingExtraction {
     fn drop(&mut self) {
         // After a rename, the temporary name is gone. It remains only if both names were hard links to one file.
         let _ = fs::unlinkat(&self.folder, &self.made, AtFlags::empty());
@@ -188,7 +188,7 @@ impl Writer {
             Piece::Data { offset, data } => {
                 if let Some((file, member, _)) = &self.open {
                     let written = file.write_all_at(&data, offset);
-                    written.map_err(|error| failed(escaped(&member.path), Trouble::Host(error)))?;
+                    written.map_err(|error| failed(escaped(&member.path), MemberError::Host(error)))?;
                     self.done.bytes += data.len() as u64;
                 }
                 Ok(())
@@ -213,7 +213,7 @@ impl Writer {
         Ok(folder)
     }
 
-    fn begin(&mut self, member: Member) -> Result<(), Trouble> {
+    fn begin(&mut self, member: Member) -> Result<(), MemberError> {
         let names = names(&member.path)?;
         let Some((name, above)) = names.split_last() else {
             return Ok(());
@@ -224,7 +224,7 @@ impl Writer {
             return Err(Errno::EXIST.into());
         }
         self.number += 1;
-        let making = Making {
+        let making = PendingExtraction {
             folder,
             made: format!("{}{}", self.made, self.number),
             name: name.clone(),
@@ -299,7 +299,7 @@ impl Writer {
         // Go in reverse: subdirectories come after their parents in the archive.
         for member in std::mem::take(&mut self.folders).into_iter().rev() {
             let dressed = names(&member.path)
-                .map_err(Trouble::from)
+                .map_err(MemberError::from)
                 .and_then(|names| Ok(self.folder(&names)?))
                 .and_then(|folder| self.dress(&folder, &member));
             dressed.map_err(|error| failed(escaped(&member.path), error))?;
@@ -309,7 +309,7 @@ impl Writer {
     }
 
     /// Sets owner, attributes, permissions and times of an open file or directory. The order matters: each may change the later ones.
-    fn dress(&mut self, file: &OwnedFd, member: &Member) -> Result<(), Trouble> {
+    fn dress(&mut self, file: &OwnedFd, member: &Member) -> Result<(), MemberError> {
         let ids = (Some(Uid::from_raw(member.owner)), Some(Gid::from_raw(member.group)));
         self.note("owners", fs::fchown(file, ids.0, ids.1))?;
         for (name, value) in self.attributes(member) {
@@ -323,7 +323,7 @@ impl Writer {
     }
 
     /// Like `dress`, for files that cannot or must not be opened: links, pipes and devices.
-    fn dress_by_name(&mut self, folder: &OwnedFd, name: &[u8], member: &Member) -> Result<(), Trouble> {
+    fn dress_by_name(&mut self, folder: &OwnedFd, name: &[u8], member: &Member) -> Result<(), MemberError> {
         let ids = (Some(Uid::from_raw(member.owner)), Some(Gid::from_raw(member.group)));
         let owned = fs::chownat(folder, name, ids.0, ids.1, AtFlags::SYMLINK_NOFOLLOW);
         self.note("owners", owned)?;
@@ -361,7 +361,7 @@ impl Writer {
     }
 
     /// Records in `lacking` what this user or file system cannot set.
-    fn note(&mut self, what: &'static str, given: Result<(), Errno>) -> Result<(), Trouble> {
+    fn note(&mut self, what: &'static str, given: Result<(), Errno>) -> Result<(), MemberError> {
         match given {
             Err(Errno::PERM | Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS) => {
                 self.done.lacking.insert(what);
@@ -392,34 +392,34 @@ fn times(member: &Member) -> Timestamps {
 }
 
 /// The error for one file.
-enum Trouble {
+enum MemberError {
     Host(io::Error),
     Archive(FilesError),
 }
 
-impl From<io::Error> for Trouble {
+impl From<io::Error> for MemberError {
     fn from(error: io::Error) -> Self {
         Self::Host(error)
     }
 }
 
-impl From<Errno> for Trouble {
+impl From<Errno> for MemberError {
     fn from(error: Errno) -> Self {
         Self::Host(error.into())
     }
 }
 
-impl From<FilesError> for Trouble {
+impl From<FilesError> for MemberError {
     fn from(error: FilesError) -> Self {
         Self::Archive(error)
     }
 }
 
-fn failed(path: String, trouble: Trouble) -> FilesError {
+fn failed(path: String, trouble: MemberError) -> FilesError {
     match trouble {
-        Trouble::Archive(error) => error,
-        Trouble::Host(error) if error.kind() == io::ErrorKind::AlreadyExists => FilesError::Exists(path),
-        Trouble::Host(source) => FilesError::Write { path, source },
+        MemberError::Archive(error) => error,
+        MemberError::Host(error) if error.kind() == io::ErrorKind::AlreadyExists => FilesError::Exists(path),
+        MemberError::Host(source) => FilesError::Write { path, source },
     }
 }
 
@@ -430,7 +430,7 @@ mod tests {
 
     use futures::stream;
 
-    use super::super::archive::filter::{Telling, sieved};
+    use super::super::archive::filter::{OmissionReport, sieved};
     use super::super::archive::tests::{END, member};
     use super::*;
 
@@ -508,7 +508,11 @@ mod tests {
             END.to_vec(),
         ];
         let pieces = stream::iter([Ok(Bytes::from(archive.concat()))]).boxed();
-        let done = unpack(sieved(pieces, Telling::Error), folder.path(), UnpackOptions::default());
+        let done = unpack(
+            sieved(pieces, OmissionReport::Error),
+            folder.path(),
+            UnpackOptions::default(),
+        );
         let done = done.await;
         assert!(
             matches!(&done, Err(FilesError::OnlyWindows(names)) if names == "zoe/cloud.txt"),

@@ -23,7 +23,7 @@ use super::image::Image;
 use super::monitor::{Halt, halted};
 use crate::blocking::{blocking, lock};
 use crate::nbd::server::{self, Export, Exported, Listener, ServerLimits};
-use crate::qemu::{PrivateFolder, QemuError, Server, Stranger};
+use crate::qemu::{PrivateFolder, QemuError, SandboxUser, Server};
 use crate::source::DiskFormat;
 
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
@@ -49,7 +49,7 @@ pub(super) enum Memory {
 
 /// QEMU's accelerator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Runner {
+pub(super) enum QemuAccelerator {
     /// KVM if this user may use it, otherwise TCG.
     Processor,
     /// Emulation with TCG.
@@ -59,11 +59,12 @@ pub(super) enum Runner {
 /// Set when KVM has failed to run a VM, for the rest of this process's life.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
-impl Runner {
+impl QemuAccelerator {
     /// Chooses the accelerator for the next VM. Blocks for some milliseconds.
     pub(super) fn next() -> Self {
-        let is_closed =
-            || std::fs::metadata(KVM).is_ok_and(|kvm| is_for_root(kvm.mode(), kvm.gid())) && Stranger::new().is_other();
+        let is_closed = || {
+            std::fs::metadata(KVM).is_ok_and(|kvm| is_for_root(kvm.mode(), kvm.gid())) && SandboxUser::new().is_other()
+        };
         Self::with(Path::new(KVM), HAS_FAILED.load(Ordering::Relaxed) || is_closed())
     }
 
@@ -89,7 +90,7 @@ impl Runner {
     }
 }
 
-/// Whether a device with this mode and group is closed to a [`Stranger`], who gets the device's group unless that is root's.
+/// Whether a device with this mode and group is closed to a [`SandboxUser`], who gets the device's group unless that is root's.
 fn is_for_root(mode: u32, group: u32) -> bool {
     let allowed = if group == 0 { mode } else { mode >> 3 };
     allowed & 0o6 != 0o6
@@ -114,7 +115,7 @@ fn arguments(
     image: &Image,
     (folder, images): (&Path, &Path),
     sector_sizes: &[Option<u32>],
-    (memory, runner): (Memory, Runner),
+    (memory, runner): (Memory, QemuAccelerator),
 ) -> Option<Vec<OsString>> {
     let within = |name: &str| folder.join(name).to_str().map(str::to_owned);
     // QEMU options escape a comma by doubling it.
@@ -129,17 +130,17 @@ fn arguments(
         "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
         "-machine",
         match runner {
-            Runner::Processor => "pc,usb=off,accel=kvm:tcg",
-            Runner::Qemu => "pc,usb=off,accel=tcg",
+            QemuAccelerator::Processor => "pc,usb=off,accel=kvm:tcg",
+            QemuAccelerator::Qemu => "pc,usb=off,accel=tcg",
         },
         // With shadow page tables, KVM does not support `cmpxchg16b`, which Linux uses if the CPU offers it.
         "-cpu",
         "max,cx16=off",
         "-smp",
         match runner {
-            Runner::Processor => "2",
+            QemuAccelerator::Processor => "2",
             // Each vCPU is a QEMU thread. On a busy host, one would spin until the other is scheduled.
-            Runner::Qemu => "1",
+            QemuAccelerator::Qemu => "1",
         },
     ]
     .map(str::to_owned)
@@ -192,7 +193,7 @@ impl Vm {
     pub(super) async fn start(
         image: &Image,
         disks: Vec<Arc<dyn Exported>>,
-        (memory, runner): (Memory, Runner),
+        (memory, runner): (Memory, QemuAccelerator),
     ) -> Result<(Self, Vec<UnixStream>), FilesError> {
         let (folder, images) = (PrivateFolder::new()?, PrivateFolder::on_disk()?);
         for (number, disk) in disks.iter().enumerate() {
@@ -217,7 +218,7 @@ impl Vm {
         let ports = ports.collect::<Result<Vec<_>, _>>()?;
         let (image, sockets, files) = (image.clone(), folder.0.clone(), images.0.clone());
         let server = blocking(move || {
-            let stranger = Stranger::new();
+            let stranger = SandboxUser::new();
             let image = if stranger.is_other() {
                 image.copied(&files)?
             } else {
@@ -303,7 +304,7 @@ impl Vm {
 async fn watch(monitor: UnixStream, server: Weak<Server>, halt: Arc<OnceLock<Halt>>) {
     let Some(found) = halted(monitor).await else { return };
     if found == Halt::GaveUp {
-        Runner::note_failure();
+        QemuAccelerator::note_failure();
     }
     // Only this task sets it.
     let _ = halt.set(found);
@@ -334,7 +335,13 @@ mod tests {
             tools: "/image/initrd".into(),
         };
         let folders = (Path::new("/tmp/a,b"), Path::new("/var/tmp/c"));
-        let words = arguments(&image, folders, &[None, Some(4096)], (Memory::Usual, Runner::Qemu)).expect("it is text");
+        let words = arguments(
+            &image,
+            folders,
+            &[None, Some(4096)],
+            (Memory::Usual, QemuAccelerator::Qemu),
+        )
+        .expect("it is text");
         let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
         let all = words.join(" ");
         assert!(!all.contains("net"), "{all}");
@@ -357,9 +364,9 @@ mod tests {
     #[test]
     fn a_host_without_kvm_gives_its_first_machine_the_time_that_software_needs() {
         let (there, missing) = (Path::new("/dev/null"), Path::new("/dev/null/kvm"));
-        assert_eq!(Runner::with(there, false), Runner::Processor);
-        assert_eq!(Runner::with(there, true), Runner::Qemu);
-        assert_eq!(Runner::with(missing, false), Runner::Qemu);
+        assert_eq!(QemuAccelerator::with(there, false), QemuAccelerator::Processor);
+        assert_eq!(QemuAccelerator::with(there, true), QemuAccelerator::Qemu);
+        assert_eq!(QemuAccelerator::with(missing, false), QemuAccelerator::Qemu);
         for (mode, group, is_closed) in [
             (0o600, 0, true),
             (0o660, 0, true),

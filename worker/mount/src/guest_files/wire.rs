@@ -181,7 +181,7 @@ impl FileKind {
 
 /// A file's metadata as the image reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct FileStat {
     /// Its path in the image.
     pub(super) path: Vec<u8>,
     pub(super) kind: FileKind,
@@ -207,7 +207,7 @@ pub(super) struct Listing {
 
 impl Listing {
     /// Consumes input, and returns the complete entries.
-    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Found>, ProtocolError> {
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Vec<FileStat>, ProtocolError> {
         self.buffer.extend_from_slice(bytes);
         let mut found = Vec::new();
         while let Some(length) = entry_length(&self.buffer) {
@@ -234,13 +234,13 @@ fn entry_length(bytes: &[u8]) -> Option<usize> {
     ends.map(|(at, _)| at + 1).nth(FIELDS - 1)
 }
 
-fn entry_of(bytes: &[u8]) -> Result<Found, ProtocolError> {
+fn entry_of(bytes: &[u8]) -> Result<FileStat, ProtocolError> {
     let wrong = ProtocolError("the description of a file is wrong");
     let fields: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
     let text = |at: usize| std::str::from_utf8(fields[at]).map_err(|_| wrong);
     let number = |at: usize| text(at)?.parse::<u64>().map_err(|_| wrong);
     let small = |at: usize| u32::try_from(number(at)?).map_err(|_| wrong);
-    Ok(Found {
+    Ok(FileStat {
         kind: match fields[0] {
             b"f" => FileKind::File,
             b"d" => FileKind::Folder,
@@ -425,7 +425,7 @@ mod tests {
         let line = b"f\x006644\x00100000\x0070\x002\x00123457\x00248\x00-1.1234567890\x00/v/0/new\nline\x00\0l\x00777\x000\x000\x001\x005\x000\x002180000000.5\x00/v/0/lib\x00usr/lib\0";
         for at_once in [1, 7, line.len()] {
             let mut listing = Listing::default();
-            let found: Vec<Found> = line
+            let found: Vec<FileStat> = line
                 .chunks(at_once)
                 .flat_map(|piece| listing.feed(piece).expect("it is a listing"))
                 .collect();

@@ -9,10 +9,10 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::Served;
-use super::asking::{Question, Said};
 use super::orders::{Answer, Orders};
-use crate::detached::{Apart, lines};
-use crate::processes::{Word, is_dead};
+use super::worker_requests::{ExportRequest, WorkerReply};
+use crate::detached::{DetachedLauncher, lines};
+use crate::processes::{ProcessCommand, is_dead};
 
 /// A connection to an export process. Dropping it does not end the process.
 pub struct Client {
@@ -24,7 +24,7 @@ pub struct Client {
 impl Client {
     /// Connects to the process behind a control socket. None: it has exited, or failed to start.
     pub async fn find(words: &Path) -> io::Result<Option<Self>> {
-        let found = async { Self::hear(UnixStream::connect(words).await?, &Word::Tell).await };
+        let found = async { Self::hear(UnixStream::connect(words).await?, &ProcessCommand::Tell).await };
         match found.await {
             Ok(found) => Ok(found.and_then(Result::ok)),
             Err(error) if is_dead(&error) => Ok(None),
@@ -33,7 +33,7 @@ impl Client {
     }
 
     /// Starts a process. After an error, no process is left.
-    pub async fn begin(apart: &Apart, orders: &Orders) -> io::Result<Self> {
+    pub async fn begin(apart: &DetachedLauncher, orders: &Orders) -> io::Result<Self> {
         let answer = Self::hear(apart.start().await?, orders).await?;
         let answer = answer.unwrap_or_else(|| Err(String::from("it ended at once")));
         answer.map_err(io::Error::other)
@@ -48,12 +48,12 @@ impl Client {
     }
 
     /// The process's next request. None: it has exited. Not cancel safe: dropping the future loses a request.
-    pub async fn asked(&mut self) -> Option<Question> {
+    pub async fn asked(&mut self) -> Option<ExportRequest> {
         lines::read(&mut self.reader).await.ok().flatten()
     }
 
     /// Sends a message. If the process has exited, the next call of `asked` shows that.
-    pub async fn say(&mut self, said: &Said) {
+    pub async fn say(&mut self, said: &WorkerReply) {
         let _ = lines::write(&mut self.writer, said).await;
     }
 }

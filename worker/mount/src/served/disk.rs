@@ -13,11 +13,11 @@ use tresor_storage::recipe::Root;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::pauses::{Backoff, Pauses};
+use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
-use super::ahead::Ahead;
-use super::asking::Asking;
+use super::read_ahead::ReadAheadPlanner;
 use super::trace::{self, Recording, Replay};
+use super::worker_requests::WorkerRequests;
 use crate::blocking::{blocking, lock};
 use crate::nbd::server::{ExportError, Exported};
 use crate::point_disk::{Piece, PointDisk, Stretch};
@@ -27,7 +27,7 @@ const FETCHES: usize = 16;
 /// Bytes of one prefetch. Each is a separate task, so that all cores decode frames.
 const FETCH: u64 = 1 << 20;
 /// Backoff for reads while the store does not answer.
-const PAUSES: Pauses = Pauses {
+const PAUSES: BackoffBounds = BackoffBounds {
     first: Duration::from_millis(500),
     longest: Duration::from_secs(15),
 };
@@ -35,7 +35,7 @@ const PAUSES: Pauses = Pauses {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Plans {
-    ahead: Ahead,
+    ahead: ReadAheadPlanner,
     recording: Recording,
     replay: Replay,
     begun: Option<Instant>,
@@ -47,7 +47,7 @@ pub(super) struct ServedDisk {
     pub(super) sector_size: Option<u32>,
     /// The current reader, which `read_with` replaces.
     disk: RwLock<Arc<PointDisk>>,
-    asking: Option<Arc<Asking>>,
+    asking: Option<Arc<WorkerRequests>>,
     plans: Mutex<Plans>,
     fetches: Arc<Semaphore>,
     /// The file with the trace of the last boot.
@@ -60,7 +60,7 @@ impl ServedDisk {
         reader: Arc<VaultReader>,
         root: Root,
         trace: Option<PathBuf>,
-        asking: Option<Arc<Asking>>,
+        asking: Option<Arc<WorkerRequests>>,
     ) -> Self {
         let replay = match trace.clone() {
             Some(path) => blocking(move || Replay::load(&path)).await,
@@ -72,7 +72,7 @@ impl ServedDisk {
             disk: RwLock::new(Arc::new(PointDisk::new(reader, root))),
             asking,
             plans: Mutex::new(Plans {
-                ahead: Ahead::default(),
+                ahead: ReadAheadPlanner::default(),
                 recording: Recording::default(),
                 replay,
                 begun: None,

@@ -1,16 +1,16 @@
 //! Exports disks of recovery points over NBD, to VMs, copy tools and users.
 //!
-//! `disk` serves reads. It prefetches sequentially (`ahead`) and along the VM's last boot (`trace`). [`process`] is the export process.
-//! It gets its `orders` from a worker, and outlives that worker. `client` is the worker's end, and `asking` has the process's requests to the worker.
+//! `disk` serves reads. It prefetches sequentially (`read_ahead`) and along the VM's last boot (`trace`). [`process`] is the export process.
+//! It gets its `orders` from a worker, and outlives that worker. `client` is the worker's end, and `worker_requests` has the process's requests to the worker.
 
-mod ahead;
-pub mod asking;
 pub mod client;
 mod disk;
-mod here;
+mod in_process;
 pub mod orders;
 pub mod process;
+mod read_ahead;
 mod trace;
+pub mod worker_requests;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use tresor_storage::vault::{Vault, VaultReader};
 
 use crate::nbd::server::{Export, Exported, Server, ServerLimits};
 use crate::restore::choose_disks;
-use asking::Asking;
 use disk::ServedDisk;
-pub use here::Here;
+pub use in_process::InProcessExport;
+use worker_requests::WorkerRequests;
 
 /// Cache size for a point's decoded frames. A boot of Debian takes half of it.
 const ROOM: usize = 256 << 20;
@@ -42,13 +42,13 @@ pub struct Served {
 
 /// Where clients connect.
 #[derive(Debug, Clone, Copy)]
-pub enum At<'a> {
+pub enum ExportEndpoint<'a> {
     Socket(&'a Path),
     /// A host name or IP address, and a port for TLS connections.
     Port(&'a str, u16),
 }
 
-impl At<'_> {
+impl ExportEndpoint<'_> {
     /// The NBD URI of a disk, which QEMU and libnbd understand.
     fn address(&self, disk: &str) -> String {
         let disk = escaped(disk.as_bytes());
@@ -76,7 +76,7 @@ fn escaped(bytes: &[u8]) -> String {
 }
 
 /// Describes the exports of the named disks of a point, or of all. Fails if the point has no such disk.
-pub fn served(point: &Manifest, names: &[String], at: At<'_>) -> tresor_storage::Result<Vec<Served>> {
+pub fn served(point: &Manifest, names: &[String], at: ExportEndpoint<'_>) -> tresor_storage::Result<Vec<Served>> {
     let disks = choose_disks(point, names)?.into_iter();
     let served = disks.map(|disk| Served {
         name: disk.name.clone(),
@@ -86,8 +86,8 @@ pub fn served(point: &Manifest, names: &[String], at: At<'_>) -> tresor_storage:
     Ok(served.collect())
 }
 
-/// A reader for random access. With `asking`, a worker locates the pieces that no hint or redirect reaches.
-fn reader(vault: &Arc<Vault>, asking: Option<&Arc<Asking>>) -> Arc<VaultReader> {
+/// A reader for random access. With `worker_requests`, a worker locates the pieces that no hint or redirect reaches.
+fn reader(vault: &Arc<Vault>, asking: Option<&Arc<WorkerRequests>>) -> Arc<VaultReader> {
     let index: Option<Arc<dyn ChunkIndex>> = asking.map(|asking| Arc::clone(asking) as _);
     Arc::new(VaultReader::with_room(Arc::clone(vault), index, ROOM))
 }
@@ -98,7 +98,7 @@ async fn open(
     point: &Manifest,
     names: &[String],
     traces: &Path,
-    asking: Option<&Arc<Asking>>,
+    asking: Option<&Arc<WorkerRequests>>,
 ) -> tresor_storage::Result<(Server, Vec<Arc<ServedDisk>>)> {
     let reader = reader(vault, asking);
     // List the redirects now. Otherwise a client would wait while each moved piece is first tried at its old location.
@@ -139,12 +139,12 @@ mod tests {
 
     #[test]
     fn addresses_are_uris_whatever_is_in_names() {
-        let socket = At::Socket(Path::new("/run/a b/s?"));
+        let socket = ExportEndpoint::Socket(Path::new("/run/a b/s?"));
         assert_eq!(socket.address("vda"), "nbd+unix:///vda?socket=/run/a%20b/s%3F");
         assert_eq!(
-            At::Port("kvm-7", 10809).address("C: ä"),
+            ExportEndpoint::Port("kvm-7", 10809).address("C: ä"),
             "nbds://kvm-7:10809/C%3A%20%C3%A4"
         );
-        assert_eq!(At::Port("::1", 5).address("a"), "nbds://[::1]:5/a");
+        assert_eq!(ExportEndpoint::Port("::1", 5).address("a"), "nbds://[::1]:5/a");
     }
 }

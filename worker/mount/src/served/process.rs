@@ -25,12 +25,12 @@ use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::open_keys;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
-use tresor_vocabulary::pauses::{Backoff, Pauses};
+use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
-use super::asking::{Asking, Said};
 use super::disk::ServedDisk;
 use super::orders::{Access, Answer, Listen, Orders};
-use super::{At, Served};
+use super::worker_requests::{WorkerReply, WorkerRequests};
+use super::{ExportEndpoint, Served};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
 use crate::detached::lines;
@@ -40,7 +40,7 @@ use crate::listener::bind as bind_port;
 use crate::live::guard::lock::Lock;
 use crate::nbd::server::{Listener, Server};
 use crate::objects::Objects;
-use crate::processes::{Word, need_in};
+use crate::processes::{ProcessCommand, need_in};
 use crate::revoked::Revoked;
 
 /// Timeout for the worker's orders.
@@ -55,7 +55,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 /// Backoff for reopening the vault with its current keys and stores.
-const PAUSES: Pauses = Pauses {
+const PAUSES: BackoffBounds = BackoffBounds {
     first: Duration::from_secs(5),
     longest: Duration::from_secs(10 * 60),
 };
@@ -63,21 +63,21 @@ const PAUSES: Pauses = Pauses {
 pub const REMOVED: &str = "removed";
 
 /// The running export.
-struct Open {
+struct RunningExport {
     disks: Vec<Served>,
     server: Server,
 }
 
 /// The result of carrying out a worker's orders.
-struct Begun {
-    open: Open,
+struct StartedExport {
+    open: RunningExport,
     disks: Vec<Arc<ServedDisk>>,
     listener: Listener,
-    trusted: Option<Trusted>,
+    trusted: Option<TlsTrust>,
 }
 
 /// The identity and the revocations for TLS handshakes.
-struct Trusted {
+struct TlsTrust {
     identity: SharedIdentity,
     folder: PathBuf,
     revoked: Revoked,
@@ -90,8 +90,8 @@ pub(super) struct Process {
     room: PathBuf,
     /// Cancelled to end the process.
     over: CancellationToken,
-    open: watch::Sender<Option<Open>>,
-    asking: Arc<Asking>,
+    open: watch::Sender<Option<RunningExport>>,
+    asking: Arc<WorkerRequests>,
     /// Newer keys and stores, from a later worker.
     access: watch::Sender<Option<Access>>,
 }
@@ -125,7 +125,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
         };
         // The worker may be gone. The next worker asks again.
         let _ = lines::write(&mut writer, &answer).await;
-        let Ok(Begun {
+        let Ok(StartedExport {
             open,
             disks,
             listener,
@@ -163,7 +163,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
 async fn renew(
     orders: &Orders,
     stores: &dyn Stores,
-    (mut access, asking): (watch::Receiver<Option<Access>>, &Arc<Asking>),
+    (mut access, asking): (watch::Receiver<Option<Access>>, &Arc<WorkerRequests>),
     disks: &[Arc<ServedDisk>],
 ) {
     while access.changed().await.is_ok() {
@@ -243,11 +243,11 @@ async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Re
     Ok((vault, point))
 }
 
-async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<Asking>) -> Result<Begun, Failed> {
+async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<WorkerRequests>) -> Result<StartedExport, Failed> {
     let (vault, point) = open_point(orders, &orders.access, stores).await?;
     let (server, disks) = super::open(&vault, &point, &orders.disks, &orders.traces, Some(asking)).await?;
-    let begun = |served, listener, trusted| Begun {
-        open: Open { disks: served, server },
+    let begun = |served, listener, trusted| StartedExport {
+        open: RunningExport { disks: served, server },
         disks,
         listener,
         trusted,
@@ -255,24 +255,24 @@ async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<Asking>) -> Re
     match &orders.listen {
         Listen::Socket { path, group } => {
             let listener = bind(path, *group).map_err(|error| files::trouble("could not listen at", path, error))?;
-            let served = super::served(&point, &orders.disks, At::Socket(path))?;
+            let served = super::served(&point, &orders.disks, ExportEndpoint::Socket(path))?;
             Ok(begun(served, Listener::Unix(listener), None))
         }
         Listen::Tls { host, identity } => {
-            let trusted = Trusted::load(identity, &orders.words).await?;
+            let trusted = TlsTrust::load(identity, &orders.words).await?;
             let upgrade = Upgrade::new(&trusted.identity, Arc::new(trusted.revoked.clone()))?;
             let listener = match bind_port(PORT).await {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => bind_port(0).await?,
                 bound => bound?,
             };
             let port = listener.local_addr()?.port();
-            let served = super::served(&point, &orders.disks, At::Port(host, port))?;
+            let served = super::served(&point, &orders.disks, ExportEndpoint::Port(host, port))?;
             Ok(begun(served, Listener::Tls(listener, upgrade), Some(trusted)))
         }
     }
 }
 
-impl Trusted {
+impl TlsTrust {
     async fn load(folder: &Path, words: &Path) -> Result<Self, Failed> {
         let identity = of_folder(folder).await?.ok_or("the worker has no identity")?;
         let trusted = Self {
@@ -303,7 +303,7 @@ async fn of_folder(folder: &Path) -> Result<Option<Identity>, Failed> {
 }
 
 /// Periodically reloads the worker's identity and revocations.
-async fn keep(trusted: Option<Trusted>) {
+async fn keep(trusted: Option<TlsTrust>) {
     let Some(trusted) = trusted else {
         return std::future::pending().await;
     };
@@ -321,14 +321,14 @@ impl Process {
             room: room.to_owned(),
             over,
             open: watch::Sender::new(None),
-            asking: Arc::new(Asking::new()),
+            asking: Arc::new(WorkerRequests::new()),
             access: watch::Sender::new(None),
         }
     }
 
     /// Publishes the running export to workers.
     pub(super) fn serves(&self, disks: Vec<Served>, server: Server) {
-        self.open.send_replace(Some(Open { disks, server }));
+        self.open.send_replace(Some(RunningExport { disks, server }));
     }
 
     /// Listens to workers, and never returns.
@@ -352,11 +352,11 @@ impl Process {
     async fn hear(&self, stream: UnixStream) -> io::Result<()> {
         let (reader, mut writer) = stream.into_split();
         let mut reader = BufReader::new(reader);
-        let Some(word) = lines::read::<Word>(&mut reader).await? else {
+        let Some(word) = lines::read::<ProcessCommand>(&mut reader).await? else {
             return Ok(());
         };
         match word {
-            Word::Tell => {
+            ProcessCommand::Tell => {
                 let mut open = self.open.subscribe();
                 let disks = match open.wait_for(Option::is_some).await {
                     Ok(open) => open.iter().flat_map(|open| open.disks.clone()).collect(),
@@ -366,10 +366,10 @@ impl Process {
                 // The system closes this connection when the process exits, so the worker always notices the exit.
                 return self.talk(&mut reader, &mut writer).await;
             }
-            Word::End | Word::EndIfUnused => {
+            ProcessCommand::End | ProcessCommand::EndIfUnused => {
                 let room = self.room.clone();
                 let need = blocking(move || need_in(&room)).await;
-                let ends = need.is_none() && (word == Word::End || !self.is_used());
+                let ends = need.is_none() && (word == ProcessCommand::End || !self.is_used());
                 lines::write(&mut writer, &ends).await?;
                 if !ends {
                     return Ok(());
@@ -388,10 +388,10 @@ impl Process {
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let hears = async {
-            while let Some(said) = lines::read::<Said>(reader).await? {
+            while let Some(said) = lines::read::<WorkerReply>(reader).await? {
                 match said {
-                    Said::Places(places) => self.asking.answered(places),
-                    Said::Access(access) => drop(self.access.send_replace(Some(access))),
+                    WorkerReply::Places(places) => self.asking.answered(places),
+                    WorkerReply::Access(access) => drop(self.access.send_replace(Some(access))),
                 }
             }
             Ok::<_, io::Error>(())

@@ -1,13 +1,13 @@
 //! A read-only NBD server for disks of recovery points.
 //!
 //! `wire` has the encoding, `negotiation` selects an export, and `session` answers requests. Clients are untrusted: each has bounded memory and time.
-//! No client can harm another. A network connection counts as a client only after it has shown a certificate (`newcomers`).
+//! No client can harm another. A network connection counts as a client only after it has shown a certificate (`unauthenticated`).
 
 mod negotiation;
-mod newcomers;
 mod session;
 #[cfg(test)]
 mod tests;
+mod unauthenticated;
 mod wire;
 
 use std::collections::BTreeSet;
@@ -29,8 +29,8 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::causes::chain;
 
 use crate::blocking::lock;
-use negotiation::Agreed;
-use newcomers::{Newcomers, Place};
+use negotiation::NegotiationOutcome;
+use unauthenticated::{PoolEntry, UnauthenticatedPool};
 
 /// Most damaged segments of an export that are logged.
 const TOLD_MAX: usize = 1000;
@@ -146,7 +146,7 @@ pub struct Server {
     exports: Arc<Vec<Export>>,
     limits: ServerLimits,
     room: Arc<Semaphore>,
-    newcomers: Arc<Newcomers>,
+    newcomers: Arc<UnauthenticatedPool>,
 }
 
 impl Server {
@@ -155,7 +155,7 @@ impl Server {
             exports: Arc::new(exports),
             limits,
             room: Arc::new(Semaphore::new(limits.clients)),
-            newcomers: Arc::new(Newcomers::new(limits.newcomers)),
+            newcomers: Arc::new(UnauthenticatedPool::new(limits.newcomers)),
         }
     }
 
@@ -239,12 +239,12 @@ impl Server {
         &self,
         mut stream: TcpStream,
         upgrade: &Upgrade,
-        place: Place,
+        place: PoolEntry,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         let handshake = self.in_time(async {
             match session::negotiate(&mut stream, &self.exports, true).await? {
-                Agreed::StartTls => Ok(Some(upgrade.accept(stream).await?)),
+                NegotiationOutcome::StartTls => Ok(Some(upgrade.accept(stream).await?)),
                 _ => Ok(None),
             }
         });
@@ -272,11 +272,13 @@ impl Server {
         done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    async fn answer<S>(&self, stream: S, agreed: Agreed, stop: &CancellationToken) -> io::Result<()>
+    async fn answer<S>(&self, stream: S, agreed: NegotiationOutcome, stop: &CancellationToken) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let Agreed::Export(chosen) = agreed else { return Ok(()) };
+        let NegotiationOutcome::Export(chosen) = agreed else {
+            return Ok(());
+        };
         tracing::debug!(disk = self.exports[chosen.export].name, "an NBD client reads a disk");
         session::serve(stream, &self.exports, chosen, self.limits, stop).await
     }
@@ -296,7 +298,10 @@ pub fn parse_foreign(bytes: &[u8]) {
     let _ = wire::contexts(bytes, true);
     let _ = wire::contexts(bytes, false);
     let _ = wire::request(bytes);
-    let exports = [Export::new("a", Arc::new(Nothing)), Export::new("b", Arc::new(Nothing))];
+    let exports = [
+        Export::new("a", Arc::new(EmptyDisk)),
+        Export::new("b", Arc::new(EmptyDisk)),
+    ];
     let mut negotiation = negotiation::Negotiation::new(&exports, false, true);
     let mut rest = bytes;
     while let Ok((number, option, length)) = wire::option(rest) {
@@ -313,10 +318,10 @@ pub fn parse_foreign(bytes: &[u8]) {
 }
 
 /// An empty disk.
-struct Nothing;
+struct EmptyDisk;
 
 #[async_trait]
-impl Exported for Nothing {
+impl Exported for EmptyDisk {
     fn size(&self) -> u64 {
         0
     }

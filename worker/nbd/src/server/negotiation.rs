@@ -5,7 +5,7 @@ use super::wire::{self, ClientOption, Malformed, OptionAnswer};
 
 /// The export and the features that a client has negotiated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Chosen {
+pub(super) struct NegotiatedExport {
     /// The index of the export.
     pub(super) export: usize,
     /// The client gets structured replies.
@@ -16,9 +16,9 @@ pub(super) struct Chosen {
 
 /// The outcome of the negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Agreed {
+pub(super) enum NegotiationOutcome {
     /// Requests follow.
-    Export(Chosen),
+    Export(NegotiatedExport),
     /// A TLS handshake follows, and then all options again.
     StartTls,
     /// The client aborts.
@@ -64,8 +64,8 @@ impl<'a> Negotiation<'a> {
         }
     }
 
-    fn chosen(&self, export: usize) -> Chosen {
-        Chosen {
+    fn chosen(&self, export: usize) -> NegotiatedExport {
+        NegotiatedExport {
             export,
             is_structured: self.is_structured,
             tells_holes: self.is_structured && self.holes_of == Some(export),
@@ -78,16 +78,16 @@ impl<'a> Negotiation<'a> {
         (number, option): (u32, ClientOption),
         data: &[u8],
         to: &mut Vec<u8>,
-    ) -> Result<Option<Agreed>, Malformed> {
+    ) -> Result<Option<NegotiationOutcome>, Malformed> {
         let mut reply = |answer, data: &[u8]| wire::option_reply(number, answer, data, to);
         match option {
             ClientOption::Abort => {
                 reply(OptionAnswer::Ack, &[]);
-                return Ok(Some(Agreed::Nothing));
+                return Ok(Some(NegotiationOutcome::Nothing));
             }
             ClientOption::StartTls if self.needs_tls && data.is_empty() => {
                 reply(OptionAnswer::Ack, &[]);
-                return Ok(Some(Agreed::StartTls));
+                return Ok(Some(NegotiationOutcome::StartTls));
             }
             // The protocol has no other way to refuse this one.
             ClientOption::ExportName if self.needs_tls => return Err(Malformed("it does not begin TLS")),
@@ -99,7 +99,7 @@ impl<'a> Negotiation<'a> {
                 let flags = wire::flags(self.is_structured);
                 let size = self.exports[export].disk.size();
                 to.extend(wire::export_name_reply(size, flags, self.has_no_zeroes));
-                return Ok(Some(Agreed::Export(self.chosen(export))));
+                return Ok(Some(NegotiationOutcome::Export(self.chosen(export))));
             }
             ClientOption::List if data.is_empty() => {
                 for export in self.exports {
@@ -128,7 +128,7 @@ impl<'a> Negotiation<'a> {
                 }
                 reply(OptionAnswer::Ack, &[]);
                 if option == ClientOption::Go {
-                    return Ok(Some(Agreed::Export(self.chosen(export))));
+                    return Ok(Some(NegotiationOutcome::Export(self.chosen(export))));
                 }
             }
             ClientOption::ListMetaContext | ClientOption::SetMetaContext => {
@@ -172,7 +172,10 @@ mod tests {
     use crate::wire as client;
 
     /// The kinds of the replies to some options, and how they ended.
-    fn said(needs_tls: bool, options: &[(ClientOption, Vec<u8>)]) -> (Vec<u32>, Result<Option<Agreed>, Malformed>) {
+    fn said(
+        needs_tls: bool,
+        options: &[(ClientOption, Vec<u8>)],
+    ) -> (Vec<u32>, Result<Option<NegotiationOutcome>, Malformed>) {
         let exports = ["vda", "vdb"].map(|name| Export::new(name, bytes(&[1; 5000])));
         let mut negotiation = Negotiation::new(&exports, needs_tls, true);
         let (mut replies, mut ended) = (Vec::new(), Ok(None));
@@ -203,12 +206,12 @@ mod tests {
             ];
             let (replies, ended) = said(false, &options);
             assert_eq!(replies, [1, 4, 1, 3, 3, 1]);
-            let chosen = Chosen {
+            let chosen = NegotiatedExport {
                 export: 1,
                 is_structured: true,
                 tells_holes,
             };
-            assert_eq!(ended, Ok(Some(Agreed::Export(chosen))));
+            assert_eq!(ended, Ok(Some(NegotiationOutcome::Export(chosen))));
         }
     }
 
@@ -221,7 +224,7 @@ mod tests {
         ];
         let (replies, ended) = said(true, &options);
         assert_eq!(replies, [0x8000_0005, 0x8000_0005, 1]);
-        assert_eq!(ended, Ok(Some(Agreed::StartTls)));
+        assert_eq!(ended, Ok(Some(NegotiationOutcome::StartTls)));
         assert!(said(true, &[(ClientOption::ExportName, b"vda".to_vec())]).1.is_err());
     }
 
@@ -253,8 +256,14 @@ mod tests {
         let (replies, ended) = said(false, &options);
         let [unsupported, invalid, unknown] = [1, 3, 6].map(|error| 0x8000_0000 + error);
         let expected = [unknown, unknown, invalid, invalid, unsupported, unsupported, 1];
-        assert_eq!((replies.as_slice(), ended), (&expected[..], Ok(Some(Agreed::Nothing))));
+        assert_eq!(
+            (replies.as_slice(), ended),
+            (&expected[..], Ok(Some(NegotiationOutcome::Nothing)))
+        );
         let old = said(false, &[(ClientOption::ExportName, b"vda".to_vec())]).1;
-        assert!(matches!(old, Ok(Some(Agreed::Export(Chosen { export: 0, .. })))));
+        assert!(matches!(
+            old,
+            Ok(Some(NegotiationOutcome::Export(NegotiatedExport { export: 0, .. })))
+        ));
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::negotiation::{Agreed, Chosen, Negotiation};
+use super::negotiation::{NegotiatedExport, Negotiation, NegotiationOutcome};
 use super::wire::{self, Command, Errno, Malformed, Request};
 use super::{Export, Piece, ServerLimits, Stretch};
 
@@ -32,7 +32,7 @@ pub(super) async fn negotiate(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     exports: &[Export],
     needs_tls: bool,
-) -> io::Result<Agreed> {
+) -> io::Result<NegotiationOutcome> {
     stream.write_all(wire::GREETING).await?;
     stream.flush().await?;
     let mut flags = [0; wire::CLIENT_FLAGS_LENGTH];
@@ -48,14 +48,14 @@ pub(super) async fn negotiate(
 pub(super) async fn negotiate_again(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     exports: &[Export],
-) -> io::Result<Agreed> {
+) -> io::Result<NegotiationOutcome> {
     agree(stream, Negotiation::within_tls(exports)).await
 }
 
 async fn agree(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     mut negotiation: Negotiation<'_>,
-) -> io::Result<Agreed> {
+) -> io::Result<NegotiationOutcome> {
     loop {
         let mut head = [0; wire::OPTION_LENGTH];
         stream.read_exact(&mut head).await?;
@@ -166,7 +166,7 @@ impl<W: AsyncWrite + Unpin> Answers<W> {
 pub(super) async fn serve<S>(
     stream: S,
     exports: &Arc<Vec<Export>>,
-    chosen: Chosen,
+    chosen: NegotiatedExport,
     limits: ServerLimits,
     stop: &CancellationToken,
 ) -> io::Result<()>
@@ -240,7 +240,7 @@ async fn pass_over(reader: &mut (impl AsyncRead + Unpin), length: u32) -> io::Re
     }
 }
 
-async fn answer(export: &Export, chosen: Chosen, request: Request) -> Parts {
+async fn answer(export: &Export, chosen: NegotiatedExport, request: Request) -> Parts {
     let end = request.offset.checked_add(request.length.into());
     let is_within = end.is_some_and(|end| end <= export.disk.size());
     let refused = |error, why| failed(chosen, request.cookie, error, why).into();
@@ -274,7 +274,7 @@ async fn answer(export: &Export, chosen: Chosen, request: Request) -> Parts {
     }
 }
 
-fn failed(chosen: Chosen, cookie: u64, error: Errno, why: &str) -> Bytes {
+fn failed(chosen: NegotiatedExport, cookie: u64, error: Errno, why: &str) -> Bytes {
     match chosen.is_structured {
         true => wire::error(cookie, error, why),
         false => wire::simple(cookie, Some(error)),
@@ -288,7 +288,7 @@ fn extents(request: Request, stretches: &[Stretch]) -> Vec<(u32, bool)> {
     some.map(|stretch| (stretch.length as u32, stretch.is_hole)).collect()
 }
 
-fn read(chosen: Chosen, request: Request, pieces: Vec<Piece>) -> Parts {
+fn read(chosen: NegotiatedExport, request: Request, pieces: Vec<Piece>) -> Parts {
     let Request {
         cookie, offset, length, ..
     } = request;
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn neighbours_go_in_one_chunk_and_holes_take_no_room() {
-        let chosen = Chosen {
+        let chosen = NegotiatedExport {
             export: 0,
             is_structured: true,
             tells_holes: true,

@@ -15,7 +15,7 @@ use tresor_storage::ids::ClusterId;
 use tresor_vocabulary::ids::{JobId, SessionId};
 
 use super::wire;
-use crate::backup::{Helper, HelperError, RangeMade, RangeOrder};
+use crate::backup::{Helper, HelperError, RangeOrder, RangeResult};
 use crate::limits::Limits;
 use crate::port::LeaseId;
 use crate::progress::Progress;
@@ -29,7 +29,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 const FIRST: Duration = Duration::from_secs(15);
 
 /// The context shared by all ranges of a backup.
-pub struct Ask {
+pub struct HelperContext {
     pub lease: LeaseId,
     pub limits: Arc<Limits>,
     /// Collects the slot grants on which the commit relies.
@@ -39,7 +39,7 @@ pub struct Ask {
     pub writer: (ClusterId, SessionId),
 }
 
-impl Ask {
+impl HelperContext {
     /// Records where a helper has written for the session.
     fn join(&self, placed: Option<&v1::Placed>) -> Result<(), HelperError> {
         let Some(copies) = &self.copies else { return Ok(()) };
@@ -52,11 +52,11 @@ impl Ask {
 pub struct RemoteHelper {
     name: String,
     client: PartsClient<Channel>,
-    ask: Arc<Ask>,
+    ask: Arc<HelperContext>,
 }
 
 impl RemoteHelper {
-    pub fn new(name: String, channel: Channel, ask: Arc<Ask>) -> Self {
+    pub fn new(name: String, channel: Channel, ask: Arc<HelperContext>) -> Self {
         let client = PartsClient::new(channel).max_decoding_message_size(slots::MESSAGE_MAX);
         Self { name, client, ask }
     }
@@ -74,12 +74,12 @@ fn failed(why: impl Into<String>) -> HelperError {
 }
 
 /// A helper's progress in a range. It is subtracted if the range fails, because the next reader of the range reports it again.
-struct Done<'p> {
+struct RangeProgressGuard<'p> {
     progress: &'p Progress,
     bytes: u64,
 }
 
-impl Done<'_> {
+impl RangeProgressGuard<'_> {
     fn add(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.progress.add_done(bytes);
@@ -92,7 +92,7 @@ impl Done<'_> {
     }
 }
 
-impl Drop for Done<'_> {
+impl Drop for RangeProgressGuard<'_> {
     fn drop(&mut self) {
         self.progress.take_back(self.bytes);
     }
@@ -117,14 +117,14 @@ impl Helper for RemoteHelper {
         &self.name
     }
 
-    async fn read(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeMade, HelperError> {
+    async fn read(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeResult, HelperError> {
         let reading = Box::pin(self.ask_for(order, progress));
         unless_limited(&self.ask.limits, self.ask.lease.job, reading).await
     }
 }
 
 impl RemoteHelper {
-    async fn ask_for(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeMade, HelperError> {
+    async fn ask_for(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeResult, HelperError> {
         let ask = &self.ask;
         let message = v1::PartReadRequest {
             lease: some_id(ask.lease),
@@ -143,7 +143,7 @@ impl RemoteHelper {
             Err(_) => return Err(failed("no answer")),
         };
         let mut leaves = Vec::new();
-        let mut done = Done {
+        let mut done = RangeProgressGuard {
             progress: &progress,
             bytes: 0,
         };
@@ -174,7 +174,7 @@ impl RemoteHelper {
                     let length = order.size.min(order.segments.end * tresor_storage::bounds::SEGMENT)
                         - order.segments.start * tresor_storage::bounds::SEGMENT;
                     done.end(length);
-                    return Ok(RangeMade { leaves, counts, live });
+                    return Ok(RangeResult { leaves, counts, live });
                 }
                 None => return Err(failed("its answer is invalid")),
             }
@@ -188,12 +188,12 @@ mod tests {
     use tresor_storage::throttle::Rates;
 
     use super::*;
-    use crate::limits::LimitsTold;
+    use crate::limits::LimitsUpdate;
 
     #[test]
     fn what_is_done_of_a_range_that_comes_back_is_not_counted_twice() {
         let progress = Progress::default();
-        let mut done = Done {
+        let mut done = RangeProgressGuard {
             progress: &progress,
             bytes: 0,
         };
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(progress.snapshot().bytes_done, 12);
         drop(done);
         assert_eq!(progress.snapshot().bytes_done, 0);
-        let made = Done {
+        let made = RangeProgressGuard {
             progress: &progress,
             bytes: 0,
         };
@@ -228,15 +228,15 @@ mod tests {
                 upload: Some(1000),
                 ..Rates::NONE
             };
-            limits.take(LimitsTold {
+            limits.take(LimitsUpdate {
                 rates: [(String::from("job 7"), rates)].into(),
-                ..LimitsTold::default()
+                ..LimitsUpdate::default()
             });
         };
         let (read_half, ()) = tokio::join!(timeout(2 * second, read(60 * second)), telling);
         assert_eq!(read_half, Ok(Err(HelperError::Busy)));
         assert_eq!(read(Duration::ZERO).await, Err(HelperError::Busy));
-        limits.take(LimitsTold::default());
+        limits.take(LimitsUpdate::default());
         assert_eq!(read(second).await, Ok(()));
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 
 /// How long a range waits for its share. This exceeds the lease period for which a new leader freezes shares, plus each worker's next heartbeat.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -15,17 +15,17 @@ const LOOK: Duration = Duration::from_secs(1);
 const NEXT: Duration = Duration::from_secs(2);
 
 /// Returns when a limit has blocked all transfers for too long.
-pub(super) async fn stand_still(paces: &[Pace]) {
+pub(super) async fn stand_still(paces: &[ThrottleChain]) {
     let mut moved = Instant::now();
     while moved.elapsed() < PATIENCE {
         sleep(LOOK).await;
-        if !paces.iter().any(Pace::is_stopped) {
+        if !paces.iter().any(ThrottleChain::is_stopped) {
             moved = Instant::now();
         }
     }
 }
 
-pub(crate) fn keep_for_next<const N: usize>(paces: [Pace; N]) {
+pub(crate) fn keep_for_next<const N: usize>(paces: [ThrottleChain; N]) {
     tokio::spawn(async move {
         sleep(NEXT).await;
         drop(paces);
@@ -52,7 +52,7 @@ mod tests {
             ..Rates::NONE
         };
         let throttle = Arc::new(Throttle::new(stopped));
-        let paces = [Pace::default(), Pace::new(Arc::clone(&throttle), [])];
+        let paces = [ThrottleChain::default(), ThrottleChain::new(Arc::clone(&throttle), [])];
         let share = async {
             sleep(PATIENCE / 2).await;
             throttle.set(slow);

@@ -15,7 +15,7 @@ mod permits;
 mod service;
 mod wire;
 
-pub use helper::{Ask, RemoteHelper};
+pub use helper::{HelperContext, RemoteHelper};
 pub(crate) use limited::keep_for_next;
-pub use permits::Desk;
+pub use permits::PermitPool;
 pub(crate) use service::RangeService;

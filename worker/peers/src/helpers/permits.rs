@@ -20,21 +20,21 @@ struct State {
 
 /// The pool of permits. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Desk {
+pub struct PermitPool {
     state: Arc<Mutex<State>>,
     left: Arc<Notify>,
 }
 
 /// The permit for one range, returned on drop.
 #[derive(Debug)]
-pub struct Seat {
-    desk: Desk,
+pub struct RangePermit {
+    desk: PermitPool,
     number: u64,
     /// Cancelled when a job needs the permit, or the worker stops.
     pub cancel: CancellationToken,
 }
 
-impl Desk {
+impl PermitPool {
     pub fn new(permits: u32) -> Self {
         let desk = Self::default();
         lock(&desk.state).permits = permits;
@@ -42,7 +42,7 @@ impl Desk {
     }
 
     /// A permit for a range. None if all are taken.
-    pub fn take(&self) -> Option<Seat> {
+    pub fn take(&self) -> Option<RangePermit> {
         let mut state = lock(&self.state);
         let taken = state.jobs as usize + state.ranges.len();
         if state.is_closed || taken >= state.permits as usize {
@@ -52,7 +52,7 @@ impl Desk {
         state.next += 1;
         let cancel = CancellationToken::new();
         state.ranges.insert(number, cancel.clone());
-        Some(Seat {
+        Some(RangePermit {
             desk: self.clone(),
             number,
             cancel,
@@ -89,7 +89,7 @@ impl Desk {
     }
 }
 
-impl Drop for Seat {
+impl Drop for RangePermit {
     fn drop(&mut self) {
         lock(&self.desk.state).ranges.remove(&self.number);
         self.desk.left.notify_one();
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn ranges_take_what_jobs_leave_and_give_way_to_jobs() {
-        let desk = Desk::new(3);
+        let desk = PermitPool::new(3);
         desk.set_jobs(1);
         let (first, second) = (desk.take().unwrap(), desk.take().unwrap());
         assert!(desk.take().is_none(), "three work here");
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_worker_that_stops_reads_no_ranges() {
-        let desk = Desk::new(1);
+        let desk = PermitPool::new(1);
         let seat = desk.take().unwrap();
         desk.close();
         assert!(seat.cancel.is_cancelled());

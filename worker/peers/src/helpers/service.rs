@@ -11,23 +11,23 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 use tresor_proto::v1;
 use tresor_proto::v1::parts_server::Parts;
-use tresor_storage::backend::Placed;
+use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::index::IndexSession;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::limited;
-use super::permits::Seat;
+use super::permits::RangePermit;
 use super::wire::{self, LEAVES};
-use crate::backup::{self, BackupDisk, Changes, RangeEngine, RangeMade, RangeRequest, Shares, Steering};
+use crate::backup::{self, BackupDisk, Changes, RangeEngine, RangeRequest, RangeResult, Shares, Steering};
 use crate::limits::paced_source;
 use crate::paths::source_spec;
 use crate::port::LeaseVault;
 use crate::progress::{Progress, ProgressSnapshot};
 use crate::revoked::{Revoked, refused};
 use crate::slots::peers::Peers;
-use crate::slots::view::Views;
-use crate::slots::{Routed, StandsOn, Works};
+use crate::slots::view::SlotMapWatch;
+use crate::slots::{Routed, SharedResources, SlotReliance};
 use crate::source;
 
 /// Interval of progress reports to the caller.
@@ -37,9 +37,9 @@ const PIECES: usize = 4;
 
 #[derive(Clone)]
 pub(crate) struct RangeService {
-    pub works: Works,
+    pub works: SharedResources,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) views: Views,
+    pub(crate) views: SlotMapWatch,
     pub(crate) callers: Revoked,
 }
 
@@ -80,7 +80,7 @@ async fn serve(
     service: &RangeService,
     caller: WorkerId,
     message: v1::PartReadRequest,
-    seat: &Seat,
+    seat: &RangePermit,
     to: &Pieces,
 ) -> Result<(), Status> {
     let progress = Arc::new(Progress::default());
@@ -125,9 +125,9 @@ async fn read(
     service: &RangeService,
     caller: WorkerId,
     message: v1::PartReadRequest,
-    seat: &Seat,
+    seat: &RangePermit,
     progress: Arc<Progress>,
-) -> Result<(RangeMade, StandsOn, Option<Placed>), Status> {
+) -> Result<(RangeResult, SlotReliance, Option<AttemptPlacement>), Status> {
     let failed = |error: &dyn std::error::Error| refused("retry", chain(error));
     let segments = wire::segments_of(&message)?;
     let id = wire::lease_of(message.lease)?;

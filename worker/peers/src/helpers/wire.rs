@@ -1,7 +1,7 @@
 //! Converts between our types and the messages of `parts.proto`. Checks everything that arrives, once.
 
 use tresor_proto::v1;
-use tresor_storage::backend::Placed;
+use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::bounds::{DISK_SIZE_MAX, SEGMENT};
 use tresor_storage::chunk::{Fingerprint, IdKeys, Profile};
 use tresor_storage::ids::{ChunkId, Location};
@@ -10,7 +10,7 @@ use tresor_storage::recipe::{Child, RangeLeaf, Root};
 use tresor_vocabulary::counts::Counts;
 
 use crate::port::LeaseId;
-use crate::slots::StandsOn;
+use crate::slots::SlotReliance;
 use crate::slots::wire::{self as slots, Malformed};
 use crate::wire::{id_of, store};
 
@@ -121,7 +121,11 @@ pub(super) fn leaves_of(message: v1::PartLeaves) -> Result<Vec<RangeLeaf>, Malfo
     }
 }
 
-pub(super) fn end((counts, live): (&Counts, bool), stands: &StandsOn, placed: Option<&Placed>) -> v1::PartEnd {
+pub(super) fn end(
+    (counts, live): (&Counts, bool),
+    stands: &SlotReliance,
+    placed: Option<&AttemptPlacement>,
+) -> v1::PartEnd {
     v1::PartEnd {
         counts: Some((*counts).into()),
         live,
@@ -135,7 +139,7 @@ pub(super) fn end((counts, live): (&Counts, bool), stands: &StandsOn, placed: Op
     }
 }
 
-pub(super) fn end_of(message: &v1::PartEnd) -> Result<(Counts, bool, StandsOn), Malformed> {
+pub(super) fn end_of(message: &v1::PartEnd) -> Result<(Counts, bool, SlotReliance), Malformed> {
     if message.slots.len() != message.epochs.len() || message.slots.len() > usize::from(SLOTS) {
         return Err(Malformed("a grant for each slot"));
     }
@@ -153,7 +157,7 @@ pub(super) fn end_of(message: &v1::PartEnd) -> Result<(Counts, bool, StandsOn), 
         false => SlotSet::from_bytes(&message.slots_missing).ok_or(Malformed("a set of slots"))?,
     };
     let counts = message.counts.unwrap_or_default().into();
-    Ok((counts, message.live, StandsOn { epochs, missing }))
+    Ok((counts, message.live, SlotReliance { epochs, missing }))
 }
 
 #[cfg(test)]
@@ -212,7 +216,7 @@ mod tests {
             epochs in proptest::collection::btree_map(0..SLOTS, any::<u64>(), 0..50),
             missing in proptest::collection::btree_set(0..SLOTS, 0..5),
         ) {
-            let stands = StandsOn { epochs, missing: missing.into_iter().collect() };
+            let stands = SlotReliance { epochs, missing: missing.into_iter().collect() };
             let counts = Counts { bytes_read: 1, packs: 2, ..Counts::default() };
             prop_assert_eq!(end_of(&end((&counts, true), &stands, None)).unwrap(), (counts, true, stands));
         }

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tresor_proto::trace;
 use tresor_proto::v1;
 use tresor_proto::v1::objects_client::ObjectsClient;
-use tresor_storage::backend::{BackendError, Listed, Pieces, Relay, Wanted};
+use tresor_storage::backend::{BackendError, ListedObject, Relay, RelayRead, RelayedBody};
 
 use super::found;
 use crate::port::LeaseId;
@@ -22,12 +22,12 @@ use crate::wire::some_id;
 pub(crate) struct RemoteRelay {
     lease: LeaseId,
     store: u16,
-    ways: Arc<[Way]>,
+    ways: Arc<[RelayPeer]>,
     /// The index of the worker that answered last.
     best: Arc<AtomicUsize>,
 }
 
-struct Way {
+struct RelayPeer {
     worker: String,
     client: ObjectsClient<Channel>,
 }
@@ -45,11 +45,11 @@ fn carried<T>(message: T) -> Request<T> {
 impl RemoteRelay {
     /// `ways` are the relaying workers, with their names. None if it is empty.
     pub(crate) fn new(lease: LeaseId, store: u16, ways: impl Iterator<Item = (String, Channel)>) -> Option<Self> {
-        let ways = ways.map(|(worker, channel)| Way {
+        let ways = ways.map(|(worker, channel)| RelayPeer {
             worker,
             client: ObjectsClient::new(channel),
         });
-        let ways: Arc<[Way]> = ways.collect();
+        let ways: Arc<[RelayPeer]> = ways.collect();
         (!ways.is_empty()).then(|| Self {
             lease,
             store,
@@ -94,23 +94,25 @@ impl RemoteRelay {
 }
 
 /// The object's length from its first message, or the error that the message reports.
-fn length_of(name: &str, wanted: &Wanted, first: &v1::ObjectPiece) -> Result<u64, BackendError> {
+fn length_of(name: &str, wanted: &RelayRead, first: &v1::ObjectPiece) -> Result<u64, BackendError> {
     match (first.found.as_str(), wanted) {
         (found::THERE, _) => Ok(first.length),
         (found::MISSING, _) => Err(BackendError::NotFound(name.to_owned())),
-        (found::SHORT, Wanted::Range(range)) => Err(BackendError::Range(name.to_owned(), range.end)),
-        (found::LARGE, Wanted::Whole(max)) => Err(BackendError::TooLarge(name.to_owned(), first.length, *max as u64)),
+        (found::SHORT, RelayRead::Range(range)) => Err(BackendError::Range(name.to_owned(), range.end)),
+        (found::LARGE, RelayRead::Whole(max)) => {
+            Err(BackendError::TooLarge(name.to_owned(), first.length, *max as u64))
+        }
         (other, _) => Err(silent("read", name, format!("a worker answered {other:?}"))),
     }
 }
 
 #[async_trait]
 impl Relay for RemoteRelay {
-    async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError> {
+    async fn read(&self, name: &str, wanted: RelayRead) -> Result<RelayedBody, BackendError> {
         let (max, range) = match &wanted {
             // A `max` of 0 would request the range.
-            Wanted::Whole(max) => ((*max).max(1) as u64, 0..0),
-            Wanted::Range(range) => (0, range.clone()),
+            RelayRead::Whole(max) => ((*max).max(1) as u64, 0..0),
+            RelayRead::Range(range) => (0, range.clone()),
         };
         let message = v1::ObjectReadRequest {
             object: Some(self.object(name)),
@@ -130,7 +132,7 @@ impl Relay for RemoteRelay {
         let pieces = pieces
             .map_ok(|piece| piece.data)
             .map_err(move |status| silent("read", &name, status.message().to_owned()));
-        Ok(Pieces {
+        Ok(RelayedBody {
             length,
             pieces: pieces.boxed(),
         })
@@ -142,10 +144,10 @@ impl Relay for RemoteRelay {
             let request = carried(object.clone());
             async move { client.length(request).await }
         });
-        length_of(name, &Wanted::Whole(usize::MAX), &asking.await?)
+        length_of(name, &RelayRead::Whole(usize::MAX), &asking.await?)
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'static, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<ListedObject, BackendError>> {
         let (relay, prefix) = (self.clone(), prefix.to_owned());
         let begun = async move {
             let object = relay.object(&prefix);
@@ -162,10 +164,10 @@ impl Relay for RemoteRelay {
 
 type Names = Streaming<v1::ObjectNames>;
 
-fn listed(messages: Names, prefix: String) -> impl Stream<Item = Result<Listed, BackendError>> {
+fn listed(messages: Names, prefix: String) -> impl Stream<Item = Result<ListedObject, BackendError>> {
     let batches = stream::try_unfold(Some(messages), move |messages| more_names(messages, prefix.clone()));
     let names = batches.map_ok(|names| {
-        let names = names.into_iter().map(|found| Listed {
+        let names = names.into_iter().map(|found| ListedObject {
             name: found.name,
             length: found.length,
         });

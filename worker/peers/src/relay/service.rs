@@ -23,8 +23,8 @@ use crate::blocking::lock;
 use crate::helpers::keep_for_next;
 use crate::port::LeaseId;
 use crate::revoked::{Revoked, refused};
-use crate::slots::Works;
-use crate::slots::view::Views;
+use crate::slots::SharedResources;
+use crate::slots::view::SlotMapWatch;
 use crate::wire::id_of;
 
 /// How long the coordinators' answer about a lease is cached. Nothing is written, so a stale answer does no harm.
@@ -42,15 +42,15 @@ type Lease = (WorkerId, LeaseId);
 
 #[derive(Clone)]
 pub(crate) struct RelayService {
-    works: Works,
-    views: Views,
+    works: SharedResources,
+    views: SlotMapWatch,
     callers: Revoked,
     room: Arc<Semaphore>,
-    known: Arc<Mutex<BTreeMap<Lease, Known>>>,
+    known: Arc<Mutex<BTreeMap<Lease, CachedLeaseStores>>>,
 }
 
 /// The stores of a lease's vault that this worker can open, by number, each with its URL as leases spell it.
-struct Known {
+struct CachedLeaseStores {
     since: Instant,
     stores: BTreeMap<u16, (String, OpenStore)>,
 }
@@ -60,7 +60,7 @@ fn failed(error: &dyn std::error::Error) -> Status {
 }
 
 impl RelayService {
-    pub(crate) fn new(works: Works, views: Views, callers: Revoked) -> Self {
+    pub(crate) fn new(works: SharedResources, views: SlotMapWatch, callers: Revoked) -> Self {
         Self {
             works,
             views,
@@ -118,7 +118,7 @@ impl RelayService {
             }
         }
         let since = Instant::now();
-        lock(&self.known).insert(lease, Known { since, stores });
+        lock(&self.known).insert(lease, CachedLeaseStores { since, stores });
         Ok(())
     }
 

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tresor_storage::bounds::INDEX_BATCH;
-use tresor_storage::index::Answer;
+use tresor_storage::index::LookupResult;
 
-use super::wire::{Asked, EPOCHS_MAX};
+use super::wire::{EPOCHS_MAX, GrantedChunkId};
 
 /// Batches in flight per owner, so that the owner reads the next one while it answers one.
 const IN_FLIGHT: usize = 4;
 /// Most queued lookups. Further callers block.
 const WAITING: usize = 64;
 
-type Answers = Vec<Option<Answer>>;
+type Answers = Vec<Option<LookupResult>>;
 
 struct Question {
-    asked: Vec<Asked>,
+    asked: Vec<GrantedChunkId>,
     answer: oneshot::Sender<Answers>,
 }
 
@@ -30,7 +30,7 @@ impl Batcher {
     /// Sends batches through `ask`, which must always return one answer per id.
     pub(super) fn new<F, R>(ask: F) -> Self
     where
-        F: Fn(Vec<Asked>) -> R + Send + Sync + 'static,
+        F: Fn(Vec<GrantedChunkId>) -> R + Send + Sync + 'static,
         R: Future<Output = Answers> + Send + 'static,
     {
         let (questions, waiting) = mpsc::channel(WAITING);
@@ -39,7 +39,7 @@ impl Batcher {
     }
 
     /// Answers for ids, in order.
-    pub(super) async fn ask(&self, asked: Vec<Asked>) -> Answers {
+    pub(super) async fn ask(&self, asked: Vec<GrantedChunkId>) -> Answers {
         let count = asked.len();
         let (answer, answered) = oneshot::channel();
         let question = Question { asked, answer };
@@ -53,7 +53,7 @@ impl Batcher {
 
 async fn run<F, R>(mut waiting: mpsc::Receiver<Question>, ask: Arc<F>)
 where
-    F: Fn(Vec<Asked>) -> R + Send + Sync + 'static,
+    F: Fn(Vec<GrantedChunkId>) -> R + Send + Sync + 'static,
     R: Future<Output = Answers> + Send + 'static,
 {
     let flight = Arc::new(Semaphore::new(IN_FLIGHT));
@@ -108,10 +108,10 @@ mod tests {
 
     use super::*;
 
-    fn asked(n: u32, epoch: u64) -> Asked {
+    fn asked(n: u32, epoch: u64) -> GrantedChunkId {
         let mut id = [0; 32];
         id[..4].copy_from_slice(&n.to_le_bytes());
-        Asked { id: ChunkId(id), epoch }
+        GrantedChunkId { id: ChunkId(id), epoch }
     }
 
     /// An owner that answers `New` for even ids once it is let, and counts what it was asked.
@@ -119,14 +119,14 @@ mod tests {
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let go = Arc::new(Notify::new());
         let (seen, wait) = (Arc::clone(&sizes), Arc::clone(&go));
-        let batcher = Batcher::new(move |asked: Vec<Asked>| {
+        let batcher = Batcher::new(move |asked: Vec<GrantedChunkId>| {
             seen.lock().expect("not poisoned").push(asked.len());
             let wait = Arc::clone(&wait);
             async move {
                 wait.notified().await;
                 asked
                     .iter()
-                    .map(|asked| asked.id.0[0].is_multiple_of(2).then_some(Answer::New))
+                    .map(|asked| asked.id.0[0].is_multiple_of(2).then_some(LookupResult::New))
                     .collect()
             }
         });
@@ -153,7 +153,7 @@ mod tests {
         }
         for (n, ask) in asks.into_iter().enumerate() {
             let answers = ask.await.expect("no panic");
-            let even = |n: usize| n.is_multiple_of(2).then_some(Answer::New);
+            let even = |n: usize| n.is_multiple_of(2).then_some(LookupResult::New);
             assert_eq!(answers, [even(n), even(n + 1)], "each gets its own answers, in order");
         }
         let sizes = sizes.lock().expect("not poisoned").clone();
@@ -166,7 +166,7 @@ mod tests {
         let (batcher, sizes, go) = slow();
         let many =
             |from: u32, count: u32, epoch: fn(u32) -> u64| (from..from + count).map(|n| asked(n, epoch(n))).collect();
-        let questions: Vec<Vec<Asked>> = vec![
+        let questions: Vec<Vec<GrantedChunkId>> = vec![
             many(0, 1, |_| 1),
             many(0, 1, |_| 1),
             many(0, 1, |_| 1),

@@ -36,7 +36,7 @@ impl Default for Lists {
 }
 
 /// A listing in progress. Dropping it unfinished releases its waiters.
-pub struct Making<'a> {
+pub struct PendingListing<'a> {
     lists: &'a Lists,
     vault: VaultId,
     wave: u64,
@@ -45,11 +45,11 @@ pub struct Making<'a> {
 
 impl Lists {
     /// Announces that the listing for a wave has started.
-    pub fn begin(&self, vault: VaultId, wave: u64) -> Making<'_> {
+    pub fn begin(&self, vault: VaultId, wave: u64) -> PendingListing<'_> {
         self.lists.send_modify(|lists| {
             lists.insert(vault, (wave, List::Making));
         });
-        Making {
+        PendingListing {
             lists: self,
             vault,
             wave,
@@ -78,7 +78,7 @@ impl Lists {
     }
 }
 
-impl Making<'_> {
+impl PendingListing<'_> {
     pub fn made(mut self, bytes: Bytes) {
         self.is_made = true;
         let (vault, wave) = (self.vault, self.wave);
@@ -88,7 +88,7 @@ impl Making<'_> {
     }
 }
 
-impl Drop for Making<'_> {
+impl Drop for PendingListing<'_> {
     fn drop(&mut self) {
         if self.is_made {
             return;

@@ -10,7 +10,7 @@ use tresor_proto::tls::SharedIdentity;
 use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
 use tresor_storage::index::slot::{SLOTS, SlotSet};
-use tresor_storage::index::{Answer, IndexSession, RocksIndex};
+use tresor_storage::index::{IndexSession, LookupResult, RocksIndex};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::lists::Lists;
@@ -19,7 +19,7 @@ use super::owner::{OwnedVault, Owner};
 use super::peers::{Dial as _, TlsDial};
 use super::revoked::Revoked;
 use super::serve::{self, Listen};
-use super::wire::Asked;
+use super::wire::GrantedChunkId;
 use crate::index::LocalIndex;
 use crate::slots::peer::SlotPeer;
 
@@ -28,7 +28,7 @@ const EPOCH: u64 = 1;
 const SESSION: u64 = 1;
 
 /// A slot owner that answers other workers.
-pub struct Answering {
+pub struct BenchOwner {
     owner: SlotOwner,
     vault: VaultId,
     session: IndexSession,
@@ -36,7 +36,7 @@ pub struct Answering {
     tasks: JoinSet<()>,
 }
 
-impl Answering {
+impl BenchOwner {
     /// Serves an index under an identity, on the caller's runtime.
     pub async fn start(
         index: RocksIndex,
@@ -105,12 +105,12 @@ impl Answering {
     }
 
     /// A client that acts as another worker of the cluster. Its connection runs on the caller's runtime.
-    pub fn asked_by(&self, identity: &SharedIdentity) -> Result<Asking, String> {
+    pub fn asked_by(&self, identity: &SharedIdentity) -> Result<BenchClient, String> {
         let dial = TlsDial {
             identity: identity.clone(),
             revoked: Revoked::default(),
         };
-        Ok(Asking {
+        Ok(BenchClient {
             peer: dial.dial(&self.owner).ok_or("its address is none")?,
             vault: self.vault,
             session: self.session,
@@ -124,22 +124,22 @@ impl Answering {
 }
 
 /// A worker that asks the owner.
-pub struct Asking {
+pub struct BenchClient {
     peer: Arc<dyn SlotPeer>,
     vault: VaultId,
     session: IndexSession,
 }
 
-impl Asking {
+impl BenchClient {
     /// Looks up at most 512 ids of the owner's slots. Returns how many are known.
     pub async fn known(&self, ids: &[ChunkId]) -> Result<usize, String> {
-        let asked = ids.iter().map(|id| Asked { id: *id, epoch: EPOCH }).collect();
+        let asked = ids.iter().map(|id| GrantedChunkId { id: *id, epoch: EPOCH }).collect();
         let answers = self.peer.lookup(self.vault, self.session, asked, 1).await;
         let answers = answers.map_err(|error| error.to_string())?;
         if answers.contains(&None) {
             return Err(String::from("an id is of no slot that is held"));
         }
-        let known = |answer: &&Option<Answer>| matches!(answer, Some(Answer::Known(_)));
+        let known = |answer: &&Option<LookupResult>| matches!(answer, Some(LookupResult::Known(_)));
         Ok(answers.iter().filter(known).count())
     }
 }

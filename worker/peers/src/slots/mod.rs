@@ -12,7 +12,7 @@
 mod batch;
 mod checkpoints;
 mod keeper;
-mod kept;
+mod last_incarnation;
 mod lists;
 #[doc(hidden)]
 pub mod measured;
@@ -54,24 +54,24 @@ use tresor_vocabulary::ids::{VaultId, WorkerId};
 
 pub use map::IndexUse;
 pub use numbers::{IndexNumbers, Numbers};
-pub use router::{Routed, StandsOn};
+pub use router::{Routed, SlotReliance};
 pub use serve::ServeError;
 pub use serve::{Listen, PORT, own_host};
 
 use crate::backup::Effort;
 use crate::blocking::lock;
-use crate::helpers::{Desk, RangeService};
+use crate::helpers::{PermitPool, RangeService};
 use crate::job_error::NoMap;
 use crate::port::{Coordinator, Life};
 use crate::relay::RelayService;
 use crate::vaults::Vaults;
 use keeper::{Keeper, KeeperContext};
-use kept::Kept;
+use last_incarnation::LastIncarnation;
 use lists::Lists;
 use owner::Owner;
 use peers::{Peers, TlsDial};
 use revoked::Revoked;
-use view::{View, Views};
+use view::{SlotMapView, SlotMapWatch};
 
 /// How long a job waits for the first slot map, which comes with a coordinator's first answer.
 const FIRST_MAP: Duration = Duration::from_secs(20);
@@ -85,24 +85,24 @@ pub struct SlotsConfig {
 
 /// The resources that slots share with jobs.
 #[derive(Clone)]
-pub struct Works {
+pub struct SharedResources {
     pub coordinator: Arc<dyn Coordinator>,
     pub vaults: Arc<Vaults>,
-    pub desk: Desk,
+    pub desk: PermitPool,
     /// How much of the host the reading of a range uses.
     pub effort: Effort,
 }
 
 /// A worker's part in the sharded index.
 pub struct Slots {
-    views: Sender<View>,
+    views: Sender<SlotMapView>,
     peers: Arc<Peers>,
-    kept: Arc<Kept>,
+    kept: Arc<LastIncarnation>,
     pub dial: TlsDial,
     revoked: Revoked,
     serves: Option<String>,
     owner: Owner,
-    works: Works,
+    works: SharedResources,
     /// The task that follows the map for the current incarnation.
     watching: Mutex<Option<AbortOnDropHandle<()>>>,
 }
@@ -112,7 +112,7 @@ impl Slots {
     pub async fn start(
         config: &SlotsConfig,
         folder: &Path,
-        works: Works,
+        works: SharedResources,
         services: Routes,
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
@@ -127,18 +127,18 @@ impl Slots {
             revoked: revoked.clone(),
         };
         let peers = Arc::new(Peers::new(me, owner.clone(), Box::new(dial.clone())));
-        let (sender, receiver) = tokio::sync::watch::channel(View::default());
-        let kept = Arc::new(Kept::open(&folder));
+        let (sender, receiver) = tokio::sync::watch::channel(SlotMapView::default());
+        let kept = Arc::new(LastIncarnation::open(&folder));
         let mut serves = None;
         if let Some(listen) = &config.listen {
             crate::files::make_folder(&folder).map_err(ServeError::Folder)?;
             let ranges = RangeService {
                 works: works.clone(),
                 peers: Arc::clone(&peers),
-                views: Views::new(receiver.clone()),
+                views: SlotMapWatch::new(receiver.clone()),
                 callers: revoked.clone(),
             };
-            let relay = RelayService::new(works.clone(), Views::new(receiver.clone()), revoked.clone());
+            let relay = RelayService::new(works.clone(), SlotMapWatch::new(receiver.clone()), revoked.clone());
             let served = serve::start(
                 listen,
                 &config.identity,
@@ -161,7 +161,7 @@ impl Slots {
                 kept: Arc::clone(&kept),
                 vaults: Arc::new(works.clone()),
             });
-            tasks.spawn(keeper.run(Views::new(receiver), stop.clone()));
+            tasks.spawn(keeper.run(SlotMapWatch::new(receiver), stop.clone()));
         }
         Ok(Self {
             views: sender,
@@ -228,7 +228,7 @@ impl Slots {
 
     /// The sharded index of a vault, without waiting for the map. Until the map arrives, the index finds nothing and says so.
     pub fn routed_later(&self, vault: VaultId, cluster: ClusterId) -> Routed {
-        let views = Views::new(self.views.subscribe());
+        let views = SlotMapWatch::new(self.views.subscribe());
         Routed::new(vault, cluster, Arc::clone(&self.peers), views)
     }
 }

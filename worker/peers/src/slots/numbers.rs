@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use tresor_storage::index::Answer;
+use tresor_storage::index::LookupResult;
 
 use super::peer::PeerError;
-use super::wire::Changed;
+use super::wire::ChangeOutcome;
 
 /// Updated once per call, for all of its ids.
 #[derive(Debug, Default)]
@@ -67,20 +67,20 @@ impl Counts {
         self.held.store(slots as u64, Relaxed);
     }
 
-    pub(super) fn note_answers(&self, answers: &Result<Vec<Option<Answer>>, PeerError>) {
+    pub(super) fn note_answers(&self, answers: &Result<Vec<Option<LookupResult>>, PeerError>) {
         self.note(&self.answers, answers, |answer| match answer {
-            Some(Answer::Known(_)) => 0,
-            Some(Answer::New) => 1,
-            Some(Answer::Reserved) => 2,
+            Some(LookupResult::Known(_)) => 0,
+            Some(LookupResult::New) => 1,
+            Some(LookupResult::Reserved) => 2,
             None => 3,
         });
     }
 
-    pub(super) fn note_inserts(&self, changed: &Result<Vec<Changed>, PeerError>) {
+    pub(super) fn note_inserts(&self, changed: &Result<Vec<ChangeOutcome>, PeerError>) {
         self.note(&self.inserts, changed, |changed| match changed {
-            Changed::Taken => 0,
-            Changed::NotKept | Changed::NotNoted => 1,
-            Changed::NotHeld | Changed::Otherwise => 2,
+            ChangeOutcome::Taken => 0,
+            ChangeOutcome::NotKept | ChangeOutcome::NotNoted => 1,
+            ChangeOutcome::NotHeld | ChangeOutcome::Otherwise => 2,
         });
     }
 
@@ -129,15 +129,20 @@ mod tests {
     fn ids_are_counted_by_their_answers_and_refused_calls_as_calls() {
         let counts = Counts::default();
         counts.note_answers(&Ok(vec![
-            Some(Answer::New),
-            Some(Answer::Reserved),
+            Some(LookupResult::New),
+            Some(LookupResult::Reserved),
             None,
-            Some(Answer::New),
+            Some(LookupResult::New),
         ]));
         let over = PeerError::Fenced(String::from("session 3 is over"));
         counts.note_answers(&Err(over));
         counts.note_answers(&Err(PeerError::Unreachable(String::new())));
-        let inserts = [Changed::Taken, Changed::NotHeld, Changed::Taken, Changed::NotKept];
+        let inserts = [
+            ChangeOutcome::Taken,
+            ChangeOutcome::NotHeld,
+            ChangeOutcome::Taken,
+            ChangeOutcome::NotKept,
+        ];
         counts.note_inserts(&Ok(inserts.to_vec()));
         counts.set_held(7);
         let numbers = counts.numbers(1, IndexNumbers::default());

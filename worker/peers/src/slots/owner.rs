@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use tokio::sync::{Notify, RwLock, Semaphore};
 use tresor_storage::ids::{ChunkId, ClusterId, Location, Writer};
 use tresor_storage::index::slot::{SLOTS, SlotSet, slot_of};
-use tresor_storage::index::{Answer, ChunkIndex as _, IndexError, IndexSession};
+use tresor_storage::index::{ChunkIndex as _, IndexError, IndexSession, LookupResult};
 use tresor_storage::tasks::finished;
 use tresor_vocabulary::ids::VaultId;
 
@@ -28,8 +28,8 @@ use super::map::{Grant, SlotMap};
 use super::numbers::{Counts, Numbers};
 use super::peer::{Answers, Changes, Damaged, Entries, PeerError, SlotPeer};
 use super::reservations::Reservations;
-use super::wire::{Asked, Changed};
-use crate::index::{LocalIndex, Taken};
+use super::wire::{ChangeOutcome, GrantedChunkId};
+use crate::index::{InsertOutcome, LocalIndex};
 
 /// Concurrent calls, including abandoned ones: 64 inserts of a pack take a few megabytes.
 const CALLS_MAX: usize = 64;
@@ -88,7 +88,7 @@ impl OwnedVault {
 }
 
 /// Spreads `found` over the positions `places` of `count` answers. The other answers are None.
-fn placed(count: usize, places: Vec<usize>, found: Vec<Answer>) -> Vec<Option<Answer>> {
+fn placed(count: usize, places: Vec<usize>, found: Vec<LookupResult>) -> Vec<Option<LookupResult>> {
     let mut answers = vec![None; count];
     for (place, answer) in places.into_iter().zip(found) {
         answers[place] = Some(answer);
@@ -101,9 +101,9 @@ trait HeldSlots {
     /// The slot groups in which this database has only held slots.
     fn groups_within(&self, index: &LocalIndex) -> u64;
     /// Whether the slot of an id is held under the grant that was named.
-    fn holds(&self, asked: &Asked) -> bool;
+    fn holds(&self, asked: &GrantedChunkId) -> bool;
     /// The ids whose slots are held, with their positions in the request.
-    fn held_of(&self, asked: &[Asked]) -> (Vec<usize>, Vec<ChunkId>);
+    fn held_of(&self, asked: &[GrantedChunkId]) -> (Vec<usize>, Vec<ChunkId>);
 }
 
 impl HeldSlots for SlotMap {
@@ -116,11 +116,11 @@ impl HeldSlots for SlotMap {
         !others.groups()
     }
 
-    fn holds(&self, asked: &Asked) -> bool {
+    fn holds(&self, asked: &GrantedChunkId) -> bool {
         self.grant_of(&asked.id).is_some_and(|grant| grant.epoch == asked.epoch)
     }
 
-    fn held_of(&self, asked: &[Asked]) -> (Vec<usize>, Vec<ChunkId>) {
+    fn held_of(&self, asked: &[GrantedChunkId]) -> (Vec<usize>, Vec<ChunkId>) {
         let held = asked.iter().enumerate().filter(|(_, asked)| self.holds(asked));
         held.map(|(at, asked)| (at, asked.id)).unzip()
     }
@@ -222,15 +222,15 @@ impl Owner {
     }
 
     /// The answer to an insert into a vault that cannot store entries. None for all other vaults.
-    async fn unkept(&self, vault: VaultId, entries: &[(Asked, Location)]) -> Option<Vec<Changed>> {
+    async fn unkept(&self, vault: VaultId, entries: &[(GrantedChunkId, Location)]) -> Option<Vec<ChangeOutcome>> {
         let is_noted = {
             let unkept = self.unkept.read().unwrap_or_else(PoisonError::into_inner);
             *unkept.get(&vault)?
         };
         let held = self.held.read().await;
-        let of = |(asked, _): &(Asked, Location)| match held.holds(asked) {
+        let of = |(asked, _): &(GrantedChunkId, Location)| match held.holds(asked) {
             true => not_taken(is_noted),
-            false => Changed::NotHeld,
+            false => ChangeOutcome::NotHeld,
         };
         Some(entries.iter().map(of).collect())
     }
@@ -249,9 +249,9 @@ impl Owner {
         &self,
         vault: VaultId,
         session: IndexSession,
-        asked: &[Asked],
+        asked: &[GrantedChunkId],
         holder: u64,
-    ) -> Option<Vec<Option<Answer>>> {
+    ) -> Option<Vec<Option<LookupResult>>> {
         let held = self.held.read().await;
         let vault = self.vault(vault)?;
         check_session(&vault, &held, session).ok()?;
@@ -294,8 +294,12 @@ impl Owner {
     }
 }
 
-fn not_taken(is_noted: bool) -> Changed {
-    if is_noted { Changed::NotKept } else { Changed::NotNoted }
+fn not_taken(is_noted: bool) -> ChangeOutcome {
+    if is_noted {
+        ChangeOutcome::NotKept
+    } else {
+        ChangeOutcome::NotNoted
+    }
 }
 
 fn check_cluster(vault: &OwnedVault, cluster: ClusterId) -> Result<(), PeerError> {
@@ -321,12 +325,12 @@ fn check_session(vault: &OwnedVault, held: &SlotMap, session: IndexSession) -> R
 async fn change<F, R>(
     vault: &OwnedVault,
     held: &SlotMap,
-    entries: &[(Asked, Location)],
+    entries: &[(GrantedChunkId, Location)],
     change: F,
-) -> Result<Vec<Changed>, PeerError>
+) -> Result<Vec<ChangeOutcome>, PeerError>
 where
     F: FnOnce(Vec<(ChunkId, Location)>) -> R,
-    R: Future<Output = Result<Changed, IndexError>>,
+    R: Future<Output = Result<ChangeOutcome, IndexError>>,
 {
     let are_held: Vec<bool> = entries.iter().map(|(asked, _)| held.holds(asked)).collect();
     let ours: Vec<(ChunkId, Location)> = entries
@@ -336,10 +340,10 @@ where
         .map(|((asked, at), _)| (asked.id, *at))
         .collect();
     if ours.is_empty() {
-        return Ok(vec![Changed::NotHeld; entries.len()]);
+        return Ok(vec![ChangeOutcome::NotHeld; entries.len()]);
     }
     let changed = change(ours).await.map_err(|error| vault.failed(error))?;
-    let of = |is_held: bool| if is_held { changed } else { Changed::NotHeld };
+    let of = |is_held: bool| if is_held { changed } else { ChangeOutcome::NotHeld };
     Ok(are_held.into_iter().map(of).collect())
 }
 
@@ -357,7 +361,7 @@ fn check_own<'a>(session: IndexSession, mut places: impl Iterator<Item = &'a Loc
 
 #[async_trait]
 impl SlotPeer for Owner {
-    async fn lookup(&self, vault: VaultId, session: IndexSession, asked: Vec<Asked>, holder: u64) -> Answers {
+    async fn lookup(&self, vault: VaultId, session: IndexSession, asked: Vec<GrantedChunkId>, holder: u64) -> Answers {
         let answers = match self.look_up_at_once(vault, session, &asked, holder).await {
             Some(answers) => Ok(answers),
             None => {
@@ -386,7 +390,7 @@ impl SlotPeer for Owner {
         }
         let inserted = self.run(
             vault,
-            vec![Changed::NotHeld; entries.len()],
+            vec![ChangeOutcome::NotHeld; entries.len()],
             move |vault, held| async move {
                 check_session(&vault, &held, session)?;
                 check_own(session, entries.iter().map(|(_, at)| at))?;
@@ -398,8 +402,8 @@ impl SlotPeer for Owner {
                 let changed = change(&vault, &held, &entries, async |ours| {
                     let taken = index.insert_packs(session, &ours, groups).await;
                     taken.map(|taken| match taken {
-                        Taken::All => Changed::Taken,
-                        Taken::Nothing { is_noted } => not_taken(is_noted),
+                        InsertOutcome::All => ChangeOutcome::Taken,
+                        InsertOutcome::Nothing { is_noted } => not_taken(is_noted),
                     })
                 })
                 .await?;
@@ -412,7 +416,7 @@ impl SlotPeer for Owner {
         changed
     }
 
-    async fn locate(&self, vault: VaultId, cluster: ClusterId, asked: Vec<Asked>) -> Answers {
+    async fn locate(&self, vault: VaultId, cluster: ClusterId, asked: Vec<GrantedChunkId>) -> Answers {
         let located = self.run(vault, vec![None; asked.len()], move |vault, held| async move {
             check_cluster(&vault, cluster)?;
             let (places, ids) = held.held_of(&asked);
@@ -421,8 +425,8 @@ impl SlotPeer for Owner {
             let mut answers = vec![None; asked.len()];
             for ((place, id), at) in places.into_iter().zip(&ids).zip(found) {
                 // An incomplete slot cannot prove that an id is absent.
-                let nothing = whole.contains(slot_of(id)).then_some(Answer::New);
-                answers[place] = at.map(Answer::Known).or(nothing);
+                let nothing = whole.contains(slot_of(id)).then_some(LookupResult::New);
+                answers[place] = at.map(LookupResult::Known).or(nothing);
             }
             Ok(answers)
         });
@@ -436,11 +440,11 @@ impl SlotPeer for Owner {
         }
         let marked = self.run(
             vault,
-            vec![Changed::NotHeld; entries.len()],
+            vec![ChangeOutcome::NotHeld; entries.len()],
             move |vault, held| async move {
                 check_cluster(&vault, cluster)?;
                 let index = &vault.index;
-                let mark = async |ours: Vec<_>| index.mark_lost(&ours).await.map(|()| Changed::Taken);
+                let mark = async |ours: Vec<_>| index.mark_lost(&ours).await.map(|()| ChangeOutcome::Taken);
                 change(&vault, &held, &entries, mark).await
             },
         );

@@ -60,7 +60,7 @@ impl Dial for TlsDial {
     }
 }
 
-struct Known {
+struct CachedPeer {
     serves: String,
     peer: Arc<dyn SlotPeer>,
     suspended: Option<Instant>,
@@ -72,7 +72,7 @@ pub struct Peers {
     me: WorkerId,
     own: Owner,
     dial: Box<dyn Dial>,
-    known: Mutex<HashMap<WorkerId, Known>>,
+    known: Mutex<HashMap<WorkerId, CachedPeer>>,
 }
 
 impl Peers {
@@ -100,7 +100,7 @@ impl Peers {
         let peer = self.dial.dial(owner)?;
         known.insert(
             owner.worker,
-            Known {
+            CachedPeer {
                 serves: owner.serves.clone(),
                 peer: Arc::clone(&peer),
                 suspended: None,

@@ -9,7 +9,7 @@ use tresor_storage::ids::Location;
 use tresor_storage::index::ChunkIndex as _;
 use tresor_storage::index::rebuild::PackList;
 use tresor_storage::index::rebuild::slots::{SlotReport, rebuild_slots};
-use tresor_storage::index::rocks::Filling;
+use tresor_storage::index::rocks::SlotRebuild;
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
@@ -25,13 +25,13 @@ use crate::index;
 use crate::vaults::SlotVault;
 
 /// One rebuild of a vault's slots.
-pub(super) struct Work {
+pub(super) struct SlotRebuildTask {
     pub(super) vault_id: VaultId,
     pub(super) vault: SlotVault,
     pub(super) owned: Arc<OwnedVault>,
     pub(super) damage: Arc<Damage>,
     /// ◆ Issued before any pack listing. If this owner later fails to keep a pack's entries, it can no longer mark the slots complete.
-    pub(super) filling: Filling,
+    pub(super) filling: SlotRebuild,
     pub(super) map: SlotMap,
     /// List the packs here: the grant's shared listing may predate packs whose entries this owner failed to keep.
     pub(super) lists_alone: bool,
@@ -40,7 +40,7 @@ pub(super) struct Work {
     pub(super) lists: Arc<Lists>,
 }
 
-impl Work {
+impl SlotRebuildTask {
     pub(super) async fn run(self) {
         let began = Instant::now();
         let mut wait = AGAIN;

@@ -14,7 +14,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
 use super::peer::{Answers, Changes, Damaged, Entries, PeerError, SlotPeer};
-use super::wire::{self, Asked, Malformed};
+use super::wire::{self, GrantedChunkId, Malformed};
 use crate::client::{self, request};
 use crate::port::CallError;
 
@@ -76,15 +76,15 @@ impl From<Malformed> for PeerError {
     }
 }
 
-fn split(entries: &[(Asked, Location)]) -> (Option<v1::SlotAsk>, Option<v1::Locations>) {
-    let asked: Vec<Asked> = entries.iter().map(|(asked, _)| *asked).collect();
+fn split(entries: &[(GrantedChunkId, Location)]) -> (Option<v1::SlotAsk>, Option<v1::Locations>) {
+    let asked: Vec<GrantedChunkId> = entries.iter().map(|(asked, _)| *asked).collect();
     let locations = wire::locations(entries.iter().map(|(_, at)| at));
     (Some(wire::ask(&asked)), Some(locations))
 }
 
 #[async_trait]
 impl SlotPeer for Remote {
-    async fn lookup(&self, vault: VaultId, session: IndexSession, asked: Vec<Asked>, holder: u64) -> Answers {
+    async fn lookup(&self, vault: VaultId, session: IndexSession, asked: Vec<GrantedChunkId>, holder: u64) -> Answers {
         let message = v1::SlotLookupRequest {
             session: Some(wire::session(vault, session)),
             ask: Some(wire::ask(&asked)),
@@ -108,7 +108,7 @@ impl SlotPeer for Remote {
         Ok(wire::changed_of(&answer.kinds, entries.len())?)
     }
 
-    async fn locate(&self, vault: VaultId, cluster: ClusterId, asked: Vec<Asked>) -> Answers {
+    async fn locate(&self, vault: VaultId, cluster: ClusterId, asked: Vec<GrantedChunkId>) -> Answers {
         let message = v1::SlotLocateRequest {
             vault: vault.0.to_vec().into(),
             cluster: cluster.0,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tresor_storage::ids::ChunkId;
-use tresor_storage::index::Answer;
+use tresor_storage::index::LookupResult;
 
 use crate::blocking::lock;
 
@@ -39,32 +39,32 @@ struct Table {
 /// Another session may store a chunk between this lookup and the reservation. Then neither the index answer nor a reservation shows it.
 /// So if any reservation ended meanwhile, the new ids are looked up once more. They are reserved by then, so the race cannot repeat.
 #[derive(Debug)]
-pub(crate) struct Question<'a> {
+pub(crate) struct ReservingLookup<'a> {
     reservations: &'a Reservations,
     holder: u64,
     /// The ids to look up next.
     open: Vec<ChunkId>,
     /// The position in `answers` of each id in `open`.
     places: Vec<usize>,
-    answers: Vec<Answer>,
+    answers: Vec<LookupResult>,
     /// [`Table::stored`] before the first lookup.
     stored: u64,
     is_reserved: bool,
 }
 
-impl Question<'_> {
-    /// The ids to look up for [`Question::hear`]. None if everything is answered. This happens at most twice.
+impl ReservingLookup<'_> {
+    /// The ids to look up for [`ReservingLookup::hear`]. None if everything is answered. This happens at most twice.
     pub(crate) fn open(&self) -> Option<&[ChunkId]> {
         (!self.open.is_empty()).then_some(&self.open)
     }
 
-    /// Takes the index's answers for [`Question::open`]. The caller must then store the new chunks, unless another session has reserved them.
-    pub(crate) fn hear(&mut self, found: Vec<Answer>) {
+    /// Takes the index's answers for [`ReservingLookup::open`]. The caller must then store the new chunks, unless another session has reserved them.
+    pub(crate) fn hear(&mut self, found: Vec<LookupResult>) {
         let places = std::mem::take(&mut self.places);
         let asked = places.into_iter().zip(std::mem::take(&mut self.open)).zip(found);
         let mut table = self.reservations.table();
         if std::mem::replace(&mut self.is_reserved, true) {
-            for ((place, id), answer) in asked.filter(|(_, answer)| *answer != Answer::New) {
+            for ((place, id), answer) in asked.filter(|(_, answer)| *answer != LookupResult::New) {
                 self.answers[place] = answer;
                 table.release(&id, self.holder);
             }
@@ -74,11 +74,11 @@ impl Question<'_> {
         let now = Instant::now();
         for ((place, id), answer) in asked {
             self.answers[place] = answer;
-            if answer != Answer::New || self.holder == 0 {
+            if answer != LookupResult::New || self.holder == 0 {
                 continue;
             }
             if table.reserve(id, self.holder, now) {
-                self.answers[place] = Answer::Reserved;
+                self.answers[place] = LookupResult::Reserved;
             }
             if is_again {
                 self.open.push(id);
@@ -88,19 +88,19 @@ impl Question<'_> {
     }
 
     /// The answers, in the order of the requested ids.
-    pub(crate) fn answers(self) -> Vec<Answer> {
+    pub(crate) fn answers(self) -> Vec<LookupResult> {
         self.answers
     }
 }
 
 impl Reservations {
     /// Starts a lookup for `holder`. Holder 0 reserves nothing.
-    pub(crate) fn ask(&self, ids: Vec<ChunkId>, holder: u64) -> Question<'_> {
-        Question {
+    pub(crate) fn ask(&self, ids: Vec<ChunkId>, holder: u64) -> ReservingLookup<'_> {
+        ReservingLookup {
             reservations: self,
             holder,
             places: (0..ids.len()).collect(),
-            answers: vec![Answer::New; ids.len()],
+            answers: vec![LookupResult::New; ids.len()],
             open: ids,
             stored: self.table().stored,
             is_reserved: false,
@@ -247,8 +247,8 @@ mod tests {
         let mut question = reservations.ask(ids.iter().copied().map(id).collect(), holder);
         while let Some(open) = question.open() {
             let of = |id: &ChunkId| match known.contains(id) {
-                true => Answer::Known(somewhere()),
-                false => Answer::New,
+                true => LookupResult::Known(somewhere()),
+                false => LookupResult::New,
             };
             let found = open.iter().map(of).collect();
             if looks.is_empty() && !later.is_empty() {
@@ -260,9 +260,9 @@ mod tests {
             question.hear(found);
         }
         let word = |answer| match answer {
-            Answer::Known(_) => "known",
-            Answer::New => "new",
-            Answer::Reserved => "reserved",
+            LookupResult::Known(_) => "known",
+            LookupResult::New => "new",
+            LookupResult::Reserved => "reserved",
         };
         (question.answers().into_iter().map(word).collect(), looks)
     }
@@ -284,15 +284,15 @@ mod tests {
     #[test]
     fn nobody_waits_for_one_who_has_just_learned_that_it_is_stored() {
         let reservations = Reservations::default();
-        let new = || vec![Answer::New];
+        let new = || vec![LookupResult::New];
         let mut questions = [reservations.ask(vec![id(1)], A), reservations.ask(vec![id(1)], B)];
         // A third session stored it after both lookups.
         reservations.settle([id(1)].iter());
         questions.iter_mut().for_each(|question| question.hear(new()));
         for mut question in questions {
             assert_eq!(question.open(), Some([id(1)].as_slice()));
-            question.hear(vec![Answer::Known(somewhere())]);
-            assert_eq!(question.answers(), [Answer::Known(somewhere())]);
+            question.hear(vec![LookupResult::Known(somewhere())]);
+            assert_eq!(question.answers(), [LookupResult::Known(somewhere())]);
         }
         assert!(reservations.table().by_id.is_empty());
     }

@@ -17,7 +17,7 @@ use tracing::Instrument as _;
 use tresor_storage::bounds::INDEX_BATCH;
 use tresor_storage::ids::{ChunkId, ClusterId, Location, PackId};
 use tresor_storage::index::slot::{SlotSet, slot_of};
-use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession};
+use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{VaultId, WorkerId, random_bytes};
 
@@ -26,8 +26,8 @@ use super::map::IndexUse;
 use super::map::{SlotMap, SlotOwner};
 use super::peer::{PeerError, SlotPeer};
 use super::peers::Peers;
-use super::view::Views;
-use super::wire::{Asked, Changed, EPOCHS_MAX, IDS_MAX};
+use super::view::SlotMapWatch;
+use super::wire::{ChangeOutcome, EPOCHS_MAX, GrantedChunkId, IDS_MAX};
 use crate::backup::Shares;
 use crate::blocking::lock;
 
@@ -50,14 +50,14 @@ const INSERTS_BESIDE: usize = 256;
 
 /// The grants on which one reader of a session relies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StandsOn {
+pub struct SlotReliance {
     /// By slot, the oldest grant that answered `known` or an insert.
     pub(crate) epochs: BTreeMap<u16, u64>,
     /// Slots that did not accept an insert.
     pub missing: SlotSet,
 }
 
-impl StandsOn {
+impl SlotReliance {
     /// ◆ Keeps the oldest grant, because a former owner's answer may arrive last.
     fn note(&mut self, slot: u16, epoch: u64) {
         let oldest = self.epochs.entry(slot).or_insert(epoch);
@@ -76,26 +76,26 @@ struct Shared {
     vault: VaultId,
     cluster: ClusterId,
     peers: Arc<Peers>,
-    views: Views,
+    views: SlotMapWatch,
     /// The holder id for reservations. Two workers that read for one session have different ids.
     holder: u64,
-    used: Mutex<StandsOn>,
+    used: Mutex<SlotReliance>,
 }
 
 /// An owner's batcher, with the session and the owner's address for which it was created.
-type Gathering = (IndexSession, SlotOwner, Batcher);
+type BatcherEntry = (IndexSession, SlotOwner, Batcher);
 /// The index of a vault, for one session. Clones share their state.
 #[derive(Clone)]
 pub struct Routed {
     shared: Arc<Shared>,
-    batchers: Arc<Mutex<HashMap<WorkerId, Gathering>>>,
+    batchers: Arc<Mutex<HashMap<WorkerId, BatcherEntry>>>,
     inserts: Arc<tokio::sync::Mutex<JoinSet<()>>>,
     /// How long `locate` waits for unavailable owners.
     patience: Duration,
 }
 
 impl Routed {
-    pub fn new(vault: VaultId, cluster: ClusterId, peers: Arc<Peers>, views: Views) -> Self {
+    pub fn new(vault: VaultId, cluster: ClusterId, peers: Arc<Peers>, views: SlotMapWatch) -> Self {
         Self {
             shared: Arc::new(Shared {
                 vault,
@@ -128,13 +128,13 @@ impl Routed {
     }
 
     /// The grants on which this reader relies so far, and the slots that did not accept an insert, for the worker that commits.
-    pub(crate) fn stands_on(&self) -> StandsOn {
+    pub(crate) fn stands_on(&self) -> SlotReliance {
         lock(&self.shared.used).clone()
     }
 
     /// ◆ Merges the grants on which another reader of the session relies.
     /// It first waits, with a timeout, until this worker's map is as new as they are. Otherwise a newer grant would look like an old one.
-    pub async fn take_over(&self, other: &StandsOn) {
+    pub async fn take_over(&self, other: &SlotReliance) {
         if let Some(newest) = other.epochs.values().max() {
             let mut views = self.shared.views.clone();
             let _ = tokio::time::timeout(NEWS, views.newer_than(newest.saturating_sub(1))).await;
@@ -192,7 +192,12 @@ impl Routed {
 
 impl Shared {
     /// Sends one lookup to one owner. After any error its ids count as new.
-    async fn look_up(&self, owner: &SlotOwner, session: IndexSession, asked: Vec<Asked>) -> Vec<Option<Answer>> {
+    async fn look_up(
+        &self,
+        owner: &SlotOwner,
+        session: IndexSession,
+        asked: Vec<GrantedChunkId>,
+    ) -> Vec<Option<LookupResult>> {
         let count = asked.len();
         let Some(peer) = self.peers.of(owner) else {
             return vec![None; count];
@@ -202,7 +207,7 @@ impl Shared {
                 self.peers.resume(owner.worker);
                 let mut used = lock(&self.used);
                 for (asked, answer) in asked.iter().zip(&answers) {
-                    if let Some(Answer::Known(_)) = answer {
+                    if let Some(LookupResult::Known(_)) = answer {
                         used.note(slot_of(&asked.id), asked.epoch);
                     }
                 }
@@ -226,11 +231,11 @@ impl Shared {
     }
 
     /// Groups the ids by owner. Leaves out ids whose slots have none.
-    fn by_owner<T>(map: &SlotMap, of: impl Iterator<Item = (ChunkId, T)>) -> BTreeMap<usize, Vec<(Asked, T)>> {
-        let mut groups: BTreeMap<usize, Vec<(Asked, T)>> = BTreeMap::new();
+    fn by_owner<T>(map: &SlotMap, of: impl Iterator<Item = (ChunkId, T)>) -> BTreeMap<usize, Vec<(GrantedChunkId, T)>> {
+        let mut groups: BTreeMap<usize, Vec<(GrantedChunkId, T)>> = BTreeMap::new();
         for (id, what) in of {
             if let Some(grant) = map.grant_of(&id) {
-                let asked = Asked { id, epoch: grant.epoch };
+                let asked = GrantedChunkId { id, epoch: grant.epoch };
                 groups.entry(grant.owner).or_default().push((asked, what));
             }
         }
@@ -306,11 +311,11 @@ impl Shared {
                     let mut used = lock(&self.used);
                     for ((asked, at), changed) in batch.into_iter().zip(changed) {
                         match changed {
-                            Changed::Taken => used.note(slot_of(&asked.id), asked.epoch),
-                            Changed::Otherwise | Changed::NotHeld => left.push((asked.id, at)),
+                            ChangeOutcome::Taken => used.note(slot_of(&asked.id), asked.epoch),
+                            ChangeOutcome::Otherwise | ChangeOutcome::NotHeld => left.push((asked.id, at)),
                             // ◆ This owner finds the pack in the store. But the owner at commit time may have listed the packs before this upload.
-                            Changed::NotKept => used.note(slot_of(&asked.id), asked.epoch),
-                            Changed::NotNoted => {
+                            ChangeOutcome::NotKept => used.note(slot_of(&asked.id), asked.epoch),
+                            ChangeOutcome::NotNoted => {
                                 used.missing.insert(slot_of(&asked.id));
                             }
                         }
@@ -356,8 +361,8 @@ async fn within<T>(time: Duration, call: impl Future<Output = Result<T, PeerErro
 }
 
 /// Splits into messages of at most `ids_max` ids and `EPOCHS_MAX` distinct grants.
-fn batches<T: Copy>(all: Vec<(Asked, T)>, ids_max: usize) -> Vec<Vec<(Asked, T)>> {
-    let mut batches: Vec<Vec<(Asked, T)>> = Vec::new();
+fn batches<T: Copy>(all: Vec<(GrantedChunkId, T)>, ids_max: usize) -> Vec<Vec<(GrantedChunkId, T)>> {
+    let mut batches: Vec<Vec<(GrantedChunkId, T)>> = Vec::new();
     let mut epochs: Vec<u64> = Vec::new();
     for one in all {
         let is_new = !epochs.contains(&one.0.epoch);
@@ -412,7 +417,7 @@ impl Shares for Routed {
 
 impl Routed {
     /// Locates chunks for readers. An answer is `None` if no owner gave one.
-    async fn find(&self, ids: &[ChunkId]) -> Vec<Option<Answer>> {
+    async fn find(&self, ids: &[ChunkId]) -> Vec<Option<LookupResult>> {
         let shared = &self.shared;
         let map = shared.views.map();
         let mut found = vec![None; ids.len()];
@@ -436,10 +441,10 @@ impl Routed {
     }
 }
 
-fn place_of(answer: Answer) -> Option<Location> {
+fn place_of(answer: LookupResult) -> Option<Location> {
     match answer {
-        Answer::Known(at) => Some(at),
-        Answer::New | Answer::Reserved => None,
+        LookupResult::Known(at) => Some(at),
+        LookupResult::New | LookupResult::Reserved => None,
     }
 }
 
@@ -449,9 +454,9 @@ fn unreachable(why: &str) -> IndexError {
 
 #[async_trait]
 impl ChunkIndex for Routed {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         let map = self.shared.views.map();
-        let mut answers = vec![Answer::New; ids.len()];
+        let mut answers = vec![LookupResult::New; ids.len()];
         let all = ids.iter().enumerate().map(|(at, id)| (*id, at));
         let asks = Shared::by_owner(&map, all).into_iter().flat_map(|(owner, group)| {
             let batcher = self.batcher(&map.owners[owner], session);
@@ -465,7 +470,7 @@ impl ChunkIndex for Routed {
         });
         for (found, batch) in futures::future::join_all(asks.collect::<Vec<_>>()).await {
             for ((_, at), answer) in batch.into_iter().zip(found) {
-                answers[at] = answer.unwrap_or(Answer::New);
+                answers[at] = answer.unwrap_or(LookupResult::New);
             }
         }
         Ok(answers)
@@ -488,7 +493,7 @@ impl ChunkIndex for Routed {
                     Some(peer) => within(CHANGE, peer.mark_lost(shared.vault, shared.cluster, batch)).await,
                     None => Err(PeerError::Unreachable(String::new())),
                 };
-                is_whole &= marked.is_ok_and(|all| !all.contains(&Changed::NotHeld));
+                is_whole &= marked.is_ok_and(|all| !all.contains(&ChangeOutcome::NotHeld));
             }
         }
         if is_whole {
@@ -501,7 +506,7 @@ impl ChunkIndex for Routed {
     async fn locate(&self, ids: &[ChunkId]) -> Result<Vec<Option<Location>>, IndexError> {
         let began = Instant::now();
         loop {
-            let found: Option<Vec<Answer>> = self.find(ids).await.into_iter().collect();
+            let found: Option<Vec<LookupResult>> = self.find(ids).await.into_iter().collect();
             match found {
                 Some(found) => return Ok(found.into_iter().map(place_of).collect()),
                 None if began.elapsed() < self.patience => sleep(LOCATE_PAUSE).await,
@@ -551,7 +556,7 @@ mod tests {
 
     #[test]
     fn of_all_grants_that_answered_for_a_slot_the_oldest_is_remembered_in_whatever_order_they_are_heard() {
-        let mut used = StandsOn::default();
+        let mut used = SlotReliance::default();
         for (slot, epoch) in [(1, 9), (1, 5), (1, 7), (2, 5), (2, 9)] {
             used.note(slot, epoch);
         }

@@ -9,7 +9,7 @@ use tresor_proto::v1::slots_server::Slots;
 use super::owner::Owner;
 use super::peer::{PeerError, SlotPeer as _};
 use super::revoked::{Revoked, refused};
-use super::wire::{self, Changed, Malformed};
+use super::wire::{self, ChangeOutcome, Malformed};
 
 /// Bytes of a pack listing per message.
 const PIECE: usize = 1 << 20;
@@ -76,7 +76,10 @@ impl Slots for SlotService {
     async fn replace(&self, request: Request<v1::SlotReplaceRequest>) -> Result<Response<v1::SlotChanged>, Status> {
         let message = self.callers.check(request)?;
         let asked = wire::asked(message.ask)?;
-        Ok(Response::new(wire::changed(&vec![Changed::Otherwise; asked.len()])))
+        Ok(Response::new(wire::changed(&vec![
+            ChangeOutcome::Otherwise;
+            asked.len()
+        ])))
     }
 
     async fn mark_lost(&self, request: Request<v1::SlotMarkLostRequest>) -> Result<Response<v1::SlotChanged>, Status> {

@@ -8,14 +8,14 @@ use super::map::SlotMap;
 use crate::port::Life;
 
 #[derive(Debug, Clone)]
-pub struct View {
+pub struct SlotMapView {
     pub life: Option<Life>,
     pub map: Arc<SlotMap>,
     /// Grows when vaults were added, claimed or removed.
     pub vaults: u64,
 }
 
-impl Default for View {
+impl Default for SlotMapView {
     fn default() -> Self {
         Self {
             life: None,
@@ -26,10 +26,10 @@ impl Default for View {
 }
 
 #[derive(Debug, Clone)]
-pub struct Views(watch::Receiver<View>);
+pub struct SlotMapWatch(watch::Receiver<SlotMapView>);
 
-impl Views {
-    pub fn new(views: watch::Receiver<View>) -> Self {
+impl SlotMapWatch {
+    pub fn new(views: watch::Receiver<SlotMapView>) -> Self {
         Self(views)
     }
 
@@ -38,7 +38,7 @@ impl Views {
     }
 
     /// The newest view, marked as seen.
-    pub(crate) fn latest(&mut self) -> View {
+    pub(crate) fn latest(&mut self) -> SlotMapView {
         self.0.borrow_and_update().clone()
     }
 

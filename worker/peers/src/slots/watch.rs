@@ -9,7 +9,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
 
 use super::revoked::Revoked;
-use super::view::View;
+use super::view::SlotMapView;
 use crate::calls::PAUSES;
 use crate::limits::Limits;
 use crate::port::{CallError, Coordinator, Life, WatchUpdate};
@@ -44,7 +44,7 @@ pub async fn follow(coordinator: Arc<dyn Coordinator>, life: Life, limits: Arc<L
     }
 }
 
-pub(super) fn take(views: &Sender<View>, revoked: &Revoked, life: Life, update: WatchUpdate) {
+pub(super) fn take(views: &Sender<SlotMapView>, revoked: &Revoked, life: Life, update: WatchUpdate) {
     revoked.add(update.removed);
     views.send_if_modified(|view| {
         let mut is_changed = view.life != Some(life);
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_coordinator_that_is_behind_takes_nothing_back() {
-        let (views, mut seen) = watch::channel(View::default());
+        let (views, mut seen) = watch::channel(SlotMapView::default());
         let (revoked, life) = (Revoked::default(), Life([1; 16]));
         take(&views, &revoked, life, update(9));
         assert_eq!(seen.borrow_and_update().map.version, 9);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tresor_proto::v1;
 use tresor_storage::bounds::PACK_CHUNKS_MAX;
 use tresor_storage::ids::{ChunkId, ClusterId, Location, PackId, PartId, Writer};
-use tresor_storage::index::{Answer, IndexSession};
+use tresor_storage::index::{IndexSession, LookupResult};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 /// Most ids per request: those of one pack.
@@ -26,13 +26,13 @@ pub struct Malformed(pub(crate) &'static str);
 
 /// A chunk id with the epoch of the grant that the caller expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Asked {
+pub struct GrantedChunkId {
     pub id: ChunkId,
     pub epoch: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Changed {
+pub enum ChangeOutcome {
     /// Applied and synced.
     Taken,
     /// Not applied. Only the obsolete `replace` call returns this.
@@ -45,11 +45,11 @@ pub enum Changed {
     NotNoted,
 }
 
-pub fn ask(asked: &[Asked]) -> v1::SlotAsk {
+pub fn ask(asked: &[GrantedChunkId]) -> v1::SlotAsk {
     let mut ids = Vec::with_capacity(asked.len() * ID);
     let mut epochs: Vec<u64> = Vec::new();
     let mut epoch_of = Vec::with_capacity(asked.len());
-    for Asked { id, epoch } in asked {
+    for GrantedChunkId { id, epoch } in asked {
         ids.extend_from_slice(&id.0);
         let at = epochs.iter().position(|known| known == epoch).unwrap_or_else(|| {
             epochs.push(*epoch);
@@ -67,7 +67,7 @@ pub fn ask(asked: &[Asked]) -> v1::SlotAsk {
 /// Most distinct grants per message.
 pub(crate) const EPOCHS_MAX: usize = 256;
 
-pub fn asked(message: Option<v1::SlotAsk>) -> Result<Vec<Asked>, Malformed> {
+pub fn asked(message: Option<v1::SlotAsk>) -> Result<Vec<GrantedChunkId>, Malformed> {
     let message = message.ok_or(Malformed("it asks nothing"))?;
     let (ids, []) = message.ids.as_chunks::<ID>() else {
         return Err(Malformed("ids have 32 bytes each"));
@@ -85,7 +85,7 @@ pub fn asked(message: Option<v1::SlotAsk>) -> Result<Vec<Asked>, Malformed> {
                 .epochs
                 .get(usize::from(*at))
                 .ok_or(Malformed("an epoch that is not named"))?;
-            Ok(Asked {
+            Ok(GrantedChunkId {
                 id: ChunkId(*id),
                 epoch: *epoch,
             })
@@ -190,7 +190,10 @@ pub(crate) fn locations_of(message: Option<v1::Locations>) -> Result<Vec<Locatio
         .collect()
 }
 
-pub(crate) fn located(asked: Vec<Asked>, locations: Vec<Location>) -> Result<Vec<(Asked, Location)>, Malformed> {
+pub(crate) fn located(
+    asked: Vec<GrantedChunkId>,
+    locations: Vec<Location>,
+) -> Result<Vec<(GrantedChunkId, Location)>, Malformed> {
     if asked.len() != locations.len() {
         return Err(Malformed("a location for each id"));
     }
@@ -198,15 +201,15 @@ pub(crate) fn located(asked: Vec<Asked>, locations: Vec<Location>) -> Result<Vec
 }
 
 /// Encodes lookup answers. `None` means that the slot is not held.
-pub fn answers(answers: &[Option<Answer>]) -> v1::SlotLookupResponse {
-    let kind = |answer: &Option<Answer>| match answer {
-        Some(Answer::New) => 0,
-        Some(Answer::Reserved) => 1,
-        Some(Answer::Known(_)) => 2,
+pub fn answers(answers: &[Option<LookupResult>]) -> v1::SlotLookupResponse {
+    let kind = |answer: &Option<LookupResult>| match answer {
+        Some(LookupResult::New) => 0,
+        Some(LookupResult::Reserved) => 1,
+        Some(LookupResult::Known(_)) => 2,
         None => 3,
     };
     let known = answers.iter().filter_map(|answer| match answer {
-        Some(Answer::Known(at)) => Some(at),
+        Some(LookupResult::Known(at)) => Some(at),
         _ => None,
     });
     v1::SlotLookupResponse {
@@ -215,20 +218,23 @@ pub fn answers(answers: &[Option<Answer>]) -> v1::SlotLookupResponse {
     }
 }
 
-pub(crate) fn answers_of(message: v1::SlotLookupResponse, asked: usize) -> Result<Vec<Option<Answer>>, Malformed> {
+pub(crate) fn answers_of(
+    message: v1::SlotLookupResponse,
+    asked: usize,
+) -> Result<Vec<Option<LookupResult>>, Malformed> {
     if message.kinds.len() != asked {
         return Err(Malformed("an answer for each id"));
     }
     let mut locations = locations_of(message.locations)?.into_iter();
-    let answers: Vec<Option<Answer>> = message
+    let answers: Vec<Option<LookupResult>> = message
         .kinds
         .iter()
         .map(|kind| match kind {
-            0 => Ok(Some(Answer::New)),
-            1 => Ok(Some(Answer::Reserved)),
+            0 => Ok(Some(LookupResult::New)),
+            1 => Ok(Some(LookupResult::Reserved)),
             2 => {
                 let at = locations.next().ok_or(Malformed("a location for each known id"))?;
-                Ok(Some(Answer::Known(at)))
+                Ok(Some(LookupResult::Known(at)))
             }
             3 => Ok(None),
             _ => Err(Malformed("an answer of no meaning")),
@@ -240,31 +246,31 @@ pub(crate) fn answers_of(message: v1::SlotLookupResponse, asked: usize) -> Resul
     }
 }
 
-pub fn changed(changed: &[Changed]) -> v1::SlotChanged {
-    let kind = |changed: &Changed| match changed {
-        Changed::Taken => 0,
-        Changed::Otherwise => 1,
-        Changed::NotHeld => 3,
-        Changed::NotKept => 4,
-        Changed::NotNoted => 5,
+pub fn changed(changed: &[ChangeOutcome]) -> v1::SlotChanged {
+    let kind = |changed: &ChangeOutcome| match changed {
+        ChangeOutcome::Taken => 0,
+        ChangeOutcome::Otherwise => 1,
+        ChangeOutcome::NotHeld => 3,
+        ChangeOutcome::NotKept => 4,
+        ChangeOutcome::NotNoted => 5,
     };
     v1::SlotChanged {
         kinds: changed.iter().map(kind).collect::<Vec<u8>>().into(),
     }
 }
 
-pub(crate) fn changed_of(kinds: &Bytes, asked: usize) -> Result<Vec<Changed>, Malformed> {
+pub(crate) fn changed_of(kinds: &Bytes, asked: usize) -> Result<Vec<ChangeOutcome>, Malformed> {
     if kinds.len() != asked {
         return Err(Malformed("an answer for each id"));
     }
     kinds
         .iter()
         .map(|kind| match kind {
-            0 => Ok(Changed::Taken),
-            1 => Ok(Changed::Otherwise),
-            3 => Ok(Changed::NotHeld),
-            4 => Ok(Changed::NotKept),
-            5 => Ok(Changed::NotNoted),
+            0 => Ok(ChangeOutcome::Taken),
+            1 => Ok(ChangeOutcome::Otherwise),
+            3 => Ok(ChangeOutcome::NotHeld),
+            4 => Ok(ChangeOutcome::NotKept),
+            5 => Ok(ChangeOutcome::NotNoted),
             _ => Err(Malformed("an answer of no meaning")),
         })
         .collect()
@@ -316,8 +322,8 @@ mod tests {
         })
     }
 
-    fn one_asked() -> impl Strategy<Value = Asked> {
-        (any::<[u8; 32]>(), 0..9u64).prop_map(|(id, epoch)| Asked { id: ChunkId(id), epoch })
+    fn one_asked() -> impl Strategy<Value = GrantedChunkId> {
+        (any::<[u8; 32]>(), 0..9u64).prop_map(|(id, epoch)| GrantedChunkId { id: ChunkId(id), epoch })
     }
 
     proptest! {
@@ -333,14 +339,14 @@ mod tests {
 
         #[test]
         fn answers_survive_the_wire(all in proptest::collection::vec(proptest::option::of(prop_oneof![
-            Just(Answer::New), Just(Answer::Reserved), location().prop_map(Answer::Known),
+            Just(LookupResult::New), Just(LookupResult::Reserved), location().prop_map(LookupResult::Known),
         ]), 0..40)) {
             prop_assert_eq!(answers_of(answers(&all), all.len()).unwrap(), all);
         }
 
         #[test]
         fn changes_survive_the_wire(all in proptest::collection::vec(proptest::sample::select(vec![
-            Changed::Taken, Changed::Otherwise, Changed::NotHeld, Changed::NotKept, Changed::NotNoted,
+            ChangeOutcome::Taken, ChangeOutcome::Otherwise, ChangeOutcome::NotHeld, ChangeOutcome::NotKept, ChangeOutcome::NotNoted,
         ]), 0..40)) {
             prop_assert_eq!(changed_of(&changed(&all).kinds, all.len()).unwrap(), all);
         }
@@ -367,7 +373,7 @@ mod tests {
             frame_length: 6,
             place: 7,
         };
-        let good = answers(&[Some(Answer::Known(at)), None]);
+        let good = answers(&[Some(LookupResult::Known(at)), None]);
         assert!(answers_of(good.clone(), 2).is_ok());
         assert!(answers_of(good.clone(), 1).is_err());
         let without = v1::SlotLookupResponse {

@@ -12,8 +12,8 @@ use tresor_storage::{FormatError, Result};
 use tresor_vocabulary::counts::Counts;
 
 use super::BackupRequest;
-use super::line::writer_of;
-use super::pipeline::Moves;
+use super::pipeline::SlotMoveContext;
+use super::write_pipeline::writer_of;
 
 /// Longest part of a file: as long as the longest chunk of a disk.
 const PART: usize = (GRAIN * CHUNK_GRAINS_MAX) as usize;
@@ -22,7 +22,7 @@ const PART: usize = (GRAIN * CHUNK_GRAINS_MAX) as usize;
 ///
 /// ◆ It reuses only chunks of the parent, which is pinned. It ignores the index, so no index answer has to stay valid until the commit.
 pub(super) async fn put(
-    with: &Moves<'_>,
+    with: &SlotMoveContext<'_>,
     request: &BackupRequest,
     uploads: &Arc<Uploads>,
     counts: &mut Counts,

@@ -10,8 +10,8 @@ use tokio::sync::OnceCell;
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::index::{Answer, ChunkIndex};
-use tresor_storage::sweep::{List, Standing};
+use tresor_storage::index::{ChunkIndex, LookupResult};
+use tresor_storage::sweep::{List, PackStatus};
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 
@@ -73,7 +73,7 @@ impl KnownDamage {
             Ok((now, list)) => {
                 let is_gone = |at: &Location| {
                     let list = list.as_ref();
-                    list.is_some_and(|list| list.standing(at.pack) == Standing::Gone)
+                    list.is_some_and(|list| list.standing(at.pack) == PackStatus::Gone)
                 };
                 let places = hints.iter().zip(now);
                 let harmed = places.filter(|(hint, now)| self.harms(**hint) || self.harms(*now) || is_gone(now));
@@ -90,13 +90,13 @@ impl KnownDamage {
     }
 
     /// Marks index entries that point to known damage as lost. The newly stored copies then replace them, which also repairs older points.
-    pub(super) async fn correct(&self, index: &dyn ChunkIndex, ids: &[ChunkId], answers: &[Answer]) {
+    pub(super) async fn correct(&self, index: &dyn ChunkIndex, ids: &[ChunkId], answers: &[LookupResult]) {
         if self.told.is_empty() {
             return;
         }
         let harmed = ids.iter().zip(answers).filter_map(|(id, answer)| match answer {
             // Skip locations that merely lie within a span of damage. One may be the only good copy until the chunk is stored again.
-            Answer::Known(at) if self.told.names(frame_of(at)) => Some((*id, *at)),
+            LookupResult::Known(at) if self.told.names(frame_of(at)) => Some((*id, *at)),
             _ => None,
         });
         let harmed: Vec<(ChunkId, Location)> = harmed.collect();

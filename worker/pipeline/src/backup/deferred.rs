@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tresor_storage::bounds::{GRAIN, SEGMENT};
 use tresor_storage::ids::ChunkId;
-use tresor_storage::index::Answer;
+use tresor_storage::index::LookupResult;
 use tresor_vocabulary::counts::Counts;
 
 use super::frames::Frames;
@@ -87,15 +87,15 @@ impl Deferrals {
             for deferred in std::mem::take(&mut self.waiting) {
                 let answers = self.ask(context, &deferred.leaf).await;
                 let patience = match answers.split_first() {
-                    Some((_, runs)) if runs.contains(&Answer::Reserved) => PATIENCE,
-                    Some((Answer::Reserved, _)) => LEAF_PATIENCE,
+                    Some((_, runs)) if runs.contains(&LookupResult::Reserved) => PATIENCE,
+                    Some((LookupResult::Reserved, _)) => LEAF_PATIENCE,
                     _ => Duration::ZERO,
                 };
                 if waited < patience {
                     left.push_back(deferred);
                     continue;
                 }
-                settled |= answers.contains(&Answer::New);
+                settled |= answers.contains(&LookupResult::New);
                 self.settle(context, frames, deferred, &answers).await?;
             }
             self.waiting = left;
@@ -110,7 +110,7 @@ impl Deferrals {
         }
     }
 
-    async fn ask(&mut self, context: &DiskContext, leaf: &NewLeaf) -> Vec<Answer> {
+    async fn ask(&mut self, context: &DiskContext, leaf: &NewLeaf) -> Vec<LookupResult> {
         let ids: Vec<ChunkId> = [leaf.id].into_iter().chain(leaf.reserved()).collect();
         self.counts.lookups += ids.len() as u64;
         match context.index.lookup(context.session, &ids).await {
@@ -120,7 +120,7 @@ impl Deferrals {
             }
             Err(error) => {
                 tracing::warn!(disk = %context.disk, %error, "the index does not answer; storing its chunks as new");
-                vec![Answer::New; ids.len()]
+                vec![LookupResult::New; ids.len()]
             }
         }
     }
@@ -134,14 +134,14 @@ impl Deferrals {
         context: &Arc<DiskContext>,
         frames: &mut Frames,
         deferred: Deferred,
-        answers: &[Answer],
+        answers: &[LookupResult],
     ) -> Result<(), ReadError> {
         let Deferred { segment, key, mut leaf } = deferred;
         let (of_leaf, of_chunks) = answers.split_first().expect("the leaf was asked for");
         let mut answers = of_chunks.iter();
         for run in &mut leaf.runs {
             if let Run::Reserved { grains, id } = *run
-                && let Some(Answer::Known(at)) = answers.next()
+                && let Some(LookupResult::Known(at)) = answers.next()
             {
                 self.counts.chunks_known += 1;
                 *run = Run::Stored { grains, id, at: *at };

@@ -13,11 +13,11 @@ use tresor_storage::buffers::{Aligned, Pool};
 use tresor_storage::ids::ChunkId;
 use tresor_storage::pack::PiecesBuilder;
 use tresor_storage::seal::{Compressed, FrameKind, compress_into, compressed_room};
-use tresor_storage::vault::Backlog;
+use tresor_storage::vault::UploadPressure;
 
 use super::Effort;
 use super::flight::Flight;
-use super::level::Chooser;
+use super::level::LevelChooser;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
 use crate::progress::Progress;
@@ -113,9 +113,9 @@ pub(super) struct Frames {
     plain_buffers: Arc<Pool<Aligned>>,
     /// The packer returns each buffer after it has placed the frame.
     pub(super) coded_buffers: Arc<Pool<Vec<u8>>>,
-    level: Chooser,
+    level: LevelChooser,
     /// The packer reports the upload backlog here.
-    pub(super) backlog: watch::Sender<Backlog>,
+    pub(super) backlog: watch::Sender<UploadPressure>,
     progress: Arc<Progress>,
     ticket: u64,
     table: PiecesBuilder,
@@ -144,8 +144,8 @@ impl Frames {
         Self {
             to_packer,
             settled,
-            level: Chooser::new(effort.compression_level, cores.count(), Instant::now(), cores.worked()),
-            backlog: watch::Sender::new(Backlog::default()),
+            level: LevelChooser::new(effort.compression_level, cores.count(), Instant::now(), cores.worked()),
+            backlog: watch::Sender::new(UploadPressure::default()),
             cores,
             permits: Arc::new(Semaphore::new(at_once)),
             loans: Arc::new(Semaphore::new(loans(effort.cores))),

@@ -21,10 +21,10 @@ use tresor_storage::recipe::{LeafRun, NodeSource, RangeLeaf, Root, Tree};
 use tresor_storage::vault::{ParentNodes, Uploads, Vault, VaultReader};
 use tresor_vocabulary::counts::Counts;
 
-use super::line::Line;
 use super::ranges::Ranges;
 use super::read::Lane;
-use super::unfinished::Look;
+use super::unfinished::UnfinishedCheck;
+use super::write_pipeline::WritePipeline;
 use super::{BackupDisk, Effort, Shares, Steering};
 use crate::blocking::lock;
 use crate::control::Session;
@@ -46,7 +46,7 @@ pub struct RangeOrder {
 
 /// A finished range. Everything that it refers to is durable and indexed.
 #[derive(Debug, Clone)]
-pub struct RangeMade {
+pub struct RangeResult {
     /// One per segment.
     pub leaves: Vec<RangeLeaf>,
     pub counts: Counts,
@@ -68,7 +68,7 @@ pub trait Helper: Send + Sync + 'static {
     fn name(&self) -> &str;
 
     /// Has the helper read a range. On success, the grants on which it relied are recorded for the commit. On error, the range is read locally.
-    async fn read(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeMade, HelperError>;
+    async fn read(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeResult, HelperError>;
 }
 
 pub struct RangeEngine {
@@ -97,7 +97,7 @@ pub async fn run_range(
     engine: &RangeEngine,
     request: RangeRequest,
     steering: Steering,
-) -> Result<RangeMade, WorkerError> {
+) -> Result<RangeResult, WorkerError> {
     let uploads = Arc::new(Uploads::default());
     let made = tokio::select! {
         made = make_range(engine, request, &steering, &uploads) => made,
@@ -112,8 +112,8 @@ async fn make_range(
     request: RangeRequest,
     steering: &Steering,
     uploads: &Arc<Uploads>,
-) -> Result<RangeMade, WorkerError> {
-    let line = Line::new(
+) -> Result<RangeResult, WorkerError> {
+    let line = WritePipeline::new(
         (&engine.reader, &engine.index, &engine.damage),
         steering,
         request.session,
@@ -146,35 +146,35 @@ async fn make_range(
     // The commit names slots that have not acknowledged by then.
     engine.shares.settle().await;
     match made.into_iter().next() {
-        Some(leaves) if leaves.len() as u64 == count => Ok(RangeMade { leaves, counts, live }),
+        Some(leaves) if leaves.len() as u64 == count => Ok(RangeResult { leaves, counts, live }),
         _ => Err(WorkerError::Interrupted),
     }
 }
 
 #[derive(Debug, Default)]
-struct Helped {
+struct HelperTotals {
     counts: Counts,
     live: bool,
 }
 
 /// Running helper tasks. They stop when this is dropped.
-pub(super) struct Helping {
+pub(super) struct HelperTasks {
     tasks: JoinSet<()>,
-    helped: Arc<Mutex<Helped>>,
+    helped: Arc<Mutex<HelperTotals>>,
 }
 
 pub(super) struct HelpedDisk {
     pub(super) order: RangeOrder,
     pub(super) ranges: Arc<Ranges>,
     /// ◆ No helper reads the disk before the check for an unfinished restore completes.
-    pub(super) look: Look,
+    pub(super) look: UnfinishedCheck,
 }
 
-impl Helping {
+impl HelperTasks {
     /// Starts the helpers, which take ranges from the ends of the disks.
     pub(super) fn begin(helpers: &[Arc<dyn Helper>], disks: Vec<HelpedDisk>, progress: &Arc<Progress>) -> Self {
         let mut tasks = JoinSet::new();
-        let helped = Arc::new(Mutex::new(Helped::default()));
+        let helped = Arc::new(Mutex::new(HelperTotals::default()));
         let disks = Arc::new(disks);
         for helper in helpers {
             let (helper, disks) = (Arc::clone(helper), Arc::clone(&disks));
@@ -193,13 +193,13 @@ impl Helping {
 }
 
 /// Gives an unfinished range back on drop, even if its task is aborted.
-struct Away<'a> {
+struct RangeClaimGuard<'a> {
     ranges: &'a Ranges,
     at: usize,
     is_made: bool,
 }
 
-impl Drop for Away<'_> {
+impl Drop for RangeClaimGuard<'_> {
     fn drop(&mut self) {
         if !self.is_made {
             self.ranges.give_back(self.at);
@@ -207,7 +207,7 @@ impl Drop for Away<'_> {
     }
 }
 
-async fn help(helper: &dyn Helper, disks: &[HelpedDisk], helped: &Mutex<Helped>, progress: &Arc<Progress>) {
+async fn help(helper: &dyn Helper, disks: &[HelpedDisk], helped: &Mutex<HelperTotals>, progress: &Arc<Progress>) {
     loop {
         // Choose the disk with the most left to read.
         let Some(disk) = disks.iter().max_by_key(|disk| disk.ranges.spare()) else {
@@ -217,7 +217,7 @@ async fn help(helper: &dyn Helper, disks: &[HelpedDisk], helped: &Mutex<Helped>,
         let Some((at, segments)) = disk.ranges.take_last() else {
             return;
         };
-        let mut away = Away {
+        let mut away = RangeClaimGuard {
             ranges: &disk.ranges,
             at,
             is_made: false,

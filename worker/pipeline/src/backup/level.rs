@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tresor_storage::vault::Backlog;
+use tresor_storage::vault::UploadPressure;
 
 struct Level {
     zstd: i32,
@@ -30,7 +30,7 @@ const BUSY_MAX: u64 = 850;
 const BUSY_ALWAYS: u64 = 950;
 
 /// Chooses the level of each frame.
-pub(super) struct Chooser {
+pub(super) struct LevelChooser {
     /// The configured level, if any.
     fixed: Option<i32>,
     /// A position in [`LEVELS`].
@@ -44,7 +44,7 @@ pub(super) struct Chooser {
     pause: Duration,
 }
 
-impl Chooser {
+impl LevelChooser {
     /// `worked` is the total CPU time of all cores until `now`.
     pub(super) fn new(fixed: Option<i32>, cores: usize, now: Instant, worked: Duration) -> Self {
         let fits = |level: &Level| level.memory * cores <= MEMORY_MAX;
@@ -60,7 +60,7 @@ impl Chooser {
     }
 
     /// Returns the zstd level for the next frame.
-    pub(super) fn next(&mut self, now: Instant, worked: Duration, store: Backlog) -> i32 {
+    pub(super) fn next(&mut self, now: Instant, worked: Duration, store: UploadPressure) -> i32 {
         if let Some(level) = self.fixed {
             return level;
         }
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn a_level_that_a_person_set_stays() {
-        let (begin, store) = (Instant::now(), Backlog::default());
-        let mut chooser = Chooser::new(Some(19), 1, begin, Duration::ZERO);
+        let (begin, store) = (Instant::now(), UploadPressure::default());
+        let mut chooser = LevelChooser::new(Some(19), 1, begin, Duration::ZERO);
         assert_eq!(chooser.next(begin + 2 * LOOK, Duration::ZERO, store), 19);
-        let mut chooser = Chooser::new(None, 1, begin, Duration::ZERO);
+        let mut chooser = LevelChooser::new(None, 1, begin, Duration::ZERO);
         assert_eq!(chooser.next(begin, Duration::ZERO, store), 1);
         assert_eq!(chooser.next(begin + 2 * LOOK, Duration::ZERO, store), 3);
     }
@@ -148,12 +148,12 @@ mod tests {
     fn levels_before_a_store(put_time: Duration) -> BTreeSet<i32> {
         const FRAMES: u32 = 100;
         let (mut now, mut worked) = (Instant::now(), Duration::ZERO);
-        let mut chooser = Chooser::new(None, 1, now, worked);
+        let mut chooser = LevelChooser::new(None, 1, now, worked);
         let (mut levels, mut is_behind) = (BTreeSet::new(), false);
         for pack in 0..20 {
             let taken = now + put_time;
             for _ in 0..FRAMES {
-                let level = chooser.next(now, worked, Backlog { is_behind, put_time });
+                let level = chooser.next(now, worked, UploadPressure { is_behind, put_time });
                 levels.extend(Some(level).filter(|_| pack >= 10));
                 let took = Duration::from_millis(40 * LEVELS[chooser.level].time) / FRAMES;
                 (now, worked) = (now + took, worked + took);

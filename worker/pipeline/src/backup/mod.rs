@@ -21,7 +21,6 @@ mod flight;
 mod frames;
 mod helpers;
 mod level;
-mod line;
 mod packer;
 mod pipeline;
 mod plan;
@@ -33,6 +32,7 @@ mod segment;
 mod step;
 mod undeclared;
 mod unfinished;
+mod write_pipeline;
 
 use std::sync::Arc;
 
@@ -56,10 +56,10 @@ use crate::progress::Progress;
 use crate::source::DiskSource;
 
 pub use damage::KnownDamage;
-pub use helpers::{Helper, HelperError, RangeEngine, RangeMade, RangeOrder, RangeRequest, run_range};
-pub use line::writer_of;
+pub use helpers::{Helper, HelperError, RangeEngine, RangeOrder, RangeRequest, RangeResult, run_range};
 pub use pipeline::run;
 pub use refill::{Coding, Refill};
+pub use write_pipeline::writer_of;
 
 /// The reason why a point of files and devices is only crash-consistent.
 pub const UNAIDED: &str = "disks were read as they lay, without the guest's help";

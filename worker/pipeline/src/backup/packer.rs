@@ -6,17 +6,17 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tresor_storage::buffers::Pool;
 use tresor_storage::ids::ChunkId;
-use tresor_storage::pack::Placed;
+use tresor_storage::pack::PlacedFrame;
 use tresor_storage::recipe::{Entry, Leaf, LeafSink, RangeLeaf};
 use tresor_storage::seal::FrameKind;
-use tresor_storage::vault::{Backlog, PackWriter, Written};
+use tresor_storage::vault::{PackWriteTotals, PackWriter, UploadPressure};
 
 use super::frames::ToPacker;
 use super::step::{Run, Step};
 use crate::error::WorkerError;
 use crate::progress::{Progress, Stage};
 
-struct Growing<L: LeafSink> {
+struct DiskQueue<L: LeafSink> {
     /// Its recipe, or the leaves of a range. Taken when the disk is complete.
     leaves: Option<L>,
     /// Steps that wait for their frames to be placed, each with its sequence number across all disks.
@@ -28,15 +28,15 @@ const OPEN: &str = "nothing comes after a disk's end";
 
 pub(super) struct Packer<L: LeafSink> {
     writer: PackWriter,
-    disks: Vec<Growing<L>>,
+    disks: Vec<DiskQueue<L>>,
     progress: Arc<Progress>,
     /// Indexed ids that are already reported as progress.
     inserted: u64,
     settled: mpsc::UnboundedSender<Vec<ChunkId>>,
     coded_buffers: Arc<Pool<Vec<u8>>>,
-    backlog: watch::Sender<Backlog>,
+    backlog: watch::Sender<UploadPressure>,
     /// Frames that leaves may still refer to, by ticket.
-    placed: HashMap<u64, Placed>,
+    placed: HashMap<u64, PlacedFrame>,
     /// Frames are placed in ticket order. All lower tickets are placed.
     next_ticket: u64,
     /// A sequence number that counts steps and `Forget` messages.
@@ -53,12 +53,12 @@ impl<L: LeafSink> Packer<L> {
         disks: Vec<L>,
         progress: Arc<Progress>,
         settled: mpsc::UnboundedSender<Vec<ChunkId>>,
-        (coded_buffers, backlog): (Arc<Pool<Vec<u8>>>, watch::Sender<Backlog>),
+        (coded_buffers, backlog): (Arc<Pool<Vec<u8>>>, watch::Sender<UploadPressure>),
     ) -> Self {
         Self {
             disks: disks
                 .into_iter()
-                .map(|leaves| Growing {
+                .map(|leaves| DiskQueue {
                     leaves: Some(leaves),
                     waiting: VecDeque::new(),
                     made: None,
@@ -82,7 +82,7 @@ impl<L: LeafSink> Packer<L> {
     pub(super) async fn run(
         mut self,
         mut from_frames: mpsc::Receiver<ToPacker>,
-    ) -> Result<(Vec<L::Made>, Written), WorkerError> {
+    ) -> Result<(Vec<L::Made>, PackWriteTotals), WorkerError> {
         while let Some(message) = from_frames.recv().await {
             match message {
                 ToPacker::Frame {
@@ -221,7 +221,7 @@ impl<L: LeafSink> Packer<L> {
 }
 
 /// The leaf of these runs, whose frames are all `placed`.
-fn leaf_of(runs: Vec<Run>, placed: &HashMap<u64, Placed>) -> Leaf {
+fn leaf_of(runs: Vec<Run>, placed: &HashMap<u64, PlacedFrame>) -> Leaf {
     let entries = runs
         .into_iter()
         .map(|run| match run {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join;
-use tresor_storage::Doing;
+use tresor_storage::ErrorContext;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::recipe::{NodeSource, Tree, TreeBuilder};
@@ -14,12 +14,12 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::PointId;
 
 use super::damage::KnownDamage;
-use super::helpers::{HelpedDisk, Helping, RangeOrder};
-use super::line::{Line, writer_of};
+use super::helpers::{HelpedDisk, HelperTasks, RangeOrder};
 use super::plan::usable_changes;
 use super::ranges::Ranges;
 use super::read::Lane;
-use super::revalidate::{self, NewDisk, Reask};
+use super::revalidate::{self, NewDisk, RevalidationContext};
+use super::write_pipeline::{WritePipeline, writer_of};
 use super::{BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, undeclared, unfinished};
 use crate::control::stores::put_manifest;
 use crate::control::{Commit, ControlError, OpenSession, Session};
@@ -70,7 +70,7 @@ async fn make(
 ) -> Result<BackupOutcome, WorkerError> {
     let warnings = undeclared::check(engine, &request).await?;
     let vault = &engine.vault;
-    let line = Line::new(
+    let line = WritePipeline::new(
         (&engine.reader, &engine.index, &engine.damage),
         steering,
         session,
@@ -115,7 +115,7 @@ async fn make(
     steering
         .progress
         .set_total(request.disks.iter().map(|d| d.source.size()).sum());
-    let helping = Helping::begin(&engine.helpers, helped, &steering.progress);
+    let helping = HelperTasks::begin(&engine.helpers, helped, &steering.progress);
     let mut counts = Counts::default();
     // Run concurrently, so that a hung disk does not block the others.
     let looking = unfinished::refuse(&request.disks, looks);
@@ -139,7 +139,7 @@ async fn make(
             parent: lane.context.parent.clone().filter(|_| lane.context.is_undamaged()),
         })
         .collect();
-    let moves = Moves {
+    let moves = SlotMoveContext {
         engine,
         session,
         disks: &new_disks,
@@ -182,7 +182,7 @@ async fn make(
 }
 
 /// The context for revalidating index slots that have changed owners.
-pub(super) struct Moves<'a> {
+pub(super) struct SlotMoveContext<'a> {
     pub(super) engine: &'a Engine,
     pub(super) session: Session,
     disks: &'a [NewDisk],
@@ -190,7 +190,7 @@ pub(super) struct Moves<'a> {
     pub(super) compression_level: i32,
 }
 
-impl Moves<'_> {
+impl SlotMoveContext<'_> {
     /// Waits for pending inserts and revalidates moved slots, until no slot has moved.
     async fn settle(&self, counts: &mut Counts) -> Result<(), WorkerError> {
         let Some(shares) = &self.engine.shares else {
@@ -207,7 +207,7 @@ impl Moves<'_> {
                 "slots of the index have moved; looking up their ids again"
             );
             shares.ask_again(&moved);
-            let with = Reask {
+            let with = RevalidationContext {
                 vault: &self.engine.vault,
                 reader: &self.engine.reader,
                 index: &self.engine.index,
@@ -226,12 +226,12 @@ impl Moves<'_> {
 
 /// Uploads the manifest, then commits the point. The packer has already made everything that the manifest refers to durable.
 async fn commit(
-    moves: &Moves<'_>,
+    moves: &SlotMoveContext<'_>,
     manifest: &Manifest,
     counts: &mut Counts,
     warnings: &[String],
 ) -> Result<(), WorkerError> {
-    let Moves { engine, session, .. } = moves;
+    let SlotMoveContext { engine, session, .. } = moves;
     let name = manifest.object_name();
     let sealed = manifest.seal(&engine.vault.keyring)?;
     put_manifest(&engine.vault, &name, &sealed)

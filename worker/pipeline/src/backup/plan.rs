@@ -11,7 +11,7 @@ use crate::extent::Extent;
 const GAP_READ_THROUGH: u64 = 64 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Todo {
+pub(super) enum SegmentAction {
     Inherit,
     Hole,
     /// Read these ranges (bytes from the segment's start, ascending, disjoint); the rest reads as zeros.
@@ -22,18 +22,18 @@ pub(super) enum Todo {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Planned {
-    Segment(u64, Todo),
+    Segment(u64, SegmentAction),
     /// Consecutive unallocated segments. A large empty disk has millions, and none is worth a task.
     Holes(Range<u64>),
 }
 
 /// Merges consecutive holes. `todos` are in disk order.
-pub(super) fn join_holes(todos: Vec<(u64, Todo)>) -> Vec<Planned> {
+pub(super) fn join_holes(todos: Vec<(u64, SegmentAction)>) -> Vec<Planned> {
     let mut joined: Vec<Planned> = Vec::new();
     for (segment, todo) in todos {
         match (joined.last_mut(), todo) {
-            (Some(Planned::Holes(segments)), Todo::Hole) => segments.end = segment + 1,
-            (_, Todo::Hole) => joined.push(Planned::Holes(segment..segment + 1)),
+            (Some(Planned::Holes(segments)), SegmentAction::Hole) => segments.end = segment + 1,
+            (_, SegmentAction::Hole) => joined.push(Planned::Holes(segment..segment + 1)),
             (_, todo) => joined.push(Planned::Segment(segment, todo)),
         }
     }
@@ -51,7 +51,7 @@ fn inside(extents: &[Extent], segment: u64, length: u64) -> impl Iterator<Item =
 }
 
 /// Plans a segment of `length` bytes for a read of all that is allocated.
-pub(super) fn plan_read(allocated: &[Extent], segment: u64, length: u64) -> Todo {
+pub(super) fn plan_read(allocated: &[Extent], segment: u64, length: u64) -> SegmentAction {
     let mut reads: Vec<Range<u64>> = Vec::new();
     for range in inside(allocated, segment, length) {
         match reads.last_mut() {
@@ -60,14 +60,14 @@ pub(super) fn plan_read(allocated: &[Extent], segment: u64, length: u64) -> Todo
         }
     }
     if reads.is_empty() {
-        Todo::Hole
+        SegmentAction::Hole
     } else {
-        Todo::Read(reads)
+        SegmentAction::Read(reads)
     }
 }
 
 /// Plans a segment of `length` bytes if the disk's changes are known. The parent had `parent_size` bytes. `None` means to read it.
-pub(super) fn plan_changed(changed: &[Extent], segment: u64, length: u64, parent_size: u64) -> Option<Todo> {
+pub(super) fn plan_changed(changed: &[Extent], segment: u64, length: u64, parent_size: u64) -> Option<SegmentAction> {
     // The disk has another size, so its old last segment is another one. Inherit a segment only if the parent's has this length.
     if parent_size.saturating_sub(segment * SEGMENT).min(SEGMENT) != length {
         return None;
@@ -77,9 +77,9 @@ pub(super) fn plan_changed(changed: &[Extent], segment: u64, length: u64, parent
         .map(|range| (range.start / grain) as u32..range.end.div_ceil(grain) as u32)
         .collect();
     Some(if grains.is_empty() {
-        Todo::Inherit
+        SegmentAction::Inherit
     } else {
-        Todo::Recut(grains)
+        SegmentAction::Recut(grains)
     })
 }
 
@@ -109,23 +109,30 @@ mod tests {
         ];
         assert_eq!(
             plan_read(&allocated, 0, SEGMENT),
-            Todo::Read(vec![4096..16384, 1 << 20..(1 << 20) + 4096, SEGMENT - 10..SEGMENT])
+            SegmentAction::Read(vec![4096..16384, 1 << 20..(1 << 20) + 4096, SEGMENT - 10..SEGMENT])
         );
-        assert_eq!(plan_read(&allocated, 1, SEGMENT), Todo::Read(vec![0..10]));
-        assert_eq!(plan_read(&allocated, 2, SEGMENT), Todo::Hole);
+        assert_eq!(plan_read(&allocated, 1, SEGMENT), SegmentAction::Read(vec![0..10]));
+        assert_eq!(plan_read(&allocated, 2, SEGMENT), SegmentAction::Hole);
     }
 
     #[test]
     fn neighbours_with_nothing_in_them_are_done_together() {
-        let read = || Todo::Read(vec![0..4096]);
-        let todos = [Todo::Hole, Todo::Hole, read(), Todo::Hole, Todo::Inherit, read()];
+        let read = || SegmentAction::Read(vec![0..4096]);
+        let todos = [
+            SegmentAction::Hole,
+            SegmentAction::Hole,
+            read(),
+            SegmentAction::Hole,
+            SegmentAction::Inherit,
+            read(),
+        ];
         assert_eq!(
             join_holes((7..).zip(todos).collect()),
             [
                 Planned::Holes(7..9),
                 Planned::Segment(9, read()),
                 Planned::Holes(10..11),
-                Planned::Segment(11, Todo::Inherit),
+                Planned::Segment(11, SegmentAction::Inherit),
                 Planned::Segment(12, read()),
             ]
         );
@@ -137,22 +144,28 @@ mod tests {
         let changed = [extent(100, 1), extent(SEGMENT - 1, 2)];
         assert_eq!(
             plan_changed(&changed, 0, SEGMENT, size),
-            Some(Todo::Recut(vec![0..1, 1023..1024]))
+            Some(SegmentAction::Recut(vec![0..1, 1023..1024]))
         );
-        assert_eq!(plan_changed(&changed, 1, SEGMENT, size), Some(Todo::Recut(vec![0..1])));
-        assert_eq!(plan_changed(&changed, 2, SEGMENT, size), Some(Todo::Inherit));
+        assert_eq!(
+            plan_changed(&changed, 1, SEGMENT, size),
+            Some(SegmentAction::Recut(vec![0..1]))
+        );
+        assert_eq!(plan_changed(&changed, 2, SEGMENT, size), Some(SegmentAction::Inherit));
     }
 
     #[test]
     fn from_the_old_ends_segment_on_a_resized_disk_is_read() {
         // Grown: the old last segment was shorter.
         assert_eq!(plan_changed(&[], 1, SEGMENT, SEGMENT + 4096), None);
-        assert_eq!(plan_changed(&[], 0, SEGMENT, SEGMENT + 4096), Some(Todo::Inherit));
+        assert_eq!(
+            plan_changed(&[], 0, SEGMENT, SEGMENT + 4096),
+            Some(SegmentAction::Inherit)
+        );
         // Shrunk: the last segment is shorter than the parent's.
         assert_eq!(plan_changed(&[], 1, 4096, 2 * SEGMENT), None);
         // The same size, whole grains or not.
-        assert_eq!(plan_changed(&[], 1, 4096, SEGMENT + 4096), Some(Todo::Inherit));
-        assert_eq!(plan_changed(&[], 1, 100, SEGMENT + 100), Some(Todo::Inherit));
+        assert_eq!(plan_changed(&[], 1, 4096, SEGMENT + 4096), Some(SegmentAction::Inherit));
+        assert_eq!(plan_changed(&[], 1, 100, SEGMENT + 100), Some(SegmentAction::Inherit));
         assert_eq!(plan_changed(&[], 1, 104, SEGMENT + 100), None);
     }
 }

@@ -17,7 +17,7 @@ const RANGE_MAX: u64 = 2048;
 const RANGES_EACH: u64 = 4;
 
 #[derive(Debug)]
-enum Standing {
+enum RangeState {
     Free,
     /// Being read locally, or finished.
     Taken,
@@ -28,7 +28,7 @@ enum Standing {
 
 #[derive(Debug)]
 struct State {
-    ranges: Vec<(Range<u64>, Standing)>,
+    ranges: Vec<(Range<u64>, RangeState)>,
     /// The first range that has not entered the recipe.
     next: usize,
 }
@@ -68,7 +68,7 @@ impl Ranges {
         let ranges = ranges.into_iter().filter(|range| !range.is_empty());
         Self {
             state: Mutex::new(State {
-                ranges: ranges.map(|range| (range, Standing::Free)).collect(),
+                ranges: ranges.map(|range| (range, RangeState::Free)).collect(),
                 next: 0,
             }),
             news: Notify::new(),
@@ -88,13 +88,13 @@ impl Ranges {
                 let Some((range, standing)) = state.ranges.get_mut(at) else {
                     return Next::End;
                 };
-                match std::mem::replace(standing, Standing::Taken) {
-                    Standing::Away => *standing = Standing::Away,
-                    Standing::Made(leaves) => {
+                match std::mem::replace(standing, RangeState::Taken) {
+                    RangeState::Away => *standing = RangeState::Away,
+                    RangeState::Made(leaves) => {
                         state.next += 1;
                         return Next::Made(leaves);
                     }
-                    Standing::Free | Standing::Taken => {
+                    RangeState::Free | RangeState::Taken => {
                         let range = range.clone();
                         state.next += 1;
                         return Next::Read(range);
@@ -109,7 +109,7 @@ impl Ranges {
     /// The number of free ranges, not counting the next one.
     pub(super) fn spare(&self) -> usize {
         let state = self.state();
-        let free = |(_, standing): &&(Range<u64>, Standing)| matches!(standing, Standing::Free);
+        let free = |(_, standing): &&(Range<u64>, RangeState)| matches!(standing, RangeState::Free);
         state.ranges[state.next..].iter().skip(1).filter(free).count()
     }
 
@@ -117,21 +117,21 @@ impl Ranges {
     pub(super) fn take_last(&self) -> Option<(usize, Range<u64>)> {
         let mut state = self.state();
         let first = state.next + 1;
-        let free = |(_, standing): &(Range<u64>, Standing)| matches!(standing, Standing::Free);
+        let free = |(_, standing): &(Range<u64>, RangeState)| matches!(standing, RangeState::Free);
         let at = state.ranges.iter().rposition(free).filter(|at| *at >= first)?;
         let (range, standing) = &mut state.ranges[at];
-        *standing = Standing::Away;
+        *standing = RangeState::Away;
         Some((at, range.clone()))
     }
 
     /// Frees a range that a helper did not finish.
     pub(super) fn give_back(&self, at: usize) {
-        self.state().ranges[at].1 = Standing::Free;
+        self.state().ranges[at].1 = RangeState::Free;
         self.news.notify_one();
     }
 
     pub(super) fn made(&self, at: usize, leaves: Vec<RangeLeaf>) {
-        self.state().ranges[at].1 = Standing::Made(leaves);
+        self.state().ranges[at].1 = RangeState::Made(leaves);
         self.news.notify_one();
     }
 }

@@ -19,7 +19,7 @@ use super::plan::{Planned, join_holes, plan_changed, plan_read};
 use super::ranges::{Next, Ranges};
 use super::segment::DiskContext;
 use super::step::Step;
-use super::unfinished::Look;
+use super::unfinished::UnfinishedCheck;
 use crate::error::WorkerError;
 use crate::extent::Extent;
 use crate::source::{DiskSource, SourceError};
@@ -71,7 +71,7 @@ pub(super) struct Lane {
     pub(super) changes: Option<Arc<[Extent]>>,
     pub(super) ranges: Arc<Ranges>,
     /// ◆ Nothing is read before this check. A restore that finishes meanwhile removes its mark, and earlier reads would mix old and new data.
-    pub(super) look: Option<Look>,
+    pub(super) look: Option<UnfinishedCheck>,
 }
 
 /// Segments in flight per disk. The total is cores + 2: one on each core, one being read, and one waiting.

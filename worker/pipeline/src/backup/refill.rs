@@ -5,7 +5,7 @@ use std::pin::Pin;
 use tresor_storage::Result;
 use tresor_storage::bounds::FRAME_PLAIN_TARGET;
 use tresor_storage::ids::ChunkId;
-use tresor_storage::pack::{PiecesBuilder, Placed};
+use tresor_storage::pack::{PiecesBuilder, PlacedFrame};
 use tresor_storage::seal::{Compressed, FrameKind, compress};
 use tresor_storage::vault::PackWriter;
 
@@ -41,7 +41,7 @@ impl Refill {
     }
 
     /// Puts the frame into a pack, and starts the next one. Returns its location, or `None` if it was empty.
-    pub async fn place(&mut self, packs: &mut PackWriter) -> Result<Option<Placed>> {
+    pub async fn place(&mut self, packs: &mut PackWriter) -> Result<Option<PlacedFrame>> {
         let Some((table, ids, plain)) = self.take() else {
             return Ok(None);
         };
@@ -77,7 +77,7 @@ pub struct Coding {
 
 impl Coding {
     /// Waits for the compression, puts the frame into a pack, and returns its location.
-    pub async fn place(self, packs: &mut PackWriter) -> Result<Placed> {
+    pub async fn place(self, packs: &mut PackWriter) -> Result<PlacedFrame> {
         let coded = self.coded.await;
         packs.place(FrameKind::Data, &self.table, &self.ids, &coded).await
     }

@@ -12,9 +12,9 @@ use tresor_storage::Result;
 use tresor_storage::bounds::INDEX_BATCH;
 use tresor_storage::ids::{ChunkId, Location, Writer};
 use tresor_storage::index::slot::{SlotSet, slot_of};
-use tresor_storage::index::{Answer, ChunkIndex, IndexSession};
+use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
 use tresor_storage::recipe::{Child, Entry, NodeSink as _, NodeSource, Root, Tree};
-use tresor_storage::vault::{PackWriter, Vault, VaultReader, Written};
+use tresor_storage::vault::{PackWriteTotals, PackWriter, Vault, VaultReader};
 
 use super::Shares;
 use super::damage::KnownDamage;
@@ -26,7 +26,7 @@ pub(super) struct NewDisk {
     pub(super) parent: Option<Arc<Tree>>,
 }
 
-pub(super) struct Reask<'a> {
+pub(super) struct RevalidationContext<'a> {
     pub(super) vault: &'a Arc<Vault>,
     pub(super) reader: &'a Arc<VaultReader>,
     pub(super) index: &'a Arc<dyn ChunkIndex>,
@@ -49,14 +49,14 @@ struct Needed {
 
 /// A walk over the recipes, with the ids that await a lookup.
 struct Walk<'a> {
-    with: &'a Reask<'a>,
+    with: &'a RevalidationContext<'a>,
     packs: PackWriter,
     needed: Vec<Needed>,
     frame: Refill,
 }
 
 /// Revalidates all ids in the moved slots. On return, the current owners know each id or have been sent an insert for it.
-pub(super) async fn run(with: &Reask<'_>, disks: &[NewDisk]) -> Result<Written> {
+pub(super) async fn run(with: &RevalidationContext<'_>, disks: &[NewDisk]) -> Result<PackWriteTotals> {
     let packs = PackWriter::new(
         Arc::clone(with.vault),
         Arc::clone(with.index),
@@ -135,19 +135,19 @@ impl Walk<'_> {
             }
             Err(error) => {
                 tracing::warn!(%error, "the index does not answer; storing its chunks as new");
-                vec![Answer::New; ids.len()]
+                vec![LookupResult::New; ids.len()]
             }
         };
         let mut own = Vec::new();
         for (piece, answer) in needed.into_iter().zip(answers) {
             let writer = piece.at.pack.writer;
             match answer {
-                Answer::Known(at) if !self.with.damage.harms(at) => {}
+                LookupResult::Known(at) if !self.with.damage.harms(at) => {}
                 // The chunk is in a durable pack of this session, so only its index entry is missing.
                 _ if writer.cluster == self.with.writer.cluster && writer.session == self.with.writer.session => {
                     own.push((piece.id, piece.at));
                 }
-                Answer::Known(_) | Answer::New | Answer::Reserved => self.store(piece).await?,
+                LookupResult::Known(_) | LookupResult::New | LookupResult::Reserved => self.store(piece).await?,
             }
         }
         if !own.is_empty() {

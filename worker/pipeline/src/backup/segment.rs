@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use futures::future::join;
 use tresor_storage::bounds::{GRAIN, SEGMENT};
-use tresor_storage::chunk::recut::{Need, Recut};
+use tresor_storage::chunk::recut::{Recut, RecutStep};
 use tresor_storage::chunk::{Cutter, Fingerprint, Fingerprinter, Tile};
 use tresor_storage::ids::{ChunkId, Location};
-use tresor_storage::index::{Answer, ChunkIndex, IndexSession};
+use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
 use tresor_storage::recipe::{Child, Entry, Leaf, Tree, leaf_id};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{Vault, VaultReader};
@@ -20,7 +20,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::cached_fingerprint;
 use super::damage::KnownDamage;
-use super::plan::Todo;
+use super::plan::SegmentAction;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -138,10 +138,10 @@ impl DiskContext {
     }
 
     /// Executes the plan for one segment.
-    pub(super) async fn run(self: Arc<Self>, segment: u64, todo: Todo) -> Result<(Step, Counts), WorkerError> {
+    pub(super) async fn run(self: Arc<Self>, segment: u64, todo: SegmentAction) -> Result<(Step, Counts), WorkerError> {
         let mut counts = Counts::default();
         let mut todo = todo;
-        if let Todo::Inherit | Todo::Recut(_) = todo {
+        if let SegmentAction::Inherit | SegmentAction::Recut(_) = todo {
             if let Some(step) = self.follow_parent(segment, &todo, &mut counts).await? {
                 return Ok((step, counts));
             }
@@ -155,7 +155,7 @@ impl DiskContext {
             todo = super::plan::plan_read(&allocated, segment, within.length);
         }
         let step = match todo {
-            Todo::Read(reads) => self.read_whole(segment, &reads, &mut counts).await?,
+            SegmentAction::Read(reads) => self.read_whole(segment, &reads, &mut counts).await?,
             _ => self.holes(&(segment..segment + 1)),
         };
         Ok((step, counts))
@@ -250,33 +250,38 @@ impl DiskContext {
         let cutting = self.progress.time(Stage::Cut);
         let named = named.await;
         drop(cutting);
-        let is_unchanged = matches!(named, Named::Unchanged);
+        let is_unchanged = matches!(named, SegmentVerdict::Unchanged);
         self.was_unchanged.store(is_unchanged, Ordering::Relaxed);
         match named {
-            Named::Hole => Ok(self.holes(&(segment..segment + 1))),
-            Named::Unchanged => {
+            SegmentVerdict::Hole => Ok(self.holes(&(segment..segment + 1))),
+            SegmentVerdict::Unchanged => {
                 let child = child.expect("its fingerprint was compared");
                 Ok(self.inherited(segment, child, counts))
             }
-            Named::New(leaf) => self.place(segment, child, leaf, None, counts).await,
+            SegmentVerdict::New(leaf) => self.place(segment, child, leaf, None, counts).await,
         }
     }
 
     /// Builds the segment from the parent and the known changes. Returns `None` if the parent is unusable here.
-    async fn follow_parent(&self, segment: u64, todo: &Todo, counts: &mut Counts) -> Result<Option<Step>, WorkerError> {
+    async fn follow_parent(
+        &self,
+        segment: u64,
+        todo: &SegmentAction,
+        counts: &mut Counts,
+    ) -> Result<Option<Step>, WorkerError> {
         let Some(tree) = &self.parent else { return Ok(None) };
         let Ok(child) = tree.child(0, segment).await else {
             return Ok(None);
         };
         let hole = || Ok(Some(self.holes(&(segment..segment + 1))));
         let leaf = match child {
-            None if matches!(todo, Todo::Inherit) => return hole(),
+            None if matches!(todo, SegmentAction::Inherit) => return hole(),
             None => Leaf {
                 entries: vec![Entry::Hole {
                     grains: self.grains(segment) as u16,
                 }],
             },
-            Some(child) if matches!(todo, Todo::Inherit) && self.damage.is_empty() => {
+            Some(child) if matches!(todo, SegmentAction::Inherit) && self.damage.is_empty() => {
                 return Ok(Some(self.inherited(segment, child, counts)));
             }
             Some(_) => match self.parents_leaf(segment, child).await {
@@ -288,7 +293,7 @@ impl DiskContext {
             return Ok(None);
         }
         let changed = match (todo, child) {
-            (Todo::Recut(changed), _) => changed.as_slice(),
+            (SegmentAction::Recut(changed), _) => changed.as_slice(),
             (_, Some(child)) => return Ok(Some(self.inherited(segment, child, counts))),
             (_, None) => return hole(),
         };
@@ -301,7 +306,7 @@ impl DiskContext {
             })
             .collect();
         let mut recut = Recut::new(&self.cutter, &parent, changed);
-        while let Need::Read(range) = recut.step() {
+        while let RecutStep::Read(range) = recut.step() {
             let grain = u64::from(GRAIN);
             let offset = segment * SEGMENT + u64::from(range.start) * grain;
             let want = range.len() * GRAIN as usize;
@@ -400,16 +405,16 @@ impl DiskContext {
                 Vec::new().into_iter()
             }
         };
-        let mut next = || answers.next().map_or(Answer::New, |answer| self.believed(answer));
+        let mut next = || answers.next().map_or(LookupResult::New, |answer| self.believed(answer));
         let answer_of_leaf = next();
         let (mut holes, mut known) = (0, 0);
         for run in &mut leaf.runs {
             if let Run::New { grains, id, .. } = run {
                 let (grains, id) = (*grains, *id);
                 match next() {
-                    Answer::Known(at) => *run = Run::Stored { grains, id, at },
-                    Answer::Reserved => *run = Run::Reserved { grains, id },
-                    Answer::New => {}
+                    LookupResult::Known(at) => *run = Run::Stored { grains, id, at },
+                    LookupResult::Reserved => *run = Run::Reserved { grains, id },
+                    LookupResult::New => {}
                 }
             }
             let bytes = u64::from(run.grains()) * u64::from(GRAIN);
@@ -438,8 +443,8 @@ impl DiskContext {
     ///
     /// ◆ Other hints may lead to packs that were condemned before this session opened, whose deletion would not wait for it.
     /// An unreadable leaf is written again.
-    pub(super) async fn take_over(&self, segment: u64, leaf: &NewLeaf, answer: Answer) -> Option<Child> {
-        let Answer::Known(hint) = answer else { return None };
+    pub(super) async fn take_over(&self, segment: u64, leaf: &NewLeaf, answer: LookupResult) -> Option<Child> {
+        let LookupResult::Known(hint) = answer else { return None };
         let found = leaf.places()?;
         let child = Child {
             id: leaf.id,
@@ -465,10 +470,10 @@ impl DiskContext {
     }
 
     /// Turns an answer into `New` if it points into known damage, or is a reservation that this disk cannot wait for.
-    pub(super) fn believed(&self, answer: Answer) -> Answer {
+    pub(super) fn believed(&self, answer: LookupResult) -> LookupResult {
         match answer {
-            Answer::Known(at) if self.damage.harms(at) => Answer::New,
-            Answer::Reserved if !self.defers => Answer::New,
+            LookupResult::Known(at) if self.damage.harms(at) => LookupResult::New,
+            LookupResult::Reserved if !self.defers => LookupResult::New,
             answer => answer,
         }
     }
@@ -521,23 +526,23 @@ impl<'a> EntriesByPlace<'a> {
     }
 }
 
-fn counted(answers: &[Answer], asked: usize) -> Lookups {
+fn counted(answers: &[LookupResult], asked: usize) -> Lookups {
     let mut said = Lookups {
         unanswered: (asked - answers.len().min(asked)) as u64,
         ..Lookups::default()
     };
     for answer in answers {
         match answer {
-            Answer::Known(_) => said.known += 1,
-            Answer::New => said.new += 1,
-            Answer::Reserved => said.reserved += 1,
+            LookupResult::Known(_) => said.known += 1,
+            LookupResult::New => said.new += 1,
+            LookupResult::Reserved => said.reserved += 1,
         }
     }
     said
 }
 
 /// The classification of a segment after it was read.
-enum Named {
+enum SegmentVerdict {
     Hole,
     Unchanged,
     New(NewLeaf),
@@ -549,17 +554,17 @@ fn name_segment(
     prints: &Fingerprinter,
     before: Option<Fingerprint>,
     data: &Bytes,
-) -> Named {
+) -> SegmentVerdict {
     let known = before.map(|before| (before, prints.of(data)));
     if let Some((before, now)) = known
         && before == now
     {
-        return Named::Unchanged;
+        return SegmentVerdict::Unchanged;
     }
     let runs = cut_and_name(vault, cutter, data);
     match name_leaf(vault, &runs) {
-        None => Named::Hole,
-        Some(id) => Named::New(NewLeaf {
+        None => SegmentVerdict::Hole,
+        Some(id) => SegmentVerdict::New(NewLeaf {
             id,
             print: Some(known.map_or_else(|| prints.of(data), |(_, now)| now)),
             runs,

@@ -14,7 +14,7 @@ use tresor_storage::recipe::{Entry, NodeSource, Root, Tree};
 use super::pipeline::parents_disk;
 use super::{BackupDisk, BackupRequest, Engine};
 use crate::error::WorkerError;
-use crate::source::{DiskFormat, Likeness, SourceError};
+use crate::source::{DiskFormat, FormatHint, SourceError};
 
 /// Refuses disks whose format the user must declare. Returns warnings for doubtful disks that are stored anyway.
 pub(super) async fn check(engine: &Engine, request: &BackupRequest) -> Result<Vec<String>, WorkerError> {
@@ -45,7 +45,7 @@ pub(super) async fn check(engine: &Engine, request: &BackupRequest) -> Result<Ve
 }
 
 /// Whether this disk was stored as a raw one before.
-async fn was_stored_so(engine: &Engine, request: &BackupRequest, disk: &BackupDisk, likeness: Likeness) -> bool {
+async fn was_stored_so(engine: &Engine, request: &BackupRequest, disk: &BackupDisk, likeness: FormatHint) -> bool {
     let Some(parent) = &request.parent else {
         // A point that is pinned but was not passed on is unreadable.
         return !engine.control.pins().await.is_empty();
@@ -58,7 +58,7 @@ async fn was_stored_so(engine: &Engine, request: &BackupRequest, disk: &BackupDi
 }
 
 /// Whether the stored disk began with the same format's header. Unreadable data counts as a match.
-async fn began_like(engine: &Engine, root: Root, likeness: Likeness) -> bool {
+async fn began_like(engine: &Engine, root: Root, likeness: FormatHint) -> bool {
     let tree = Tree::new(
         root,
         engine.vault.ids.clone(),
@@ -75,7 +75,7 @@ async fn began_like(engine: &Engine, root: Root, likeness: Likeness) -> bool {
         Ok(start) => start.is_some_and(|start| {
             // Drop the padding of a small disk's last grain.
             let end = start.len().min(usize::try_from(root.size).unwrap_or(usize::MAX));
-            Likeness::of(&start[..end]) == Some(likeness)
+            FormatHint::of(&start[..end]) == Some(likeness)
         }),
         Err(error) => {
             tracing::warn!(%error, "cannot read the beginning of the disk in its newest point");

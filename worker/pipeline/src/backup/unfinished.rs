@@ -12,10 +12,10 @@ use crate::source::{DiskSource, SourceError, buffer};
 use crate::unfinished::{HEAD, Mark, SECTOR, TAIL, are_blank};
 
 /// The check whether a restore has left a disk unfinished. Clones share one check.
-pub(super) type Look = Shared<BoxFuture<'static, Option<Mark>>>;
+pub(super) type UnfinishedCheck = Shared<BoxFuture<'static, Option<Mark>>>;
 
 /// Reads one sector of a disk, or a little more if that has a mark.
-pub(super) fn look(ids: &IdKeys, disk: &BackupDisk) -> Look {
+pub(super) fn look(ids: &IdKeys, disk: &BackupDisk) -> UnfinishedCheck {
     let (ids, source) = (ids.clone(), Arc::clone(&disk.source));
     // The backup itself reports read errors.
     let looking = async move { mark_of(&ids, source.as_ref()).await.unwrap_or_default() };
@@ -23,7 +23,7 @@ pub(super) fn look(ids: &IdKeys, disk: &BackupDisk) -> Look {
 }
 
 /// Refuses unfinished disks. ◆ No point may be made before this returns.
-pub(super) async fn refuse(disks: &[BackupDisk], looks: Vec<Look>) -> Result<(), WorkerError> {
+pub(super) async fn refuse(disks: &[BackupDisk], looks: Vec<UnfinishedCheck>) -> Result<(), WorkerError> {
     let looks = disks.iter().zip(looks).map(|(disk, look)| async move {
         let Some(mark) = look.await else { return Ok(()) };
         Err(WorkerError::Source {

@@ -9,7 +9,7 @@ use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, StatePa
 use tresor_storage::ids::{ClusterId, ListId};
 use tresor_storage::vault::claim::list_claims;
 use tresor_storage::vault::{Vault, VaultError, names};
-use tresor_storage::{Doing as _, Error, FormatError, Result};
+use tresor_storage::{Error, ErrorContext as _, FormatError, Result};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
@@ -20,7 +20,7 @@ const LISTINGS_MAX: u32 = 3;
 
 /// The newest readable catalogue.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct NewestCatalogue {
     /// `None` if no catalogue was ever written, or none is readable.
     pub id: Option<CatalogueId>,
     pub catalogue: Catalogue,
@@ -30,11 +30,11 @@ pub struct Found {
 
 /// Reads the newest undamaged catalogue. An older one can only show a point that was soft-deleted since, or hide an undeleted one.
 /// Both points still exist. Fails with [`Kind::Unsupported`] for a catalogue of a newer version.
-pub async fn read_newest(vault: &Vault) -> Result<Found> {
+pub async fn read_newest(vault: &Vault) -> Result<NewestCatalogue> {
     let mut listings = 0;
     'list: loop {
         listings += 1;
-        let mut found = Found::default();
+        let mut found = NewestCatalogue::default();
         for id in list(vault).await? {
             let name = id.object_name();
             match read(vault, id).await {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use tresor_storage::ids::{ClusterId, ListId, PackId};
-use tresor_storage::index::ByList;
-use tresor_storage::sweep::{Absences, List, read_list};
+use tresor_storage::index::ActivePackList;
+use tresor_storage::sweep::{ExpectedAbsences, List, read_list};
 use tresor_storage::vault::claim::{ListedClaim, list_claims};
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{Doing as _, Result};
+use tresor_storage::{ErrorContext as _, Result};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::SessionId;
 
@@ -25,10 +25,10 @@ pub struct KnownList {
 }
 
 impl KnownList {
-    pub async fn read(self, vault: &Vault) -> Result<Arc<ByList>> {
+    pub async fn read(self, vault: &Vault) -> Result<Arc<ActivePackList>> {
         let list = Arc::new(read_list(vault, self.id).await?);
         let number = self.number;
-        Ok(Arc::new(ByList { number, list }))
+        Ok(Arc::new(ActivePackList { number, list }))
     }
 }
 
@@ -67,7 +67,7 @@ pub async fn was_let_go(vault: &Vault, there: &Vault, newest: Option<KnownList>,
     let Some(newest) = newest else { return Ok(false) };
     match read_or_before(vault, newest.id).await {
         Ok(list) => Ok(list.explains_absence(pack)),
-        Err(error) if error.is_lost() || error.is_unseen() => Ok(Absences::read(there).await?.explain(pack)),
+        Err(error) if error.is_lost() || error.is_unseen() => Ok(ExpectedAbsences::read(there).await?.explain(pack)),
         Err(error) => Err(error),
     }
 }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use tresor_storage::bounds::SMALL_OBJECT_MAX;
 use tresor_storage::manifest::{self, Manifest};
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{Doing as _, FormatError, Result};
+use tresor_storage::{ErrorContext as _, FormatError, Result};
 use tresor_vocabulary::ids::{ItemId, PointId, hex};
 
 /// Reads a manifest, and returns it with its BLAKE3 hash.

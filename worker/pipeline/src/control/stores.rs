@@ -11,7 +11,7 @@ use tresor_storage::ids::PackId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::claim::{ListedClaim, check_standing};
 use tresor_storage::vault::{Vault, VaultError, names};
-use tresor_storage::{Doing as _, Error, Result};
+use tresor_storage::{Error, ErrorContext as _, Result};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{ControlError, fenced};

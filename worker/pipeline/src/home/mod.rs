@@ -45,7 +45,7 @@ pub use claim::{enter_claim, kept_claim};
 pub use entry::VaultEntry;
 pub use error::HomeError;
 pub use open::{
-    HeldVault, OpenVault, Place, RebuiltIndex, check_writable, open_for_change, open_for_reading, rebuild_index,
+    HeldVault, OpenVault, RebuiltIndex, VaultSelector, check_writable, open_for_change, open_for_reading, rebuild_index,
 };
 pub use points::{DamagedObject, KnownPoint, Points, load_points};
 pub use stores::{StoreConfigs, Stores};

@@ -8,8 +8,8 @@ use tresor_storage::backend::{Backend, Counters, OpenStore};
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::{PartId, Writer};
 use tresor_storage::index::rebuild::Report;
-use tresor_storage::index::{ByList, ChunkIndex as _};
-use tresor_storage::keys::{self, ObjectHash, Opened, Unlock};
+use tresor_storage::index::{ActivePackList, ChunkIndex as _};
+use tresor_storage::keys::{self, ObjectHash, OpenedKeys, Unlock};
 use tresor_storage::vault::claim::{ListedClaim, check_standing, holder};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
@@ -34,7 +34,7 @@ use crate::objects::Objects;
 
 /// Selects a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place<'a> {
+pub enum VaultSelector<'a> {
     /// By its name in the home, using all of its stores.
     Named(&'a str),
     /// By its name in the home, using only the first store that opens.
@@ -53,7 +53,7 @@ pub struct OpenVault {
     /// The BLAKE3 of `vault.pb`.
     pub header_hash: ObjectHash,
     /// The keys, and the key slot that gave them.
-    pub keys: Opened,
+    pub keys: OpenedKeys,
     /// The secret that opened the keys.
     pub unlock: Unlock,
     pub vault: Arc<Vault>,
@@ -141,19 +141,19 @@ pub struct RebuiltIndex {
 /// Fails with [`HomeError::OtherVault`] if the store holds a different vault.
 pub async fn open_for_reading(
     home: Option<&Home>,
-    place: Place<'_>,
+    place: VaultSelector<'_>,
     source: &dyn UnlockSource,
     stores: &dyn Stores,
 ) -> Result<OpenVault, HomeError> {
     let (entry, url, others) = match (place, home) {
-        (Place::Url(url), _) => (None, url.to_owned(), Vec::new()),
-        (Place::Named(name) | Place::Alone(name), Some(home)) => {
+        (VaultSelector::Url(url), _) => (None, url.to_owned(), Vec::new()),
+        (VaultSelector::Named(name) | VaultSelector::Alone(name), Some(home)) => {
             let mut entry = home.vault(name)?;
             let others = std::mem::take(&mut entry.others);
             let url = entry.url.clone();
             (Some(entry), url, others)
         }
-        (Place::Named(name) | Place::Alone(name), None) => {
+        (VaultSelector::Named(name) | VaultSelector::Alone(name), None) => {
             return Err(HomeError::NoVault {
                 name: name.to_owned(),
                 home: String::from("(none is used)"),
@@ -162,7 +162,7 @@ pub async fn open_for_reading(
         }
     };
     let entry = entry.as_ref();
-    if matches!(place, Place::Named(_)) && !others.is_empty() {
+    if matches!(place, VaultSelector::Named(_)) && !others.is_empty() {
         let urls = std::iter::once(url).chain(others).collect();
         return open_all(home, entry, (stores, urls), source).await;
     }
@@ -319,7 +319,10 @@ pub async fn rebuild_index(
     let path = indexes.join(vault.id.to_string());
     let why = Some(String::from("as asked"));
     // No session queries this index before a job has reopened it with the list's real number.
-    let list = points.list.clone().map(|list| Arc::new(ByList { number: 0, list }));
+    let list = points
+        .list
+        .clone()
+        .map(|list| Arc::new(ActivePackList { number: 0, list }));
     let opening = index::open(&path, stamp, &vault, (&points.known_damage, list), why, progress);
     let (index, state) = Box::pin(opening).await?;
     let entries = index.count().await.map_err(tresor_storage::Error::from)?;

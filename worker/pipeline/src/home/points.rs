@@ -12,12 +12,12 @@ use tresor_storage::ids::ClusterId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::sweep::{List, read_list};
 use tresor_storage::vault::{Vault, VaultError, names};
-use tresor_storage::{Doing as _, Error, Result};
+use tresor_storage::{Error, ErrorContext as _, Result};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
 use crate::control::POINTS_MAX;
-use crate::control::catalogue::{Found, is_damage, read_newest, read_state};
+use crate::control::catalogue::{NewestCatalogue, is_damage, read_newest, read_state};
 use crate::control::manifests;
 use crate::damage::of_catalogue;
 
@@ -142,7 +142,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         }
     }
     // Read this after the manifests, so that points removed meanwhile are marked.
-    let Found { id, catalogue, damaged } = read_newest(vault).await?;
+    let NewestCatalogue { id, catalogue, damaged } = read_newest(vault).await?;
     for (name, error) in damaged {
         found.note_damage(name, error);
     }

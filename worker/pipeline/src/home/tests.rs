@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tempfile::TempDir;
 use tresor_storage::backend::Memory;
-use tresor_storage::catalogue::{Catalogue, CatalogueId, Hidden};
+use tresor_storage::catalogue::{Catalogue, CatalogueId, SoftDeletion};
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Key, KeyError, KeyFile, Unlock};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::claim::{Claimant, take_over};
-use tresor_storage::vault::create::{NewVault, Prepared};
+use tresor_storage::vault::create::{NewVault, PreparedVault};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::names;
 use tresor_vocabulary::consistency::Consistency;
@@ -63,7 +63,7 @@ impl Story {
             program: PROGRAM.to_owned(),
             settle: Duration::ZERO,
         };
-        let mut prepared = Prepared::new(new, id);
+        let mut prepared = PreparedVault::new(new, id);
         prepared.add_slot("home", unlock);
         let made = Box::pin(prepared.publish(&self.store)).await.unwrap();
         enter_claim(home, id, made.claim).unwrap();
@@ -113,7 +113,7 @@ impl Story {
     }
 
     async fn read(&self, home: &Home) -> Points {
-        let open = open_for_reading(Some(home), Place::Named(MAIN), &HomeKeys, &self.stores)
+        let open = open_for_reading(Some(home), VaultSelector::Named(MAIN), &HomeKeys, &self.stores)
             .await
             .unwrap();
         load_points(&open.vault).await.unwrap()
@@ -187,7 +187,7 @@ async fn hide(held: &HeldVault, index: u64, points: &[&Manifest]) -> String {
     let hidden = points.iter().map(|manifest| {
         let removed_at = now();
         let item = manifest.item;
-        (manifest.point, Hidden { item, removed_at })
+        (manifest.point, SoftDeletion { item, removed_at })
     });
     let catalogue = Catalogue {
         hidden: hidden.collect(),
@@ -370,12 +370,12 @@ async fn a_vault_is_readable_with_nothing_but_its_store_and_its_key() {
     let point = make_point(&story.write(&home).await.unwrap()).await;
     let key = key_of(&home);
     std::fs::remove_dir_all(home.root()).unwrap();
-    let open = open_for_reading(None, Place::Url(&story.url), &key, &story.stores)
+    let open = open_for_reading(None, VaultSelector::Url(&story.url), &key, &story.stores)
         .await
         .unwrap();
     let found = load_points(&open.vault).await.unwrap();
     assert_eq!(found.points[0].manifest, point);
-    let without = open_for_reading(None, Place::Url(&story.url), &HomeKeys, &story.stores)
+    let without = open_for_reading(None, VaultSelector::Url(&story.url), &HomeKeys, &story.stores)
         .await
         .unwrap_err();
     assert_eq!(without.kind(), Kind::Denied);
@@ -400,7 +400,7 @@ async fn what_one_store_has_damaged_is_read_from_another_one() {
     let found = story.read(&home).await;
     assert_eq!((found.points[0].manifest.point, found.damaged_total), (point.point, 0));
     // The first store does not open the vault any more, so the second one is read alone.
-    let alone = open_for_reading(Some(&home), Place::Alone(MAIN), &HomeKeys, &story.stores).await;
+    let alone = open_for_reading(Some(&home), VaultSelector::Alone(MAIN), &HomeKeys, &story.stores).await;
     assert_eq!(alone.unwrap().url, entry.others[0]);
 }
 
@@ -474,7 +474,7 @@ async fn another_vault_at_the_place_of_ours_is_refused() {
     };
     home.add_vault(&home.lock_vaults(Duration::ZERO).unwrap(), &wrong)
         .unwrap();
-    let error = open_for_reading(Some(&home), Place::Named("wrong"), &HomeKeys, &story.stores)
+    let error = open_for_reading(Some(&home), VaultSelector::Named("wrong"), &HomeKeys, &story.stores)
         .await
         .unwrap_err();
     assert!(matches!(error, HomeError::OtherVault { .. }), "{error:?}");

@@ -2,7 +2,7 @@
 
 use tresor_storage::Error;
 use tresor_storage::backend::Backend;
-use tresor_storage::keys::{KeyError, KeyFile, KeySlotKind, ObjectHash, Opened, Unlock, names_slot_kind};
+use tresor_storage::keys::{KeyError, KeyFile, KeySlotKind, ObjectHash, OpenedKeys, Unlock, names_slot_kind};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::{Revisions, open_keys, open_keys_in, read_revisions};
 use tresor_vocabulary::failure::Kind;
@@ -54,7 +54,7 @@ pub(super) async fn unlock(
     (vault, name): (VaultId, &str),
     header_hash: &ObjectHash,
     source: &dyn UnlockSource,
-) -> Result<(Opened, Unlock), HomeError> {
+) -> Result<(OpenedKeys, Unlock), HomeError> {
     let (found, key_file) = find(home, &revisions, (vault, name), source).await?;
     if found.iter().any(|unlock| matches!(unlock, Unlock::Passphrase(_))) {
         // The keys may have changed while the user typed the passphrase.
@@ -135,7 +135,7 @@ async fn open_first(
     vault: VaultId,
     header_hash: &ObjectHash,
     found: Vec<Unlock>,
-) -> Result<(Opened, Unlock), HomeError> {
+) -> Result<(OpenedKeys, Unlock), HomeError> {
     let mut refused = None;
     for unlock in found {
         match open_keys_in(revisions.clone(), vault, header_hash, &unlock).await {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tracing::Instrument as _;
 use tresor_storage::Result;
 use tresor_storage::ids::ListId;
-use tresor_storage::index::ByList;
+use tresor_storage::index::ActivePackList;
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
@@ -18,8 +18,8 @@ use crate::blocking::lock;
 use crate::control::lists::KnownList;
 
 #[derive(Default)]
-pub(super) struct GoesBy {
-    list: Mutex<Option<Arc<ByList>>>,
+pub(super) struct CurrentPackList {
+    list: Mutex<Option<Arc<ActivePackList>>>,
     /// The newest list whose deletable packs were purged from the index.
     forgotten: AtomicU64,
 }
@@ -28,7 +28,7 @@ pub(super) struct GoesBy {
 ///
 /// ◆ Newer lists have higher numbers. But a log that was rolled back into a garbage collection run reissues numbers, and writes another list
 /// for that run. Then the first list never took effect.
-fn replaces(id: ListId, number: u64, now: Option<&ByList>) -> bool {
+fn replaces(id: ListId, number: u64, now: Option<&ActivePackList>) -> bool {
     now.is_none_or(|now| {
         let of = now.list.id;
         number > now.number || (of != id && (of.cluster, of.begin) == (id.cluster, id.begin))
@@ -37,12 +37,12 @@ fn replaces(id: ListId, number: u64, now: Option<&ByList>) -> bool {
 
 impl LocalIndex {
     /// The current list. `None` means that every pack is good.
-    pub fn list(&self) -> Option<Arc<ByList>> {
+    pub fn list(&self) -> Option<Arc<ActivePackList>> {
         lock(&self.by.list).clone()
     }
 
     /// Switches to this list, unless the current one is newer.
-    pub(crate) fn go_by(&self, list: Arc<ByList>) {
+    pub(crate) fn go_by(&self, list: Arc<ActivePackList>) {
         // Hold the lock until the database has the list, so that an older list cannot overwrite a newer one.
         let mut by = lock(&self.by.list);
         if replaces(list.list.id, list.number, by.as_deref()) {
@@ -52,7 +52,7 @@ impl LocalIndex {
     }
 
     /// Sets the list before the first lookup.
-    pub(super) fn going_by(self, list: Option<Arc<ByList>>) -> Self {
+    pub(super) fn going_by(self, list: Option<Arc<ActivePackList>>) -> Self {
         if let Some(list) = list {
             self.go_by(list);
         }
@@ -113,7 +113,7 @@ mod tests {
             session: SessionId(session),
         };
         let list = Arc::new(List::new(id(50, 51)));
-        let now = ByList { number: 60, list };
+        let now = ActivePackList { number: 60, list };
         assert!(replaces(id(50, 51), 60, None));
         for (list, number, is_next) in [
             (id(70, 71), 80, true),

@@ -27,7 +27,7 @@ use tokio::sync::Mutex;
 use tresor_storage::bounds::PACKS_IN_FLIGHT;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::slot::SlotSet;
-use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession, RocksIndex, Stamp};
+use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult, RocksIndex, Stamp};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::names;
 use tresor_vocabulary::failure::Kind;
@@ -37,7 +37,7 @@ use crate::blocking::blocking;
 use crate::control::ControlError;
 use crate::files;
 
-use lists::GoesBy;
+use lists::CurrentPackList;
 pub use opening::{IndexState, OpenError};
 pub use opening::{SlotsState, forget_first, is_gone, open, open_if_kept, open_slots};
 pub use relying::Relying;
@@ -52,9 +52,9 @@ pub struct LocalIndex {
     index: RocksIndex,
     doubtful: PathBuf,
     witnesses: Mutex<Witnesses>,
-    by: GoesBy,
+    by: CurrentPackList,
     /// For an index of slots: whether it missed packs that will not be sent again.
-    lack: Mutex<Lack>,
+    lack: Mutex<MissedPacks>,
     /// Fails every insert as if the disk were full.
     #[cfg(any(test, feature = "testing"))]
     pub is_full: std::sync::atomic::AtomicBool,
@@ -68,7 +68,7 @@ pub struct LocalIndex {
 
 /// Whether an index of slots has missed packs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Lack {
+enum MissedPacks {
     #[default]
     Nothing,
     /// Packs are missing, and a marker on disk says so.
@@ -79,7 +79,7 @@ enum Lack {
 
 /// The result of inserting packs into an index of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub enum InsertOutcome {
     All,
     /// The insert failed, and the index knows that it lacks these packs.
     Nothing {
@@ -148,7 +148,7 @@ impl LocalIndex {
             index,
             doubtful,
             witnesses: Mutex::new(witnesses),
-            by: GoesBy::default(),
+            by: CurrentPackList::default(),
             lack: Mutex::default(),
             #[cfg(any(test, feature = "testing"))]
             is_full: std::sync::atomic::AtomicBool::default(),
@@ -192,7 +192,7 @@ impl LocalIndex {
         session: IndexSession,
         entries: &[(ChunkId, Location)],
         groups: u64,
-    ) -> Result<Taken, IndexError> {
+    ) -> Result<InsertOutcome, IndexError> {
         let whole: Vec<(PackId, u64)> = match groups {
             0 => Vec::new(),
             groups => packs(entries).into_iter().map(|pack| (pack, groups)).collect(),
@@ -202,8 +202,8 @@ impl LocalIndex {
             Err(error) => Err(error),
         };
         match taken {
-            Ok(()) => Ok(Taken::All),
-            Err(error @ IndexError::Database(..)) => Ok(Taken::Nothing {
+            Ok(()) => Ok(InsertOutcome::All),
+            Err(error @ IndexError::Database(..)) => Ok(InsertOutcome::Nothing {
                 is_noted: self.note_lack(&error).await,
             }),
             Err(error) => Err(error),
@@ -219,16 +219,16 @@ impl LocalIndex {
     /// Records that entries are missing, for [`Self::lacks`]. Returns whether the record survives a restart.
     pub async fn note_lack(&self, error: &IndexError) -> bool {
         let mut lack = self.lack.lock().await;
-        if *lack == Lack::Nothing {
+        if *lack == MissedPacks::Nothing {
             tracing::warn!(%error, "the index accepts no entries now; the worker will read the missing ones from the store later");
         }
-        if *lack != Lack::Noted {
+        if *lack != MissedPacks::Noted {
             *lack = match self.write_doubt(error).await {
-                true => Lack::Noted,
-                false => Lack::Unnoted,
+                true => MissedPacks::Noted,
+                false => MissedPacks::Unnoted,
             };
         }
-        *lack == Lack::Noted
+        *lack == MissedPacks::Noted
     }
 
     /// Whether the disk has space, so that failing inserts have another cause.
@@ -254,12 +254,12 @@ impl LocalIndex {
 
     /// Whether it missed packs that will not be sent again. Its slots may still be marked complete until [`Self::refill`].
     pub async fn lacks(&self) -> bool {
-        *self.lack.lock().await != Lack::Nothing
+        *self.lack.lock().await != MissedPacks::Nothing
     }
 
     /// Whether the marker for missed packs survives a restart.
     pub async fn is_lack_noted(&self) -> bool {
-        *self.lack.lock().await == Lack::Noted
+        *self.lack.lock().await == MissedPacks::Noted
     }
 
     /// Marks all slots for a refill from a pack listing that is taken after this call. Existing entries stay.
@@ -274,7 +274,7 @@ impl LocalIndex {
         if let Err(error) = blocking(move || files::remove(&marker)).await {
             tracing::warn!(%error, "this worker will build its index again at the next start");
         }
-        *lack = Lack::Nothing;
+        *lack = MissedPacks::Nothing;
         Ok(())
     }
 
@@ -309,7 +309,7 @@ impl LocalIndex {
 
 #[async_trait]
 impl ChunkIndex for LocalIndex {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         match self.index.lookup_at_once(session, ids) {
             Some(answers) => Ok(answers),
             None => self.index.lookup(session, ids).await,

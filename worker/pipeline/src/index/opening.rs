@@ -10,11 +10,11 @@ use tresor_proto::damage::Damage;
 use tresor_storage::backend::BackendError;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::rebuild::{Loss, Report, Target, rebuild};
-use tresor_storage::index::rocks::Load;
-use tresor_storage::index::{ByList, ChunkIndex as _, IndexError, RocksIndex, Stamp};
-use tresor_storage::sweep::{List, Standing};
+use tresor_storage::index::rocks::BulkLoad;
+use tresor_storage::index::{ActivePackList, ChunkIndex as _, IndexError, RocksIndex, Stamp};
+use tresor_storage::sweep::{List, PackStatus};
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{Doing as _, Result};
+use tresor_storage::{ErrorContext as _, Result};
 
 use super::{LocalIndex, Witnesses, packs};
 use crate::control::ControlError;
@@ -47,7 +47,7 @@ pub async fn open(
     path: &Path,
     stamp: Stamp,
     vault: &Arc<Vault>,
-    (damage, list): (&Arc<Damage>, Option<Arc<ByList>>),
+    (damage, list): (&Arc<Damage>, Option<Arc<ActivePackList>>),
     force: Option<String>,
     progress: &mut (dyn FnMut(&Report) + Send),
 ) -> Result<(LocalIndex, IndexState), OpenError> {
@@ -105,7 +105,7 @@ pub async fn open_if_kept(
     path: &Path,
     stamp: Stamp,
     vault: &Arc<Vault>,
-    list: Option<Arc<ByList>>,
+    list: Option<Arc<ActivePackList>>,
 ) -> Result<Option<LocalIndex>> {
     let doubtful = path.with_extension("doubtful");
     if doubt_of(&doubtful).is_some() {
@@ -130,7 +130,7 @@ pub async fn open_slots(
     path: &Path,
     stamp: Stamp,
     vault: &Arc<Vault>,
-    list: Option<Arc<ByList>>,
+    list: Option<Arc<ActivePackList>>,
     life: Option<[u8; 16]>,
 ) -> std::result::Result<(LocalIndex, SlotsState), OpenError> {
     let doing = || String::from("open the index of slots");
@@ -184,7 +184,7 @@ async fn keep(
     path: &Path,
     stamp: Stamp,
     vault: &Arc<Vault>,
-    list: Option<&ByList>,
+    list: Option<&ActivePackList>,
 ) -> Result<Result<(RocksIndex, Witnesses), String>> {
     let doing = || String::from("open the index");
     let index = match RocksIndex::open(path, stamp).await {
@@ -220,8 +220,8 @@ async fn keep(
 }
 
 /// Whether a pack is being deleted.
-pub fn is_gone(by: Option<&ByList>, pack: PackId) -> bool {
-    by.is_some_and(|by| by.list.standing(pack) == Standing::Gone)
+pub fn is_gone(by: Option<&ActivePackList>, pack: PackId) -> bool {
+    by.is_some_and(|by| by.list.standing(pack) == PackStatus::Gone)
 }
 
 /// Whether a list explains a missing witness: a deletable pack, or an index segment whose packs are all deletable.
@@ -239,10 +239,10 @@ fn is_explained(list: &List, name: &str) -> bool {
 
 /// A load that remembers the newest packs, and leaves out known damage and packs that are being deleted.
 struct Recording {
-    load: Load,
+    load: BulkLoad,
     last: Mutex<Witnesses>,
     damage: Arc<Damage>,
-    list: Option<Arc<ByList>>,
+    list: Option<Arc<ActivePackList>>,
 }
 
 #[async_trait]
@@ -272,7 +272,7 @@ mod tests {
     use tresor_storage::backend::{Backend as _, Memory};
     use tresor_storage::chunk::Profile;
     use tresor_storage::ids::{ClusterId, ListId, PartId, Writer};
-    use tresor_storage::index::{Answer, ChunkIndex as _, IndexSession};
+    use tresor_storage::index::{ChunkIndex as _, IndexSession, LookupResult};
     use tresor_storage::keys::Keyring;
     use tresor_storage::pack::PiecesBuilder;
     use tresor_storage::seal::{FrameKind, compress};
@@ -289,7 +289,7 @@ mod tests {
         vault: Arc<Vault>,
         folder: TempDir,
         /// The pack list from the log.
-        list: Option<Arc<ByList>>,
+        list: Option<Arc<ActivePackList>>,
     }
 
     impl Story {
@@ -359,7 +359,7 @@ mod tests {
 
     async fn knows(index: &LocalIndex, id: ChunkId) -> bool {
         let answers = index.lookup(session(100), &[id]).await.unwrap();
-        matches!(answers[0], Answer::Known(_))
+        matches!(answers[0], LookupResult::Known(_))
     }
 
     #[tokio::test]
@@ -406,16 +406,16 @@ mod tests {
                 session: SessionId(51),
             });
             list.add(at_struck.pack, standing);
-            list.add(at_good.pack, Standing::Good);
+            list.add(at_good.pack, PackStatus::Good);
             let list = Arc::new(list);
-            Arc::new(ByList { number, list })
+            Arc::new(ActivePackList { number, list })
         };
-        story.list = Some(by(60, Standing::Struck { at: 0 }));
+        story.list = Some(by(60, PackStatus::Struck { at: 0 }));
         let (index, state) = story.open().await;
         assert!(matches!(state, IndexState::Kept), "{state:?}");
         assert!(!knows(&index, gone).await && !knows(&index, struck).await && knows(&index, good).await);
         // An older lease arrives later.
-        index.go_by(by(55, Standing::Good));
+        index.go_by(by(55, PackStatus::Good));
         assert_eq!(index.list().unwrap().number, 60);
         assert!(!knows(&index, struck).await);
         drop(index);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tresor_storage::backend::Copies;
 use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession};
+use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -38,11 +38,11 @@ impl Relying {
 
 #[async_trait]
 impl ChunkIndex for Relying {
-    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<LookupResult>, IndexError> {
         let mut answers = self.index.lookup(session, ids).await?;
         let packs = answers.iter().filter_map(|answer| match answer {
-            Answer::Known(at) => Some(at.pack),
-            Answer::New | Answer::Reserved => None,
+            LookupResult::Known(at) => Some(at.pack),
+            LookupResult::New | LookupResult::Reserved => None,
         });
         let packs: BTreeSet<PackId> = packs.collect();
         if packs.is_empty() || !holds(Rule::Rely) {
@@ -57,11 +57,11 @@ impl ChunkIndex for Relying {
         });
         let mut lacking = Vec::new();
         for (id, answer) in ids.iter().zip(&mut answers) {
-            if let Answer::Known(at) = *answer
+            if let LookupResult::Known(at) = *answer
                 && !there.contains(&at.pack)
             {
                 lacking.push((*id, at));
-                *answer = Answer::New;
+                *answer = LookupResult::New;
             }
         }
         self.forget(lacking).await;

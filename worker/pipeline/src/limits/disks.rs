@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use tresor_storage::throttle::{Direction, Pace};
+use tresor_storage::throttle::{Direction, ThrottleChain};
 
 use crate::extent::Extent;
 use crate::sink::{DiskSink, SinkError};
-use crate::source::{DiskSource, SourceDescription, SourceError, Steadiness};
+use crate::source::{DiskSource, ReadStability, SourceDescription, SourceError};
 
 /// Throttled reads are split at multiples of this, to stay aligned to sectors and pages.
 const GRAIN: usize = 4096;
 
 struct PacedSource {
     inner: Arc<dyn DiskSource>,
-    pace: Pace,
+    pace: ThrottleChain,
 }
 
 /// Throttles the reads of a disk.
-pub fn paced_source(inner: Arc<dyn DiskSource>, pace: Pace) -> Arc<dyn DiskSource> {
+pub fn paced_source(inner: Arc<dyn DiskSource>, pace: ThrottleChain) -> Arc<dyn DiskSource> {
     Arc::new(PacedSource { inner, pace })
 }
 
@@ -68,18 +68,18 @@ impl DiskSource for PacedSource {
         self.inner.read_cached(offset, buffer) && self.pace.try_take(Direction::Upload, buffer.len())
     }
 
-    async fn finish(&self) -> Result<Steadiness, SourceError> {
+    async fn finish(&self) -> Result<ReadStability, SourceError> {
         self.inner.finish().await
     }
 }
 
 struct PacedSink {
     inner: Arc<dyn DiskSink>,
-    pace: Pace,
+    pace: ThrottleChain,
 }
 
 /// Throttles the writes to a disk.
-pub fn paced_sink(inner: Arc<dyn DiskSink>, pace: Pace) -> Arc<dyn DiskSink> {
+pub fn paced_sink(inner: Arc<dyn DiskSink>, pace: ThrottleChain) -> Arc<dyn DiskSink> {
     Arc::new(PacedSink { inner, pace })
 }
 
@@ -161,7 +161,10 @@ mod tests {
                 requests,
                 concurrency,
             };
-            paced_source(Arc::clone(&inner), Pace::new(Arc::new(Throttle::new(rates)), []))
+            paced_source(
+                Arc::clone(&inner),
+                ThrottleChain::new(Arc::new(Throttle::new(rates)), []),
+            )
         };
         assert_eq!(paced(None, None, None).is_cached(), inner.is_cached());
         assert!(!paced(Some(1), None, None).is_cached());

@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tresor_storage::throttle::{Pace, Rates, Throttle};
+use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
 pub use disks::{paced_sink, paced_source};
 pub use memory::{JOB_MEMORY, job_memory, permits_within};
-use uses::{Place, Use, Uses};
+use uses::{LimitedResource, Use, Uses};
 
 use crate::blocking::lock;
 
@@ -35,7 +35,7 @@ pub const PENDING_PAUSE: Duration = Duration::from_millis(250);
 
 /// The current limits that apply to this worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LimitsTold {
+pub struct LimitsUpdate {
     /// Keyed by scope: `store URL`, `host NAME`, `worker NUMBER` or `job NUMBER`. Store and host limits cover all workers together.
     pub rates: BTreeMap<String, Rates>,
     /// Changes when the set of jobs under shared limits changes.
@@ -46,7 +46,7 @@ pub struct LimitsTold {
 
 /// A heartbeat's report on one limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ShareSaid {
+pub struct ShareReport {
     /// The share in use, in millionths.
     pub share: u32,
     /// The number of local users of the limit.
@@ -55,7 +55,7 @@ pub struct ShareSaid {
 
 /// The shares in a heartbeat response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SharesGiven {
+pub struct ShareGrants {
     /// Millionths, by the limit's scope.
     pub shares: BTreeMap<String, u32>,
     /// This worker is due a larger share, which others still hold.
@@ -70,20 +70,20 @@ pub struct Limits {
 }
 
 struct State {
-    told: LimitsTold,
+    told: LimitsUpdate,
     shares: BTreeMap<String, u32>,
     /// When the shares expire.
     until: Instant,
     worker: Arc<Throttle>,
     disks: Arc<Throttle>,
     stores: BTreeMap<String, Weak<Throttle>>,
-    jobs: BTreeMap<JobId, Weak<OfJob>>,
+    jobs: BTreeMap<JobId, Weak<JobThrottles>>,
     /// Limits that came with the leases of jobs. They count until the coordinator's report knows the lease.
     begun: BTreeMap<JobId, (Epoch, Rates)>,
 }
 
 /// The throttles for all of a job's store transfers. While this is held, the job counts as a user of these stores.
-struct OfJob {
+struct JobThrottles {
     throttle: Arc<Throttle>,
     /// By the URLs of stores.
     uses: Mutex<BTreeMap<String, Arc<Use>>>,
@@ -105,7 +105,7 @@ impl Limits {
     pub fn new(now: Instant) -> Self {
         Self {
             state: Mutex::new(State {
-                told: LimitsTold::default(),
+                told: LimitsUpdate::default(),
                 shares: BTreeMap::new(),
                 until: now,
                 worker: Arc::default(),
@@ -124,7 +124,7 @@ impl Limits {
     }
 
     /// Applies new limits.
-    pub fn take(&self, told: LimitsTold) {
+    pub fn take(&self, told: LimitsUpdate) {
         let mut state = self.state();
         let is_other = told.jobs != state.told.jobs || !told.rates.keys().eq(state.told.rates.keys());
         state.shares.retain(|of, _| told.rates.contains_key(of));
@@ -171,23 +171,23 @@ impl Limits {
     }
 
     /// The share and the number of users of each limit, for the next heartbeat.
-    pub fn shares(&self, now: Instant) -> BTreeMap<String, ShareSaid> {
+    pub fn shares(&self, now: Instant) -> BTreeMap<String, ShareReport> {
         self.expire(now);
         let state = self.state();
         let told = state.told.rates.keys().filter(|of| is_shared(of));
         let limits: BTreeSet<&String> = told.chain(state.shares.keys()).collect();
         let said = limits.into_iter().map(|of| {
-            let said = ShareSaid {
+            let said = ShareReport {
                 share: state.shares.get(of).copied().unwrap_or(0),
                 uses: self.uses.under(of),
             };
             (of.clone(), said)
         });
-        said.filter(|(_, said)| *said != ShareSaid::default()).collect()
+        said.filter(|(_, said)| *said != ShareReport::default()).collect()
     }
 
     /// Applies the shares of a heartbeat response. Returns the time of the next heartbeat, if the shares need an early one.
-    pub fn answered(&self, given: SharesGiven, sent: Instant, lease: Duration, now: Instant) -> Option<Instant> {
+    pub fn answered(&self, given: ShareGrants, sent: Instant, lease: Duration, now: Instant) -> Option<Instant> {
         let mut state = self.state();
         let is_other = state.shares != given.shares;
         state.shares = given.shares;
@@ -222,37 +222,37 @@ impl Limits {
     }
 
     /// The throttles for a job's transfers to a store.
-    pub fn pace(&self, job: JobId, url: &str) -> Pace {
+    pub fn pace(&self, job: JobId, url: &str) -> ThrottleChain {
         let mut state = self.state();
         state.jobs.retain(|_, of_job| of_job.strong_count() > 0);
         let kept = state.jobs.entry(job).or_default();
         let of_job = kept.upgrade().unwrap_or_else(|| {
-            let new = Arc::new(OfJob {
+            let new = Arc::new(JobThrottles {
                 throttle: Arc::default(),
                 uses: Mutex::default(),
             });
             *kept = Arc::downgrade(&new);
             new
         });
-        let place = || self.uses.begin(Place::Store(url.to_owned()));
+        let place = || self.uses.begin(LimitedResource::Store(url.to_owned()));
         lock(&of_job.uses).entry(url.to_owned()).or_insert_with(place);
         let shared = state.shared(url);
         state.apply();
-        Pace::new(Arc::clone(&of_job.throttle), shared).keeping(of_job)
+        ThrottleChain::new(Arc::clone(&of_job.throttle), shared).keeping(of_job)
     }
 
     /// The throttles for filling index slots, which belongs to no job. Drop this afterwards, because it holds a share of the store's limits.
-    pub fn pace_of_slots(&self, url: &str) -> Pace {
+    pub fn pace_of_slots(&self, url: &str) -> ThrottleChain {
         let mut state = self.state();
         let shared = state.shared(url);
         state.apply();
-        Pace::new(Arc::default(), shared).keeping(self.uses.begin(Place::Store(url.to_owned())))
+        ThrottleChain::new(Arc::default(), shared).keeping(self.uses.begin(LimitedResource::Store(url.to_owned())))
     }
 
     /// The throttle for a job's reads and writes on this host's disks.
-    pub fn disks(&self) -> Pace {
+    pub fn disks(&self) -> ThrottleChain {
         let disks = Arc::clone(&self.state().disks);
-        Pace::new(Arc::default(), [disks]).keeping(self.uses.begin(Place::Disks))
+        ThrottleChain::new(Arc::default(), [disks]).keeping(self.uses.begin(LimitedResource::Disks))
     }
 }
 

@@ -12,16 +12,16 @@ fn upload(rate: u64) -> Rates {
     }
 }
 
-fn told(limits: &[(&str, Rates)]) -> LimitsTold {
-    LimitsTold {
+fn told(limits: &[(&str, Rates)]) -> LimitsUpdate {
+    LimitsUpdate {
         rates: limits.iter().map(|(of, rates)| ((*of).to_owned(), *rates)).collect(),
         jobs: 1,
-        ..LimitsTold::default()
+        ..LimitsUpdate::default()
     }
 }
 
-fn given(shares: &[(&str, u32)]) -> SharesGiven {
-    SharesGiven {
+fn given(shares: &[(&str, u32)]) -> ShareGrants {
+    ShareGrants {
         shares: shares.iter().map(|(of, share)| ((*of).to_owned(), *share)).collect(),
         is_pending: false,
     }
@@ -51,7 +51,7 @@ async fn a_shared_limit_lets_nothing_through_before_its_share_and_after_its_end(
     limits.expire(now + LEASE);
     assert_eq!(store(&limits, "s3://bucket"), upload(0));
     let of = "store s3://bucket";
-    assert_eq!(limits.shares(now + LEASE)[of], ShareSaid { share: 0, uses: 1 });
+    assert_eq!(limits.shares(now + LEASE)[of], ShareReport { share: 0, uses: 1 });
     limits.take(told(&[]));
     assert_eq!(store(&limits, "s3://bucket"), Rates::NONE);
 }

@@ -1,7 +1,7 @@
 //! Counts the local users of shared limits. Each heartbeat reports them, so that everything that may transfer data gets a share.
 //!
 //! Coordinators know only this worker's jobs. They do not know its helper ranges, slot rebuilds, or attempts that outlive their lease.
-//! So this module counts every user of a throttle. A [`Pace`](tresor_storage::throttle::Pace) keeps its [`Use`] as long as a transfer needs it.
+//! So this module counts every user of a throttle. A [`Pace`](tresor_storage::throttle::ThrottleChain) keeps its [`Use`] as long as a transfer needs it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,13 +12,13 @@ use super::prefixes;
 use crate::blocking::lock;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum LimitedResource {
     /// A store, by the URL of the vault.
     Store(String),
     Disks,
 }
 
-impl Place {
+impl LimitedResource {
     /// Whether the limit with this scope (`store URL` or `host NAME`) applies here.
     fn is_of(&self, limit: &str) -> bool {
         match (self, limit.split_once(' ')) {
@@ -31,7 +31,7 @@ impl Place {
 
 #[derive(Debug, Default)]
 pub(super) struct Uses {
-    counts: Mutex<BTreeMap<Place, u32>>,
+    counts: Mutex<BTreeMap<LimitedResource, u32>>,
     /// Signals that a use began or ended.
     pub(super) changed: Notify,
 }
@@ -40,11 +40,11 @@ pub(super) struct Uses {
 #[derive(Debug)]
 pub(super) struct Use {
     uses: Arc<Uses>,
-    place: Place,
+    place: LimitedResource,
 }
 
 impl Uses {
-    pub(super) fn begin(self: &Arc<Self>, place: Place) -> Arc<Use> {
+    pub(super) fn begin(self: &Arc<Self>, place: LimitedResource) -> Arc<Use> {
         *lock(&self.counts).entry(place.clone()).or_insert(0) += 1;
         self.changed.notify_one();
         Arc::new(Use {

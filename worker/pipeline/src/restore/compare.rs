@@ -14,7 +14,7 @@ use tresor_storage::recipe::{Child, Entry, NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
 
 use super::RestoreRequest;
-use super::place::Placed;
+use super::place::PlacedDisk;
 use crate::blocking::lock;
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -64,7 +64,7 @@ struct Comparison {
 }
 
 /// The result of comparing one segment.
-enum Found {
+enum SegmentMatch {
     Differs,
     /// Holds the segment's bytes of data.
     Equal(u64),
@@ -83,8 +83,8 @@ pub(super) async fn differences(
         .buffered(SEGMENTS_AT_ONCE / request.side_by_side.clamp(1, DISKS_AT_ONCE));
     let mut compared = std::pin::pin!(compared);
     while let Some((length, found)) = compared.try_next().await? {
-        all.differs.push(matches!(found, Found::Differs));
-        if let Found::Equal(data) = found {
+        all.differs.push(matches!(found, SegmentMatch::Differs));
+        if let SegmentMatch::Equal(data) = found {
             all.bytes_equal += data;
             request.progress.add_done(length);
         }
@@ -95,7 +95,7 @@ pub(super) async fn differences(
 /// Compares evenly spaced segments of a target until a deadline, for a preview. A small disk is compared in full.
 pub(super) async fn sample(
     reader: &Arc<VaultReader>,
-    placed: &Placed<'_>,
+    placed: &PlacedDisk<'_>,
     until: Instant,
 ) -> Result<Sample, WorkerError> {
     let failed = |source| WorkerError::Source {
@@ -119,7 +119,7 @@ pub(super) async fn sample(
         let there = target.read(segment * SEGMENT, there).await.map_err(failed)?;
         let (judged, _) = comparison.judge(segment, there).await?;
         found.seen += 1;
-        found.differ += u64::from(matches!(judged, Found::Differs));
+        found.differ += u64::from(matches!(judged, SegmentMatch::Differs));
     }
     found.took = begun.elapsed();
     Ok(found)
@@ -143,7 +143,7 @@ impl Comparison {
         (self.size - segment * SEGMENT).min(SEGMENT)
     }
 
-    async fn segment(&self, request: &RestoreRequest, segment: u64) -> Result<(u64, Found), WorkerError> {
+    async fn segment(&self, request: &RestoreRequest, segment: u64) -> Result<(u64, SegmentMatch), WorkerError> {
         let length = self.length(segment);
         let kept = lock(&self.buffers).pop();
         let mut there = kept.unwrap_or_else(|| buffer(SEGMENT as usize));
@@ -159,10 +159,10 @@ impl Comparison {
     }
 
     /// Compares one segment of the target. Returns the buffer, unless the segment's recipe is damaged.
-    async fn judge(&self, segment: u64, mut there: BytesMut) -> Result<(Found, Option<BytesMut>), WorkerError> {
+    async fn judge(&self, segment: u64, mut there: BytesMut) -> Result<(SegmentMatch, Option<BytesMut>), WorkerError> {
         there.resize(there.len().next_multiple_of(GRAIN as usize), 0);
         let child = match self.tree.child(0, segment).await {
-            Err(error) if error.is_lost() => return Ok((Found::Differs, None)),
+            Err(error) if error.is_lost() => return Ok((SegmentMatch::Differs, None)),
             child => child?,
         };
         let (is_equal, there) = match (child, &self.prints) {
@@ -173,7 +173,7 @@ impl Comparison {
             }
             (Some(child), _) => {
                 let leaf = match self.tree.read_leaf(segment, child).await {
-                    Err(error) if error.is_lost() => return Ok((Found::Differs, None)),
+                    Err(error) if error.is_lost() => return Ok((SegmentMatch::Differs, None)),
                     leaf => leaf?,
                 };
                 let ids = self.ids.clone();
@@ -183,7 +183,11 @@ impl Comparison {
             }
         };
         let data = if child.is_some() { self.length(segment) } else { 0 };
-        let found = if is_equal { Found::Equal(data) } else { Found::Differs };
+        let found = if is_equal {
+            SegmentMatch::Equal(data)
+        } else {
+            SegmentMatch::Differs
+        };
         Ok((found, Some(there)))
     }
 }

@@ -13,14 +13,14 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tresor_storage::bounds::DISKS_AT_ONCE;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::VaultReader;
 
 use super::compare::{Differences, differences};
-use super::in_place::{self, Opened, Promised, Way, compare_again};
+use super::in_place::{self, CloneReservations, InPlaceMode, InPlaceTarget, compare_again};
 use super::pipeline::{finish, settle, write};
-use super::place::{Existing, Placed, open_target};
-use super::{RestoreOutcome, RestoreRequest, room};
+use super::place::{Existing, PlacedDisk, open_target};
+use super::{RestoreOutcome, RestoreRequest, space_check};
 use crate::blocking::blocking;
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -28,14 +28,14 @@ use crate::limits::paced_sink;
 use crate::progress::Progress;
 use crate::sink::{self, DiskSink};
 use crate::source::DiskFormat;
-use crate::unfinished::Unfinished;
+use crate::unfinished::UnfinishedDisks;
 
 #[derive(Debug)]
 pub struct DisksRequest<'a> {
     pub point: &'a Manifest,
-    pub disks: &'a [Placed<'a>],
+    pub disks: &'a [PlacedDisk<'a>],
     /// Lists in-place targets until they are complete.
-    pub unfinished: &'a Unfinished,
+    pub unfinished: &'a UnfinishedDisks,
     pub existing: Existing,
     /// If false, a damaged disk is not finished, but the others are.
     pub allow_damage: bool,
@@ -43,7 +43,7 @@ pub struct DisksRequest<'a> {
     /// Cores that decode frames, for all disks together.
     pub cores: usize,
     /// Throttles the writes to all disks together.
-    pub pace: Pace,
+    pub pace: ThrottleChain,
     pub progress: Arc<Progress>,
     pub cancel: CancellationToken,
 }
@@ -74,7 +74,7 @@ pub async fn run_disks<E: From<WorkerError>>(
 struct Disk {
     request: RestoreRequest,
     /// Set for an in-place restore.
-    in_place: Option<(Opened, Arc<Differences>)>,
+    in_place: Option<(InPlaceTarget, Arc<Differences>)>,
 }
 
 impl Disk {
@@ -100,7 +100,7 @@ async fn restore<E: From<WorkerError>>(
                 let found = in_place::open(
                     placed,
                     (&reader.vault().ids, request.point, request.unfinished),
-                    Way::Beside,
+                    InPlaceMode::Beside,
                 )
                 .await;
                 found.map(|found| {
@@ -113,7 +113,7 @@ async fn restore<E: From<WorkerError>>(
             Existing::Overwrite if is_raw_device(placed) => in_place::open(
                 placed,
                 (&reader.vault().ids, request.point, request.unfinished),
-                Way::Itself,
+                InPlaceMode::Itself,
             )
             .await
             .map(|found| found.sink),
@@ -122,7 +122,7 @@ async fn restore<E: From<WorkerError>>(
         let target = target.map(|sink| sinks.push(paced_sink(sink, request.pace.clone())));
         judge(&placed.disk.name, target.map(|()| RestoreOutcome::default()))?;
     }
-    if let Some((disk, source)) = Box::pin(room::lacking(reader, request.disks, request.existing)).await {
+    if let Some((disk, source)) = Box::pin(space_check::lacking(reader, request.disks, request.existing)).await {
         judge(&disk.clone(), Err(WorkerError::Sink { disk, source }))?;
     }
     let cores = Arc::new(Cores::new(request.cores)?);
@@ -178,7 +178,7 @@ async fn restore<E: From<WorkerError>>(
     Ok(outcomes)
 }
 
-fn is_raw_device(placed: &Placed<'_>) -> bool {
+fn is_raw_device(placed: &PlacedDisk<'_>) -> bool {
     placed.target.format == DiskFormat::Raw && sink::is_device(&placed.target.path)
 }
 
@@ -187,7 +187,7 @@ async fn compare<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
     (disks, sinks): (&mut [Disk], &mut [Arc<dyn DiskSink>]),
-    opened: Vec<Opened>,
+    opened: Vec<InPlaceTarget>,
     cores: &Arc<Cores>,
     judge: &impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<(), E> {
@@ -201,7 +201,7 @@ async fn compare<E: From<WorkerError>>(
         Ok(compared) => compared,
         Err((disk, error)) => return judge(&disk, Err(error)).map(drop),
     };
-    let mut promised = Promised::default();
+    let mut promised = CloneReservations::default();
     for (at, (mut opened, mut found)) in opened.into_iter().zip(compared).enumerate() {
         let placed = &request.disks[at];
         if opened.is_clone && !promised.takes(&placed.target.path, found.bytes()).await {
@@ -210,7 +210,7 @@ async fn compare<E: From<WorkerError>>(
                 let opened = in_place::open(
                     placed,
                     (&reader.vault().ids, request.point, request.unfinished),
-                    Way::Itself,
+                    InPlaceMode::Itself,
                 )
                 .await?;
                 sinks[at] = paced_sink(Arc::clone(&opened.sink), request.pace.clone());
@@ -237,7 +237,7 @@ async fn forget(request: &DisksRequest<'_>, outcomes: &[RestoreOutcome]) {
     blocking(move || paths.iter().for_each(|path| list.leave(path))).await;
 }
 
-fn of_disk(request: &DisksRequest<'_>, placed: &Placed<'_>, sink: &Arc<dyn DiskSink>) -> RestoreRequest {
+fn of_disk(request: &DisksRequest<'_>, placed: &PlacedDisk<'_>, sink: &Arc<dyn DiskSink>) -> RestoreRequest {
     RestoreRequest {
         disk: placed.disk.name.clone(),
         root: placed.disk.root,

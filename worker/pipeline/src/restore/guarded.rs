@@ -23,13 +23,13 @@ use crate::blocking::{blocking, lock};
 use crate::extent::Extent;
 use crate::sink::{DiskSink, SinkError};
 use crate::source::buffer;
-use crate::unfinished::{Entry, Mark, SECTOR, Unfinished};
+use crate::unfinished::{Entry, Mark, SECTOR, UnfinishedDisks};
 
 /// The disk's entry for the list of unfinished disks.
 #[derive(Debug, Clone)]
 pub(super) struct Note {
     pub(super) entry: Entry,
-    pub(super) list: Unfinished,
+    pub(super) list: UnfinishedDisks,
 }
 
 enum State {
@@ -337,7 +337,7 @@ mod tests {
                 disk: String::from("vda"),
                 item: String::from("web"),
             },
-            list: Unfinished::of(home),
+            list: UnfinishedDisks::of(home),
         }
     }
 
@@ -420,6 +420,6 @@ mod tests {
         // Only the final sync is needed.
         let disk = Disk::with(&old, 2);
         restore(&disk, &old, home.path()).await.unwrap();
-        assert!(*lock(&disk.durable) == old && Unfinished::of(home.path()).all().is_empty());
+        assert!(*lock(&disk.durable) == old && UnfinishedDisks::of(home.path()).all().is_empty());
     }
 }

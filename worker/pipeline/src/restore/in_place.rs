@@ -16,15 +16,15 @@ use tresor_storage::vault::VaultReader;
 use super::RestoreRequest;
 use super::compare::{Differences, differences};
 use super::guarded::{Note, guarded};
-use super::place::{Placed, spec_of};
+use super::place::{PlacedDisk, spec_of};
 use crate::blocking::blocking;
 use crate::cores::Cores;
 use crate::error::WorkerError;
 use crate::sink::{self, DiskSink, SinkError};
-use crate::unfinished::{Entry, Mark, Unfinished};
+use crate::unfinished::{Entry, Mark, UnfinishedDisks};
 
 /// An open in-place target.
-pub(super) struct Opened {
+pub(super) struct InPlaceTarget {
     pub(super) sink: Arc<dyn DiskSink>,
     pub(super) is_clone: bool,
     /// An earlier restore left it unfinished.
@@ -32,7 +32,7 @@ pub(super) struct Opened {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum InPlaceMode {
     /// Write a clone, if possible.
     Beside,
     /// Write the disk directly.
@@ -40,15 +40,15 @@ pub(super) enum Way {
 }
 
 pub(super) async fn open(
-    placed: &Placed<'_>,
-    (ids, point, list): (&IdKeys, &Manifest, &Unfinished),
-    way: Way,
-) -> Result<Opened, WorkerError> {
+    placed: &PlacedDisk<'_>,
+    (ids, point, list): (&IdKeys, &Manifest, &UnfinishedDisks),
+    way: InPlaceMode,
+) -> Result<InPlaceTarget, WorkerError> {
     let failed = |source| WorkerError::sink(&placed.disk.name, source);
     let spec = spec_of(placed, false);
     let clone = match way {
-        Way::Beside => sink::open_clone(&spec).await.map_err(failed)?,
-        Way::Itself => None,
+        InPlaceMode::Beside => sink::open_clone(&spec).await.map_err(failed)?,
+        InPlaceMode::Itself => None,
     };
     let is_clone = clone.is_some();
     let inner = match clone {
@@ -67,14 +67,14 @@ pub(super) async fn open(
         list: list.clone(),
     };
     let (sink, is_marked) = guarded(inner, note, is_clone).await.map_err(failed)?;
-    Ok(Opened {
+    Ok(InPlaceTarget {
         sink,
         is_clone,
         is_marked,
     })
 }
 
-impl Opened {
+impl InPlaceTarget {
     /// Whether there is nothing to do.
     pub(super) fn is_same(&self, differences: &Differences) -> bool {
         !self.is_marked && differences.bytes() == 0
@@ -84,7 +84,7 @@ impl Opened {
 /// Finishes a disk that already matches the point, and discards any clone of it.
 ///
 /// ◆ An earlier restore may have been killed right after its last write, which is then only in the page cache. So the disk is synced.
-pub(super) async fn leave(placed: &Placed<'_>, sink: &dyn DiskSink) -> Result<(), WorkerError> {
+pub(super) async fn leave(placed: &PlacedDisk<'_>, sink: &dyn DiskSink) -> Result<(), WorkerError> {
     sink.abandon().await;
     let path = placed.target.path.clone();
     let synced = blocking(move || File::open(&path)?.sync_all()).await;
@@ -96,9 +96,9 @@ pub(super) async fn leave(placed: &Placed<'_>, sink: &dyn DiskSink) -> Result<()
 
 /// Bytes reserved for clones, by file system.
 #[derive(Debug, Default)]
-pub(super) struct Promised(BTreeMap<u64, u64>);
+pub(super) struct CloneReservations(BTreeMap<u64, u64>);
 
-impl Promised {
+impl CloneReservations {
     /// Reserves `bytes` for one more clone. Returns false if the file system lacks the space.
     pub(super) async fn takes(&mut self, path: &Path, bytes: u64) -> bool {
         let path = path.to_owned();

@@ -11,12 +11,12 @@ mod edges;
 mod guarded;
 mod in_place;
 mod lost;
-mod outlook;
 mod pipeline;
 mod place;
 mod plan;
-mod room;
+mod restore_preview;
 mod share;
+mod space_check;
 mod targets;
 
 use std::sync::Arc;
@@ -28,15 +28,15 @@ use crate::progress::Progress;
 use crate::sink::DiskSink;
 
 pub use disks::{DisksRequest, run_disks};
-pub use outlook::outlook;
 pub use pipeline::{preview, run};
 pub use place::spec_of;
 pub use place::{
-    Existing, Placed, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
+    Existing, PlacedDisk, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
-pub use room::{free, lacking};
+pub use restore_preview::outlook;
 pub(crate) use share::MEMORY_MAX;
-pub use targets::{Target, There, plan_targets};
+pub use space_check::{free, lacking};
+pub use targets::{DestinationKind, Target, plan_targets};
 
 #[derive(Clone)]
 pub struct RestoreRequest {

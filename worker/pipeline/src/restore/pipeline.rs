@@ -24,7 +24,7 @@ use tresor_vocabulary::failure::Kind;
 
 use super::compare::Differences;
 use super::lost;
-use super::plan::{FrameRead, PackRead, Want, first_frames, plan_reads};
+use super::plan::{FrameRead, PackRead, WantedChunk, first_frames, plan_reads};
 use super::share::{FRAMES_AT_ONCE, LEAVES_IN_FLIGHT, READS_IN_FLIGHT, Share, WINDOW_WANTS};
 use super::{Damage, RestoreOutcome, RestorePreview, RestoreRequest};
 use crate::cores::Cores;
@@ -186,7 +186,7 @@ pub async fn preview(
 
 /// The result of scanning a recipe.
 #[derive(Debug, Default)]
-pub(super) struct Measured {
+pub(super) struct RecipeScan {
     /// Covers only the scanned segments.
     pub(super) preview: RestorePreview,
     /// The number of segments scanned.
@@ -201,14 +201,14 @@ pub(super) async fn measure(
     root: tresor_storage::recipe::Root,
     merge_gap: u64,
     until: Option<Instant>,
-) -> Result<Measured, WorkerError> {
+) -> Result<RecipeScan, WorkerError> {
     let source: Arc<dyn NodeSource> = Arc::clone(reader) as _;
     let tree = Tree::new(root, reader.vault().ids.clone(), source);
     reader.moves().list().await;
-    let mut measured = Measured::default();
+    let mut measured = RecipeScan::default();
     let mut packs = std::collections::BTreeSet::new();
     let mut wants = Vec::new();
-    let mut count = |measured: &mut Measured, wants: &mut Vec<Want>| {
+    let mut count = |measured: &mut RecipeScan, wants: &mut Vec<WantedChunk>| {
         let preview = &mut measured.preview;
         for read in plan_reads(wants, merge_gap) {
             preview.requests += 1;
@@ -218,7 +218,7 @@ pub(super) async fn measure(
                 measured.first.push((read.pack, read.range));
             }
         }
-        preview.bytes_data += wants.iter().map(Want::bytes).sum::<u64>();
+        preview.bytes_data += wants.iter().map(WantedChunk::bytes).sum::<u64>();
         preview.packs = packs.len() as u64;
         wants.clear();
     };
@@ -246,7 +246,7 @@ pub(super) async fn measure(
 }
 
 /// Updates the hints of chunks that garbage collection is known to have moved.
-async fn lead_on(reader: &VaultReader, wants: &mut [Want]) -> Result<(), Error> {
+async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), Error> {
     let moves = reader.moves();
     if wants.iter().any(|want| moves.has_moved(want.hint.pack)) {
         let places = moves.resolve_all(&hints_of(wants)).await?;
@@ -255,24 +255,24 @@ async fn lead_on(reader: &VaultReader, wants: &mut [Want]) -> Result<(), Error> 
     Ok(())
 }
 
-fn hints_of(wants: &[Want]) -> Vec<Location> {
+fn hints_of(wants: &[WantedChunk]) -> Vec<Location> {
     wants.iter().map(|want| want.hint).collect()
 }
 
-fn lead_to(wants: &mut [Want], places: Vec<Location>) {
+fn lead_to(wants: &mut [WantedChunk], places: Vec<Location>) {
     for (want, at) in wants.iter_mut().zip(places) {
         want.hint = at;
     }
 }
 
-fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = Want> + '_ {
+fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = WantedChunk> + '_ {
     let mut at = segment * SEGMENT;
     entries.iter().filter_map(move |entry| {
         let offset = at;
         at += u64::from(entry.grains()) * u64::from(GRAIN);
         match entry {
             Entry::Hole { .. } => None,
-            Entry::Chunk { grains, id, hint } => Some(Want {
+            Entry::Chunk { grains, id, hint } => Some(WantedChunk {
                 offset,
                 grains: *grains,
                 id: *id,
@@ -294,7 +294,7 @@ impl Job {
         let tree = Tree::new(root, self.reader.vault().ids.clone(), source);
         // Load the moves first. Trying the deleted packs would cost a request for each frame.
         self.reader.moves().list().await;
-        let mut wants: Vec<Want> = Vec::new();
+        let mut wants: Vec<WantedChunk> = Vec::new();
         // Visiting every segment reads the nodes sequentially. Short steps then let writing start early.
         let step = match self.looks_at_every_segment() {
             true => NODE_CHILDREN as u64,
@@ -318,7 +318,7 @@ impl Job {
                     .buffered(self.share.leaves);
                 while let Some((segment, found)) = leaves.next().await {
                     let found = found?;
-                    let chunks: u64 = found.iter().map(Want::bytes).sum();
+                    let chunks: u64 = found.iter().map(WantedChunk::bytes).sum();
                     // Data that need no request count as done now, and the rest when it is written.
                     let length = (root.size - segment * SEGMENT).min(SEGMENT);
                     self.request.progress.add_done(length.saturating_sub(chunks));
@@ -337,7 +337,11 @@ impl Job {
     }
 
     /// Sends a window of reads. Returns false if the receiver is gone, because the restore has failed with its own error.
-    async fn send(&self, planned: &mpsc::Sender<Vec<PackRead>>, mut wants: Vec<Want>) -> Result<bool, WorkerError> {
+    async fn send(
+        &self,
+        planned: &mpsc::Sender<Vec<PackRead>>,
+        mut wants: Vec<WantedChunk>,
+    ) -> Result<bool, WorkerError> {
         lead_on(&self.reader, &mut wants).await?;
         let reads = plan_reads(&wants, self.request.merge_gap);
         Ok(planned.send(reads).await.is_ok())
@@ -390,7 +394,12 @@ impl Job {
     }
 
     /// The chunks of a segment to fetch. Zeroes its holes, and skips chunks that the target already has.
-    async fn segment_wants(&self, tree: &Tree, segment: u64, child: Option<Child>) -> Result<Vec<Want>, WorkerError> {
+    async fn segment_wants(
+        &self,
+        tree: &Tree,
+        segment: u64,
+        child: Option<Child>,
+    ) -> Result<Vec<WantedChunk>, WorkerError> {
         let length = (self.request.root.size - segment * SEGMENT).min(SEGMENT);
         let leaf = match child {
             Some(child) => match tree.read_leaf(segment, child).await {
@@ -406,7 +415,7 @@ impl Job {
                 }],
             },
         };
-        let mut wants: Vec<Want> = wants_of(segment, &leaf.entries).collect();
+        let mut wants: Vec<WantedChunk> = wants_of(segment, &leaf.entries).collect();
         if self.request.in_place {
             self.compare(segment, length, &leaf.entries, &mut wants).await?;
         } else if !self.request.sink.is_zeroed() {
@@ -423,7 +432,7 @@ impl Job {
         segment: u64,
         length: u64,
         entries: &[Entry],
-        wants: &mut Vec<Want>,
+        wants: &mut Vec<WantedChunk>,
     ) -> Result<(), WorkerError> {
         let buffer = crate::source::buffer(length as usize);
         let mut there = self
@@ -442,14 +451,14 @@ impl Job {
         }
         let (reader, wanted) = (Arc::clone(&self.reader), std::mem::take(wants));
         let compared = self.cores.run(move || {
-            wanted.into_iter().partition(|want: &Want| {
+            wanted.into_iter().partition(|want: &WantedChunk| {
                 let start = (want.offset - segment * SEGMENT) as usize;
                 let end = start + usize::from(want.grains) * GRAIN as usize;
                 reader.vault().ids.chunk(&there[start..end]) == want.id
             })
         });
-        let (equal, differs): (Vec<Want>, Vec<Want>) = compared.await;
-        self.count(|outcome| outcome.bytes_equal += equal.iter().map(Want::bytes).sum::<u64>());
+        let (equal, differs): (Vec<WantedChunk>, Vec<WantedChunk>) = compared.await;
+        self.count(|outcome| outcome.bytes_equal += equal.iter().map(WantedChunk::bytes).sum::<u64>());
         *wants = differs;
         Ok(())
     }
@@ -462,7 +471,7 @@ impl Job {
             Fetched::Missed(frames) => frames,
         };
         // Garbage collection may have deleted the pack since the restore began.
-        let mut wants: Vec<Want> = missed.iter().flat_map(|frame| &frame.wants).copied().collect();
+        let mut wants: Vec<WantedChunk> = missed.iter().flat_map(|frame| &frame.wants).copied().collect();
         let places = match self.reader.moves().resolve_missed(pack, &hints_of(&wants)).await {
             Err(error) if error.is_lost() || error.is_unseen() => None,
             places => places?,
@@ -575,7 +584,7 @@ impl Job {
 
     /// Reads a chunk from any copy. A moved copy may be damaged while the original at the recipe's hint is intact.
     /// The original may still exist, because deletion follows the move with a delay, and some stores lock packs for a time.
-    async fn chunk(&self, want: &Want) -> Result<Bytes, Error> {
+    async fn chunk(&self, want: &WantedChunk) -> Result<Bytes, Error> {
         let error = match self.reader.chunk(want.id, want.hint).await {
             Err(error) if error.is_lost() || error.is_unseen() => error,
             read => return read,
@@ -588,7 +597,7 @@ impl Job {
     }
 
     /// Rereads a chunk's original hint from its leaf. Keeping a second location for each chunk would take too much memory.
-    async fn recipe_hint(&self, want: &Want) -> Result<Option<Location>, Error> {
+    async fn recipe_hint(&self, want: &WantedChunk) -> Result<Option<Location>, Error> {
         let source: Arc<dyn NodeSource> = Arc::clone(&self.reader) as _;
         let tree = Tree::new(self.request.root, self.reader.vault().ids.clone(), source);
         let segment = want.offset / SEGMENT;
@@ -599,7 +608,7 @@ impl Job {
     }
 
     /// A chunk's length on the disk, clipped at the disk's end.
-    fn length_of(&self, want: &Want) -> u64 {
+    fn length_of(&self, want: &WantedChunk) -> u64 {
         want.bytes().min(self.request.root.size - want.offset)
     }
 

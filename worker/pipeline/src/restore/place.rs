@@ -7,13 +7,13 @@ use bytes::Bytes;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::recipe::{Entry, NodeSource, Root, Tree};
 use tresor_storage::vault::{VaultError, VaultReader};
-use tresor_storage::{Doing as _, Result};
+use tresor_storage::{ErrorContext as _, Result};
 
-use super::targets::{Target, There, plan_targets};
+use super::targets::{DestinationKind, Target, plan_targets};
 use super::{MERGE_GAP_LOCAL, MERGE_GAP_REMOTE};
 use crate::error::WorkerError;
 use crate::sink::{self, DiskSink, SinkError, SinkSpec};
-use crate::source::{DiskFormat, Likeness, other_by_name};
+use crate::source::{DiskFormat, FormatHint, other_by_name};
 
 /// What to do with an existing target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Existing {
 
 /// A disk with its target.
 #[derive(Debug)]
-pub struct Placed<'a> {
+pub struct PlacedDisk<'a> {
     pub disk: &'a ManifestDisk,
     pub target: Target,
     pub exists: bool,
@@ -63,8 +63,12 @@ pub fn choose_disks<'a>(manifest: &'a Manifest, names: &[String]) -> Result<Vec<
 }
 
 /// Chooses the target of each disk. Inspects the file system, and changes nothing.
-pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<DiskFormat>) -> Vec<Placed<'a>> {
-    let there = if to.is_dir() { There::Folder } else { There::Other };
+pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<DiskFormat>) -> Vec<PlacedDisk<'a>> {
+    let there = if to.is_dir() {
+        DestinationKind::Folder
+    } else {
+        DestinationKind::Other
+    };
     let names: Vec<&str> = disks.iter().map(|disk| disk.name.as_str()).collect();
     let targets = plan_targets(&names, to, there, format);
     let place = |(disk, mut target): (&'a ManifestDisk, Target)| {
@@ -74,7 +78,7 @@ pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<D
         if promises.is_some() {
             target.format = DiskFormat::Raw;
         }
-        Placed {
+        PlacedDisk {
             disk,
             target,
             exists,
@@ -86,12 +90,12 @@ pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<D
 
 /// Refuses, with [`SinkError::OtherFormat`], a target name that suggests the wrong format when none is given.
 /// An image file that was backed up byte for byte, for lack of a declared format, may be restored under such a name.
-pub async fn refuse_wrong_names(reader: &Arc<VaultReader>, placed: &[Placed<'_>]) -> Result<(), WorkerError> {
+pub async fn refuse_wrong_names(reader: &Arc<VaultReader>, placed: &[PlacedDisk<'_>]) -> Result<(), WorkerError> {
     for placed in placed {
         let Some(what) = placed.promises else { continue };
         let disk = placed.disk;
         let is_stored_file = disk.source_format == DiskFormat::Raw.name()
-            && Likeness::of(&first_bytes(reader, disk.root).await?).is_some();
+            && FormatHint::of(&first_bytes(reader, disk.root).await?).is_some();
         if !is_stored_file {
             let path = placed.target.path.clone();
             return Err(WorkerError::sink(&disk.name, SinkError::OtherFormat { path, what }));
@@ -111,8 +115,8 @@ async fn first_bytes(reader: &Arc<VaultReader>, root: Root) -> Result<Bytes> {
 }
 
 /// Fails with [`SinkError::Exists`] or [`SinkError::Missing`] for the first target that conflicts with `existing`. Changes nothing.
-pub fn refuse_wrong_targets(placed: &[Placed<'_>], existing: Existing) -> Result<(), WorkerError> {
-    for Placed {
+pub fn refuse_wrong_targets(placed: &[PlacedDisk<'_>], existing: Existing) -> Result<(), WorkerError> {
+    for PlacedDisk {
         disk, target, exists, ..
     } in placed
     {
@@ -128,7 +132,7 @@ pub fn refuse_wrong_targets(placed: &[Placed<'_>], existing: Existing) -> Result
 }
 
 /// Refuses a target in a missing directory. It is not created, because it may belong to an unmounted file system.
-pub(super) fn refuse_missing_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), WorkerError> {
+pub(super) fn refuse_missing_folder(placed: &[PlacedDisk<'_>], to: &Path) -> Result<(), WorkerError> {
     let to = std::path::absolute(to).unwrap_or_else(|_| to.to_owned());
     match (to.parent(), placed.first()) {
         (Some(above), Some(first)) if !above.exists() => {
@@ -140,7 +144,7 @@ pub(super) fn refuse_missing_folder(placed: &[Placed<'_>], to: &Path) -> Result<
 }
 
 /// Creates the target directory. Its parent must exist.
-pub fn make_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), SinkError> {
+pub fn make_folder(placed: &[PlacedDisk<'_>], to: &Path) -> Result<(), SinkError> {
     let goes_inside = placed.iter().any(|placed| placed.target.path != to);
     if !goes_inside || to.is_dir() {
         return Ok(());
@@ -151,7 +155,7 @@ pub fn make_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), SinkError> {
     })
 }
 
-pub fn spec_of(placed: &Placed<'_>, overwrite: bool) -> SinkSpec {
+pub fn spec_of(placed: &PlacedDisk<'_>, overwrite: bool) -> SinkSpec {
     SinkSpec {
         path: placed.target.path.clone(),
         format: Some(placed.target.format),
@@ -163,7 +167,7 @@ pub fn spec_of(placed: &Placed<'_>, overwrite: bool) -> SinkSpec {
 }
 
 /// Opens a target that is written as a whole.
-pub(super) async fn open_target(placed: &Placed<'_>, existing: Existing) -> Result<Arc<dyn DiskSink>, WorkerError> {
+pub(super) async fn open_target(placed: &PlacedDisk<'_>, existing: Existing) -> Result<Arc<dyn DiskSink>, WorkerError> {
     let spec = spec_of(placed, existing == Existing::Overwrite);
     let opened = sink::create(&spec).await;
     opened.map_err(|source| WorkerError::sink(&placed.disk.name, source))

@@ -9,14 +9,14 @@ use tresor_storage::recipe::Child;
 
 /// A chunk to restore at a disk offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Want {
+pub(super) struct WantedChunk {
     pub(super) offset: u64,
     pub(super) grains: u8,
     pub(super) id: ChunkId,
     pub(super) hint: Location,
 }
 
-impl Want {
+impl WantedChunk {
     pub(super) fn bytes(&self) -> u64 {
         u64::from(self.grains) * u64::from(GRAIN)
     }
@@ -27,7 +27,7 @@ impl Want {
 pub(super) struct FrameRead {
     pub(super) at: Location,
     /// Ascending by disk offset.
-    pub(super) wants: Vec<Want>,
+    pub(super) wants: Vec<WantedChunk>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) struct PackRead {
 
 /// Groups the wanted chunks by pack and frame. Joins frames into one request if the gap is at most `merge_gap`, up to a limit.
 /// Requests follow the order in which the disk first needs their packs, so a target is written roughly from start to end.
-pub(super) fn plan_reads(wants: &[Want], merge_gap: u64) -> Vec<PackRead> {
+pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead> {
     let mut packs: BTreeMap<PackId, (usize, BTreeMap<u32, FrameRead>)> = BTreeMap::new();
     for (position, want) in wants.iter().enumerate() {
         let (_, frames) = packs
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    fn want(seq: u32, frame: u32, offset: u64) -> Want {
+    fn want(seq: u32, frame: u32, offset: u64) -> WantedChunk {
         let writer = Writer {
             cluster: ClusterId(1),
             session: SessionId(1),
@@ -121,7 +121,7 @@ mod tests {
             frame_length: 100_000,
             place: 0,
         };
-        Want {
+        WantedChunk {
             offset,
             grains: 4,
             id: ChunkId([0; 32]),
@@ -137,7 +137,7 @@ mod tests {
         ) {
             let wants: Vec<_> = wanted.iter().map(|(seq, frame, offset)| want(*seq, frame * 100_000, *offset)).collect();
             let reads = plan_reads(&wants, gap);
-            let mut found: Vec<Want> = Vec::new();
+            let mut found: Vec<WantedChunk> = Vec::new();
             for read in &reads {
                 prop_assert!(read.range.end - read.range.start <= READ_REQUEST_MAX);
                 for frame in &read.frames {
@@ -147,7 +147,7 @@ mod tests {
                     found.extend(&frame.wants);
                 }
             }
-            let key = |w: &Want| (w.hint, w.offset);
+            let key = |w: &WantedChunk| (w.hint, w.offset);
             let mut expected = wants.clone();
             expected.sort_by_key(key);
             found.sort_by_key(key);
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn leaves_are_read_as_far_as_their_first_frames_go() {
         let leaf = |segment, frame| {
-            let Want { id, hint, .. } = want(0, frame, 0);
+            let WantedChunk { id, hint, .. } = want(0, frame, 0);
             (segment, Some(Child { id, hint, print: None }))
         };
         let leaves = [

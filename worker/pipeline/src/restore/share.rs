@@ -2,7 +2,7 @@
 
 use tresor_storage::bounds::{DISKS_AT_ONCE, FRAME_CHUNKS_PLAIN_MAX, READ_REQUEST_MAX, RECIPE_NODE_MAX, SEGMENT};
 
-use super::plan::Want;
+use super::plan::WantedChunk;
 
 /// Chunks planned at once: about 6 MB for each of three windows, and enough that a pack is seldom fetched twice.
 pub(super) const WINDOW_WANTS: usize = 1 << 16;
@@ -28,7 +28,7 @@ const IN_WORK_MAX: usize = GROUPS_MAX + DISKS_AT_ONCE * READS_MIN;
 /// Each request and each group may hold both a store buffer and decoded frames. A short read may occupy a buffer of the largest size.
 pub(crate) const MEMORY_MAX: u64 = IN_WORK_MAX as u64
     * (READ_REQUEST_MAX + (FRAMES_AT_ONCE * FRAME_CHUNKS_PLAIN_MAX) as u64)
-    + (3 * WINDOW_WANTS * size_of::<Want>()) as u64
+    + (3 * WINDOW_WANTS * size_of::<WantedChunk>()) as u64
     + LEAVES_IN_FLIGHT as u64 * (SEGMENT + RECIPE_NODE_MAX as u64);
 
 /// One disk's share of the work in flight.

@@ -8,7 +8,7 @@ use crate::source::DiskFormat;
 
 /// What exists at the restore's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum There {
+pub enum DestinationKind {
     Folder,
     /// Anything else, or nothing.
     Other,
@@ -21,9 +21,9 @@ pub struct Target {
 }
 
 /// The targets of the named disks, in order. A single disk goes into a file, unless `to` is a directory. Several go into a directory.
-pub fn plan_targets(disks: &[&str], to: &Path, there: There, format: Option<DiskFormat>) -> Vec<Target> {
+pub fn plan_targets(disks: &[&str], to: &Path, there: DestinationKind, format: Option<DiskFormat>) -> Vec<Target> {
     let ends_as_folder = to.as_os_str().as_encoded_bytes().ends_with(b"/");
-    if disks.len() == 1 && there != There::Folder && !ends_as_folder {
+    if disks.len() == 1 && there != DestinationKind::Folder && !ends_as_folder {
         return vec![Target {
             path: to.to_owned(),
             format: format.unwrap_or_else(|| DiskFormat::of_path(to)),
@@ -49,7 +49,12 @@ fn file_name(disk: &str, format: DiskFormat, at: usize) -> String {
 mod tests {
     use super::*;
 
-    fn paths(disks: &[&str], to: &str, there: There, format: Option<DiskFormat>) -> Vec<(String, DiskFormat)> {
+    fn paths(
+        disks: &[&str],
+        to: &str,
+        there: DestinationKind,
+        format: Option<DiskFormat>,
+    ) -> Vec<(String, DiskFormat)> {
         let targets = plan_targets(disks, Path::new(to), there, format);
         targets
             .into_iter()
@@ -61,31 +66,34 @@ mod tests {
     fn one_disk_goes_to_a_file_and_into_a_folder_that_is_there() {
         let to = |path: &str, format| vec![(path.to_owned(), format)];
         assert_eq!(
-            paths(&["vda"], "/t/x.qcow2", There::Other, None),
+            paths(&["vda"], "/t/x.qcow2", DestinationKind::Other, None),
             to("/t/x.qcow2", DiskFormat::Qcow2)
         );
         assert_eq!(
-            paths(&["vda"], "/t/x.qcow2", There::Other, Some(DiskFormat::Raw)),
+            paths(&["vda"], "/t/x.qcow2", DestinationKind::Other, Some(DiskFormat::Raw)),
             to("/t/x.qcow2", DiskFormat::Raw)
         );
-        assert_eq!(paths(&["vda"], "/t/x", There::Other, None), to("/t/x", DiskFormat::Raw));
         assert_eq!(
-            paths(&["vda"], "/t", There::Folder, None),
+            paths(&["vda"], "/t/x", DestinationKind::Other, None),
+            to("/t/x", DiskFormat::Raw)
+        );
+        assert_eq!(
+            paths(&["vda"], "/t", DestinationKind::Folder, None),
             to("/t/vda.raw", DiskFormat::Raw)
         );
         assert_eq!(
-            paths(&["vda"], "/t/", There::Other, Some(DiskFormat::Vhdx)),
+            paths(&["vda"], "/t/", DestinationKind::Other, Some(DiskFormat::Vhdx)),
             to("/t/vda.vhdx", DiskFormat::Vhdx)
         );
         assert_eq!(
-            paths(&["vda"], "/t/", There::Other, Some(DiskFormat::VhdFixed)),
+            paths(&["vda"], "/t/", DestinationKind::Other, Some(DiskFormat::VhdFixed)),
             to("/t/vda.vhd", DiskFormat::VhdFixed)
         );
     }
 
     #[test]
     fn several_disks_go_into_a_folder() {
-        let found = paths(&["vda", "vdb"], "/t/x.qcow2", There::Other, None);
+        let found = paths(&["vda", "vdb"], "/t/x.qcow2", DestinationKind::Other, None);
         assert_eq!(
             found.iter().map(|(path, _)| path.as_str()).collect::<Vec<_>>(),
             ["/t/x.qcow2/vda.raw", "/t/x.qcow2/vdb.raw"]
@@ -113,7 +121,7 @@ mod tests {
             &other,
             &slashes,
         ];
-        let found = paths(&names, "/t", There::Folder, None);
+        let found = paths(&names, "/t", DestinationKind::Folder, None);
         let mut seen = std::collections::BTreeSet::new();
         for (path, _) in &found {
             let rest = path.strip_prefix("/t/").unwrap_or("/");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures::future::try_join3;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::throttle::Pace;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::naming::{check_disk_name, check_item_name};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{PointId, WorkerId};
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::paths::source_spec;
@@ -25,14 +25,14 @@ use crate::backup::{
 use crate::control::manifests::read_logged;
 use crate::control::stores::can_inherit;
 use crate::error::WorkerError;
-use crate::helpers::{Ask, RemoteHelper};
+use crate::helpers::{HelperContext, RemoteHelper};
 use crate::limits::paced_source;
 use crate::slots::Routed;
 use crate::source::{self, SourceSpec};
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("backup", Mode::Fenced);
 
-pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, JobError> {
     let specs = specs(work)?;
     let claim = job.claim()?;
     let vault = job.open_vault().await?;
@@ -91,7 +91,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<Done, JobError> 
         cancel: job.stop.token(),
     };
     log(&Box::pin(backup::run(&engine, request, steering)).await?);
-    Ok(Done::Committed)
+    Ok(AttemptSuccess::Committed)
 }
 
 pub(super) fn log(outcome: &BackupOutcome) {
@@ -114,7 +114,7 @@ fn helpers(
     let (Some(routed), Some(slots)) = (routed, &job.slots) else {
         return Vec::new();
     };
-    let ask = Arc::new(Ask {
+    let ask = Arc::new(HelperContext {
         lease: job.lease.id,
         limits: Arc::clone(&job.vaults.limits),
         routed: routed.clone(),
@@ -151,7 +151,7 @@ fn specs(work: &BackupWork) -> Result<Vec<(String, SourceSpec)>, JobError> {
     Ok(specs)
 }
 
-async fn open_disks(specs: Vec<(String, SourceSpec)>, pace: &Pace) -> Result<Vec<BackupDisk>, WorkerError> {
+async fn open_disks(specs: Vec<(String, SourceSpec)>, pace: &ThrottleChain) -> Result<Vec<BackupDisk>, WorkerError> {
     let mut disks = Vec::with_capacity(specs.len());
     for (name, spec) in specs {
         let source = match source::open(&spec).await {

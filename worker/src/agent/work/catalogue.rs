@@ -12,12 +12,12 @@ use tresor_storage::bounds::SMALL_OBJECT_MAX;
 use tresor_storage::catalogue::{Catalogue, CatalogueId, PART_STATE_MAX, StatePart, open_part, seal_part};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{Doing as _, Error};
+use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::{Done, JobProfile, Mode, dates};
-use crate::agent::asking::Asking;
+use super::{AttemptSuccess, JobProfile, Mode, dates};
+use crate::agent::attempt_client::AttemptClient;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
@@ -36,7 +36,7 @@ const DELETES_AT_ONCE: usize = 16;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("catalogue", Mode::Fenced);
 
-pub(super) async fn run(job: &Job, index: u64) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, index: u64) -> Result<AttemptSuccess, JobError> {
     let claim = job.claim()?;
     let vault = job.open_vault().await?;
     job.enter(Stage::Cataloguing);
@@ -46,7 +46,7 @@ pub(super) async fn run(job: &Job, index: u64) -> Result<Done, JobError> {
         bytes_stored: bytes,
         ..Counts::default()
     };
-    Ok(Done::Report {
+    Ok(AttemptSuccess::Report {
         outcome: Outcome::Nothing,
         counts,
         report: None,
@@ -57,7 +57,7 @@ pub(super) async fn run(job: &Job, index: u64) -> Result<Done, JobError> {
 ///
 /// Every store that can take the catalogue gets it. ◆ A store with a catalogue has the pack list that it names, because a takeover uses that list.
 pub(super) async fn write(
-    asking: &Asking,
+    asking: &AttemptClient,
     vault: &Arc<Vault>,
     (claim, checking): (ListedClaim, impl Future<Output = Result<(), ControlError>>),
     index: u64,

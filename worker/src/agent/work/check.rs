@@ -17,10 +17,10 @@ use tresor_vocabulary::ids::hex;
 use tresor_vocabulary::level::Level;
 
 use super::store::refuse_empty_folder;
-use super::{Done, verify as verifying};
+use super::{AttemptSuccess, verify as verifying};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::store::{StoreStanding, VaultStore};
+use crate::agent::port::store::{LeaseStoreState, VaultStore};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 use crate::control::stores::is_there;
@@ -28,7 +28,7 @@ use crate::damage::is_in;
 use crate::error::WorkerError;
 
 /// The report names the points that the store cannot restore.
-pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
     let report = examine(job, &vault, store).await?;
@@ -44,7 +44,7 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     let place = job.vaults.opened(&leaving.url, false).await?.backend;
     let mut why = String::from("no other store is whole");
     let stores = job.lease.vault.stores.iter();
-    for other in stores.filter(|other| other.standing == StoreStanding::Counts) {
+    for other in stores.filter(|other| other.standing == LeaseStoreState::Counts) {
         let lacking = async {
             let vault = job.open_vault().await?;
             let report = examine(job, &vault, other).await?;

@@ -16,18 +16,18 @@ use tresor_storage::backend::OpenStore;
 use tresor_storage::catalogue::Catalogue;
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::ClusterId;
-use tresor_storage::keys::{Stretched, Unlock};
+use tresor_storage::keys::{StretchedPassphrase, Unlock};
 use tresor_storage::sweep::List;
 use tresor_storage::vault::claim::{self, Claimant, ListedClaim, SETTLING, check_standing};
-use tresor_storage::vault::create::{Created, NewVault, Prepared, has_objects, open_header};
+use tresor_storage::vault::create::{CreatedVault, NewVault, PreparedVault, has_objects, open_header};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::revisions::delete_strays;
 use tresor_storage::vault::{Vault, VaultError, names};
-use tresor_storage::{Doing as _, Error, FormatError};
+use tresor_storage::{Error, ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, FirstSlot, Outcome};
@@ -37,7 +37,7 @@ use crate::control::catalogue::read_newest;
 use crate::damage;
 use crate::error::cause;
 use crate::home::{PROGRAM, now};
-use crate::sweep::{Found, given_up_by_former, list_of_former, points_of_former};
+use crate::sweep::{ManifestProbe, given_up_by_former, list_of_former, points_of_former};
 
 /// The name of the key slot whose secret a cluster keeps.
 const CLUSTER_SLOT: &str = "cluster";
@@ -52,13 +52,13 @@ const WITHDRAWING: Duration = Duration::from_secs(60);
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("claim", Mode::NeedsLease);
 
-pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<AttemptSuccess, JobError> {
     let done = Box::pin(claim(job, make)).await?;
     Box::pin(job.reports().survey(&job.lease.vault.url)).await;
     Ok(done)
 }
 
-async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
+async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Claiming);
     let (id, url) = (job.lease.id.job, &job.lease.vault.url);
     let opening = job.vaults.opened_for(id, url, make.is_some());
@@ -109,8 +109,8 @@ pub(in crate::agent) fn vault_error(error: &JobError) -> Option<&VaultError> {
     }
 }
 
-fn done(claimed: Claimed) -> Done {
-    Done::Report {
+fn done(claimed: Claimed) -> AttemptSuccess {
+    AttemptSuccess::Report {
         outcome: Outcome::Claimed(claimed),
         counts: Counts::default(),
         report: None,
@@ -129,13 +129,13 @@ fn of_making(claim: ListedClaim, header: [u8; 32]) -> Claimed {
     }
 }
 
-async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Created, JobError> {
+async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<CreatedVault, JobError> {
     let lease = &job.lease.vault;
     let profile: Profile = match lease.profile.as_str() {
         "" => Profile::default(),
         name => name.parse()?,
     };
-    let mut prepared = Prepared::new(
+    let mut prepared = PreparedVault::new(
         NewVault {
             url: store.url.clone(),
             region: lease.region.clone(),
@@ -153,7 +153,10 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
         FirstSlot::Cluster => prepared.add_slot(CLUSTER_SLOT, Unlock::File(key)),
         FirstSlot::Home => prepared.add_slot(HOME_SLOT, Unlock::File(key)),
         FirstSlot::Passphrase { salt, cost } => {
-            prepared.add_slot(PASSPHRASE_SLOT, Unlock::Stretched(Stretched { key, salt, cost }));
+            prepared.add_slot(
+                PASSPHRASE_SLOT,
+                Unlock::Stretched(StretchedPassphrase { key, salt, cost }),
+            );
         }
     }
     let made = Box::pin(prepared.publish(store.backend.as_ref())).await?;
@@ -189,7 +192,7 @@ async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
     }
 }
 
-async fn take_over(job: &Job, vault: &JobVault) -> Result<Done, JobError> {
+async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobError> {
     let backend = vault.vault.backend.as_ref();
     let create_only = vault.header.stores.iter().all(|store| store.abilities.create_only);
     let settle = if create_only { Duration::ZERO } else { SETTLING };
@@ -237,9 +240,9 @@ async fn adopt(job: &Job, vault: &Vault, catalogue: &Catalogue, list: Option<&Li
         let mut points = Vec::with_capacity(batch.len());
         for read in batch {
             match read? {
-                Found::Point(point, _) => points.push(*point),
-                Found::Unreadable => unreadable += 1,
-                Found::Gone => {}
+                ManifestProbe::Point(point, _) => points.push(*point),
+                ManifestProbe::Unreadable => unreadable += 1,
+                ManifestProbe::Gone => {}
             }
         }
         let adopted = job

@@ -4,7 +4,7 @@ use futures::{StreamExt as _, stream};
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
-use crate::agent::asking::Asking;
+use crate::agent::attempt_client::AttemptClient;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{AdoptedPoint, LoggedPoint};
 use crate::control::manifests::{has_times, read_logged};
@@ -15,7 +15,7 @@ const READS: usize = 24;
 const BATCH: usize = 10_000;
 
 /// Reports the dates in the manifests of these points. If a manifest is unreadable, its point keeps the log's date.
-pub(super) async fn compare(asking: &Asking, vault: &Vault, undated: Vec<LoggedPoint>) -> Result<(), JobError> {
+pub(super) async fn compare(asking: &AttemptClient, vault: &Vault, undated: Vec<LoggedPoint>) -> Result<(), JobError> {
     let reads = undated
         .into_iter()
         .map(|logged| async move { read(vault, &logged).await });
@@ -34,7 +34,7 @@ pub(super) async fn compare(asking: &Asking, vault: &Vault, undated: Vec<LoggedP
     hand_over(asking, &[]).await
 }
 
-async fn hand_over(asking: &Asking, points: &[AdoptedPoint]) -> Result<(), JobError> {
+async fn hand_over(asking: &AttemptClient, points: &[AdoptedPoint]) -> Result<(), JobError> {
     let handing = asking.ask("hand over the dates of points", || {
         asking.coordinator.adopt_points(asking.lease, points)
     });

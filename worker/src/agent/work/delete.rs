@@ -16,12 +16,12 @@ use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::names::{
     CATALOGUE, CLUSTER, CYCLES, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS, SLOTS,
 };
-use tresor_storage::{Doing as _, Error};
+use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::{VaultId, hex};
 
 use super::claim::vault_error;
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
@@ -35,7 +35,7 @@ const FOLDERS: [&str; 9] = [POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACK
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("delete", Mode::NeedsLease);
 
-pub(super) async fn run(job: &Job, is_empty: bool) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, is_empty: bool) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Deleting);
     let lease = &job.lease.vault;
     let claim = job.claim()?;
@@ -44,7 +44,7 @@ pub(super) async fn run(job: &Job, is_empty: bool) -> Result<Done, JobError> {
     if !has_vault(job, &store, is_empty).await? {
         return Ok(done(0));
     }
-    let ours = Ours {
+    let ours = DeletionClaim {
         vault: lease.id,
         claim,
         may_be_gone: is_empty,
@@ -60,7 +60,7 @@ pub(super) async fn run(job: &Job, is_empty: bool) -> Result<Done, JobError> {
 }
 
 /// Deletes everything in one of several stores.
-pub(super) async fn empty(job: &Job, url: &str) -> Result<Done, JobError> {
+pub(super) async fn empty(job: &Job, url: &str) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Deleting);
     let claim = job.claim()?;
     let store = open(job, url).await?;
@@ -70,7 +70,7 @@ pub(super) async fn empty(job: &Job, url: &str) -> Result<Done, JobError> {
     if !has_vault(job, &store, may_be_gone).await? {
         return Ok(done(0));
     }
-    let ours = Ours {
+    let ours = DeletionClaim {
         vault: job.lease.vault.id,
         claim,
         may_be_gone,
@@ -115,7 +115,7 @@ async fn has_vault(job: &Job, store: &OpenStore, may_be_gone: bool) -> Result<bo
 }
 
 /// Deletes all but the claims and the header.
-async fn delete_data(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
+async fn delete_data(backend: &dyn Backend, ours: DeletionClaim) -> Result<u64, Error> {
     let mut deleted = 0;
     for folder in FOLDERS {
         deleted += delete_folder(backend, folder, ours).await?;
@@ -123,10 +123,10 @@ async fn delete_data(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
     Ok(deleted)
 }
 
-async fn delete_last(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
+async fn delete_last(backend: &dyn Backend, ours: DeletionClaim) -> Result<u64, Error> {
     let claims = delete_folder(backend, CLUSTER, ours).await?;
     // Our own claim is deleted too. A takeover from now on writes a new claim, which the check sees.
-    let ours = Ours {
+    let ours = DeletionClaim {
         may_be_gone: true,
         ..ours
     };
@@ -137,14 +137,14 @@ async fn delete_last(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
 
 /// The claim under which the vault is deleted.
 #[derive(Clone, Copy)]
-struct Ours {
+struct DeletionClaim {
     vault: VaultId,
     claim: ListedClaim,
     /// An earlier attempt may have deleted it.
     may_be_gone: bool,
 }
 
-impl Ours {
+impl DeletionClaim {
     /// Fails if somebody else has taken the vault over.
     async fn check(self, backend: &dyn Backend) -> Result<(), Error> {
         match check_standing(backend, self.vault, self.claim).await {
@@ -154,8 +154,8 @@ impl Ours {
     }
 }
 
-fn done(deleted: u64) -> Done {
-    Done::Report {
+fn done(deleted: u64) -> AttemptSuccess {
+    AttemptSuccess::Report {
         outcome: Outcome::Nothing,
         counts: Counts {
             requests: Requests {
@@ -169,7 +169,7 @@ fn done(deleted: u64) -> Done {
 }
 
 /// A takeover writes its claim before any data. So this lists, then checks the claims, then deletes, and never deletes a new owner's object.
-async fn delete_folder(backend: &dyn Backend, folder: &'static str, ours: Ours) -> Result<u64, Error> {
+async fn delete_folder(backend: &dyn Backend, folder: &'static str, ours: DeletionClaim) -> Result<u64, Error> {
     let mut deleted = 0;
     loop {
         // Start a new listing after each batch, because a listing may not survive deletions.

@@ -11,7 +11,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::detached::FilesWork;
@@ -19,7 +19,7 @@ use crate::agent::port::{Coordinator, LeaseId, Outcome};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::guest_files::{self, Notes, Reading, Seen};
+use crate::guest_files::{self, AccessAudit, BrowseSession, FileAccess};
 
 /// How often to check whether the point is still in use.
 const LOOK: Duration = Duration::from_secs(5);
@@ -31,9 +31,9 @@ struct Trail {
 }
 
 #[async_trait]
-impl Notes for Trail {
-    async fn note(&self, _: PointId, by: &str, seen: Seen) -> Result<(), (Kind, String)> {
-        let (Seen::Names(what) | Seen::Contents(what)) = seen;
+impl AccessAudit for Trail {
+    async fn note(&self, _: PointId, by: &str, seen: FileAccess) -> Result<(), (Kind, String)> {
+        let (FileAccess::Names(what) | FileAccess::Contents(what)) = seen;
         let noted = self.coordinator.note_files(self.lease, by, vec![what]).await;
         noted.map_err(|error| (error.kind(), chain(&error)))
     }
@@ -41,7 +41,7 @@ impl Notes for Trail {
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("files", Mode::Reader);
 
-pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<AttemptSuccess, JobError> {
     // Only workers that accept connections get these jobs.
     job.slots.as_ref().ok_or(JobError::Unable(PROFILE.word))?;
     let image = guest_files::image().map_err(WorkerError::from)?;
@@ -49,7 +49,7 @@ pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
     let manifest = read_logged(&vault.vault, work.of.item, work.of.point, &work.of.manifest);
     let manifest = job.unless_stopped(manifest).await?;
     let reader = vault.reader(Box::pin(job.index_for_reading(&vault, Duration::ZERO)).await);
-    let reading = Reading::new(
+    let reading = BrowseSession::new(
         (job.lease.id.job, work.secret.clone()),
         Arc::new(Trail {
             lease: job.lease.id,
@@ -69,7 +69,7 @@ pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
     };
     job.unless_stopped(idle).await?;
     drop(seat);
-    Ok(Done::Report {
+    Ok(AttemptSuccess::Report {
         outcome: Outcome::Nothing,
         counts: Counts {
             requests: vault.meter().requests(),

@@ -13,7 +13,7 @@ use tresor_storage::vault::revisions::put_change;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
@@ -21,7 +21,7 @@ use crate::agent::port::Outcome;
 pub(super) const PROFILE: JobProfile = JobProfile::new("keys", Mode::NeedsLease);
 
 /// The job has one attempt, which stops with its lease. So once the command sees a failure, the revision cannot be written later.
-pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<AttemptSuccess, JobError> {
     if revision.is_empty() {
         return Err(JobError::Lease(String::from(
             "the node that had the new keys has ended; run the command again",
@@ -44,7 +44,7 @@ pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done,
     };
     job.unless_stopped(put(Arc::clone(&main.backend))).await?;
     let Some(copies) = vault.vault.copies() else {
-        return Ok(Done::Report {
+        return Ok(AttemptSuccess::Report {
             outcome: Outcome::Nothing,
             counts: Counts::default(),
             report: None,
@@ -61,7 +61,7 @@ pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done,
     let others = job.unless_stopped(putting).await.unwrap_or_default();
     let main = std::iter::once(copies.main().number);
     let there: BTreeSet<u16> = main.chain(others.into_iter().flatten()).collect();
-    Ok(Done::Keyed(there))
+    Ok(AttemptSuccess::Keyed(there))
 }
 
 /// Returns the store's number if it accepts the new keys within the timeout.

@@ -24,15 +24,15 @@ use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
 
-use super::{Done, backup as of_files};
-use crate::agent::calls::{Patience, repeat};
+use super::{AttemptSuccess, backup as of_files};
+use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::failure::Failure;
-use crate::agent::group_backup::{Checked, MachineControl, Together, how_read};
+use crate::agent::group_backup::{BitmapCheck, GroupCommit, MachineControl, how_read};
 use crate::agent::hints::failure_of;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::BackupWork;
-use crate::agent::port::machine::{MachineAt, MachineWork, Next, Reached};
+use crate::agent::port::machine::{BarrierArrival, BarrierCommand, MachineWork, VmLookupKey};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 use crate::backup::{self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments};
@@ -41,16 +41,16 @@ use crate::error::WorkerError;
 use crate::extent;
 use crate::limits::paced_source;
 use crate::live::attached::{DEFINITION, PAST, RUNNING, STAMPS};
-use crate::live::bare::Bare;
+use crate::live::bare::BareQemu;
+use crate::live::carried_changes::CarriedChanges;
 use crate::live::domain::Domain;
 use crate::live::guard::steps::HOLD_MAX;
-use crate::live::hypervisor::State;
-use crate::live::job::{Attended, LiveDisk, LiveJob, Prepared, Record, Wanted};
-use crate::live::look::Parent;
-use crate::live::past::Past;
-use crate::live::plan::Why;
-use crate::live::source::Changed;
-use crate::live::{LiveConfig, LiveError, MachineConfig, off, source, trust};
+use crate::live::hypervisor::VmRunState;
+use crate::live::job::{JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec};
+use crate::live::plan::FullReadReason;
+use crate::live::source::IncrementalRanges;
+use crate::live::vm_inspection::Parent;
+use crate::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
 use crate::metrics::CHANGES;
 use crate::slots::Routed;
 use crate::source::DiskSource;
@@ -70,7 +70,7 @@ struct Machine {
     /// The VM's definition in the parent point.
     before: Option<Domain>,
     /// The dirty extents that the parent point recorded, if the VM was off then.
-    past: Option<Past>,
+    past: Option<CarriedChanges>,
     /// The stamps of the image files in the parent point.
     stamps: String,
     harmed: Vec<PointId>,
@@ -81,7 +81,7 @@ struct Machine {
     moment: Option<u64>,
 }
 
-pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Result<Done, JobError>> {
+pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Result<AttemptSuccess, JobError>> {
     Box::pin(async move {
         let works: Vec<&BackupWork> = std::iter::once(first).chain(&first.together).collect();
         let claim = job.claim()?;
@@ -107,10 +107,10 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
             failed.push((machine.work.item, machine.failure(job, &error)));
             first_error.get_or_insert(error);
         }
-        let with = With {
+        let with = GroupBackupContext {
             job,
             vault: &vault,
-            together: Arc::new(Together::new(
+            together: Arc::new(GroupCommit::new(
                 control,
                 live.iter().map(|(machine, _)| machine.work.item).collect(),
                 failed,
@@ -124,7 +124,7 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         }
         let made = join_all(backups).await;
         if made.iter().any(Result::is_ok) {
-            return Ok(Done::Committed);
+            return Ok(AttemptSuccess::Committed);
         }
         let mut errors = first_error.into_iter().chain(made.into_iter().filter_map(Result::err));
         Err(errors
@@ -149,8 +149,8 @@ impl Machine {
             };
             let config = job.machines.clone().ok_or(LiveError::Off)?;
             let (id, config) = match &how.at {
-                MachineAt::Libvirt(id) => (*id, config.libvirt()?),
-                MachineAt::Qmp(socket) => bare(socket, config),
+                VmLookupKey::Libvirt(id) => (*id, config.libvirt()?),
+                VmLookupKey::Qmp(socket) => bare(socket, config),
             };
             let (parent, harmed) = of_files::parent(work, vault).await?;
             let routed = job.routed(vault, claim).await?;
@@ -189,8 +189,8 @@ impl Machine {
         })
     }
 
-    fn wanted(&self) -> Wanted<'_> {
-        Wanted {
+    fn wanted(&self) -> VmBackupSpec<'_> {
+        VmBackupSpec {
             machine: self.id,
             work: &self.how,
             item: self.work.item,
@@ -227,7 +227,7 @@ impl Machine {
 
 /// Configures the backup of a QEMU without libvirt. It works like any other, but keeps its files beside the QMP socket.
 fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
-    let bare = Bare::new(socket);
+    let bare = BareQemu::new(socket);
     let host = LiveConfig {
         folders: bare.folder().to_owned(),
         ..host
@@ -253,9 +253,9 @@ async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
 }
 
 /// Reads the dirty extents recorded in the point of a stopped VM. If that fails, the backup looks for the point's own bitmap, and finds none.
-async fn past(reader: &VaultReader, point: &Manifest) -> Option<Past> {
+async fn past(reader: &VaultReader, point: &Manifest) -> Option<CarriedChanges> {
     match attachments::read(reader, point, PAST).await {
-        Ok(file) => Past::parse(&String::from_utf8_lossy(&file?)),
+        Ok(file) => CarriedChanges::parse(&String::from_utf8_lossy(&file?)),
         Err(error) => {
             let error = chain(&error);
             tracing::warn!(point = %point.point, error, "cannot read what the last point says of the dirty bitmap");
@@ -268,10 +268,10 @@ async fn past(reader: &VaultReader, point: &Manifest) -> Option<Past> {
 type Step<T> = BoxFuture<'static, (Machine, T)>;
 
 /// The VMs whose backups have begun, and those that have failed.
-type Begun = (Vec<(Machine, LiveJob)>, Vec<(Machine, LiveError)>);
+type BegunBackups = (Vec<(Machine, LiveJob)>, Vec<(Machine, LiveError)>);
 
 /// Begins the backups of all VMs, at one instant if they form a consistency group.
-fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
+fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, BegunBackups> {
     Box::pin(async move {
         // All VMs of a lease have the same value.
         let moment = machines.first().and_then(|machine| machine.how.moment);
@@ -279,7 +279,7 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
         for machine in machines {
             states.push(Box::pin(async move {
                 let state = machine.config.hypervisor.state(machine.id).await;
-                (machine, matches!(state, Ok(State::Off)))
+                (machine, matches!(state, Ok(VmRunState::Off)))
             }));
         }
         let (mut running, mut resting, mut failed) = (Vec::new(), Vec::new(), Vec::new());
@@ -289,13 +289,13 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
                 continue;
             }
             // ◆ Open stopped VMs before the others are quiesced. From then on any write to an image is detected, so this VM shares their instant.
-            let opened = off::open(&machine.config, machine.wanted()).await;
+            let opened = offline_backup::open(&machine.config, machine.wanted()).await;
             match opened {
                 Ok(opened) => resting.push((machine, opened)),
                 Err(error) => failed.push((machine, error)),
             }
         }
-        let (mut live, lost) = Party::meet(job, running, resting, moment).await;
+        let (mut live, lost) = BarrierParticipant::meet(job, running, resting, moment).await;
         failed.extend(lost);
         // Read running VMs first, because their scratch files grow.
         live.sort_by_key(|(_, live)| live.is_off);
@@ -304,24 +304,24 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
 }
 
 /// Takes the VMs of a lease through the group barrier.
-struct Party<'a> {
+struct BarrierParticipant<'a> {
     job: &'a Job,
     /// This job waits for no other job.
     is_alone: bool,
-    ready: Vec<(Machine, Prepared)>,
+    ready: Vec<(Machine, PreparedVmBackup)>,
     /// Stopped VMs, which need no quiescing.
     resting: Vec<(Machine, LiveJob)>,
     /// Failed VMs, each with its cleanup task.
     lost: Vec<(Machine, LiveError, Option<JoinHandle<()>>)>,
 }
 
-impl<'a> Party<'a> {
+impl<'a> BarrierParticipant<'a> {
     fn meet(
         job: &'a Job,
         machines: Vec<Machine>,
         resting: Vec<(Machine, LiveJob)>,
         moment: Option<u64>,
-    ) -> BoxFuture<'a, Begun> {
+    ) -> BoxFuture<'a, BegunBackups> {
         Box::pin(async move {
             let mut party = Self {
                 job,
@@ -330,10 +330,10 @@ impl<'a> Party<'a> {
                 resting,
                 lost: Vec::new(),
             };
-            let mut prepared: Vec<Step<Result<Prepared, LiveError>>> = Vec::with_capacity(machines.len());
+            let mut prepared: Vec<Step<Result<PreparedVmBackup, LiveError>>> = Vec::with_capacity(machines.len());
             for machine in machines {
                 prepared.push(Box::pin(async move {
-                    let prepared = Prepared::new(&machine.config, machine.wanted()).await;
+                    let prepared = PreparedVmBackup::new(&machine.config, machine.wanted()).await;
                     (machine, prepared)
                 }));
             }
@@ -343,11 +343,11 @@ impl<'a> Party<'a> {
                     Err(error) => party.lost.push((machine, error, None)),
                 }
             }
-            party.wait(Reached::Ready, MEET_MAX).await;
-            party.step(Reached::Held).await;
-            party.wait(Reached::Held, HOLD_MAX).await;
-            party.step(Reached::Begun).await;
-            party.wait(Reached::Begun, HOLD_MAX).await;
+            party.wait(BarrierArrival::Ready, MEET_MAX).await;
+            party.step(BarrierArrival::Held).await;
+            party.wait(BarrierArrival::Held, HOLD_MAX).await;
+            party.step(BarrierArrival::Begun).await;
+            party.wait(BarrierArrival::Begun, HOLD_MAX).await;
             let mut released: Vec<Step<Result<LiveJob, LiveError>>> = Vec::with_capacity(party.ready.len());
             for (machine, prepared) in std::mem::take(&mut party.ready) {
                 released.push(Box::pin(async move { (machine, prepared.release().await) }));
@@ -360,7 +360,11 @@ impl<'a> Party<'a> {
                 }
             }
             let are_still = !live.is_empty() && live.iter().all(|(_, live)| live.is_still);
-            let reached = if are_still { Reached::Released } else { Reached::Loose };
+            let reached = if are_still {
+                BarrierArrival::Released
+            } else {
+                BarrierArrival::Loose
+            };
             party.ask(reached, MEET_MAX).await;
             if !party.is_alone {
                 live.iter_mut().for_each(|(machine, _)| machine.moment = moment);
@@ -378,12 +382,12 @@ impl<'a> Party<'a> {
     }
 
     /// Quiesces all guests, or begins all backups.
-    async fn step(&mut self, to: Reached) {
-        let mut steps: Vec<Step<(Prepared, Result<(), LiveError>)>> = Vec::with_capacity(self.ready.len());
+    async fn step(&mut self, to: BarrierArrival) {
+        let mut steps: Vec<Step<(PreparedVmBackup, Result<(), LiveError>)>> = Vec::with_capacity(self.ready.len());
         for (machine, mut prepared) in std::mem::take(&mut self.ready) {
             steps.push(Box::pin(async move {
                 let done = match to {
-                    Reached::Begun => prepared.begin().await,
+                    BarrierArrival::Begun => prepared.begin().await,
                     _ => prepared.hold().await,
                 };
                 (machine, (prepared, done))
@@ -401,18 +405,18 @@ impl<'a> Party<'a> {
         }
     }
 
-    async fn wait(&mut self, reached: Reached, limit: Duration) {
+    async fn wait(&mut self, reached: BarrierArrival, limit: Duration) {
         // If no VM is left, the group need not wait for this job.
         let is_empty = self.ready.is_empty() && self.resting.is_empty();
-        let reached = if is_empty { Reached::Loose } else { reached };
+        let reached = if is_empty { BarrierArrival::Loose } else { reached };
         self.ask(reached, limit).await;
     }
 
     /// Waits until all jobs of the group reach this step. After a timeout or an error, these VMs continue alone.
-    async fn ask(&mut self, reached: Reached, limit: Duration) {
+    async fn ask(&mut self, reached: BarrierArrival, limit: Duration) {
         if !self.is_alone {
             let next = tokio::time::timeout(limit, next(self.job, reached)).await;
-            self.is_alone = next.unwrap_or(Next::Alone) == Next::Alone;
+            self.is_alone = next.unwrap_or(BarrierCommand::Alone) == BarrierCommand::Alone;
             if self.is_alone {
                 tracing::warn!("the VMs of the consistency group do not share one instant this time");
             }
@@ -421,39 +425,39 @@ impl<'a> Party<'a> {
 }
 
 /// Reports the step that this job has reached, waits for the group's other jobs, and returns the next step.
-async fn next(job: &Job, reached: Reached) -> Next {
+async fn next(job: &Job, reached: BarrierArrival) -> BarrierCommand {
     loop {
         let call = || job.coordinator.gather(job.life, job.lease.id, reached);
-        let answer = repeat("meet the group", Patience::WORKING, &job.stop.token(), call).await;
+        let answer = repeat("meet the group", CallRetryPolicy::WORKING, &job.stop.token(), call).await;
         match answer.result {
             Ok(None) => {}
             Ok(Some(next)) => return next,
             Err(error) => {
                 tracing::warn!(%error, "could not ask for the other VMs of the group");
-                return Next::Alone;
+                return BarrierCommand::Alone;
             }
         }
     }
 }
 
 /// The context that the backups of a lease share.
-struct With<'a> {
+struct GroupBackupContext<'a> {
     job: &'a Job,
     vault: &'a JobVault,
-    together: Arc<Together>,
+    together: Arc<GroupCommit>,
     are_several: bool,
     /// One VM is read at a time, so that the first backup jobs end early and free their scratch files.
     reading: Arc<Semaphore>,
 }
 
 /// Ends a VM's backup job once its disks are read, and lets the next VM begin.
-struct Read {
-    attended: Arc<Attended>,
+struct ReadCompletion {
+    attended: Arc<JobSupervision>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 #[async_trait]
-impl WhenRead for Read {
+impl WhenRead for ReadCompletion {
     async fn all_read(&self) -> Result<(), WorkerError> {
         drop(lock(&self.permit).take());
         self.attended.end().await;
@@ -464,7 +468,7 @@ impl WhenRead for Read {
     }
 }
 
-impl With<'_> {
+impl GroupBackupContext<'_> {
     fn back_up(&self, machine: Machine, live: LiveJob) -> BoxFuture<'_, Result<(), JobError>> {
         Box::pin(async move {
             let made = self.read(&machine, &live).await;
@@ -513,17 +517,20 @@ impl With<'_> {
             let (job, work) = (self.job, &machine.work);
             let pace = job.vaults.limits.disks();
             let (mut disks, mut read, mut checked) = (Vec::new(), Vec::new(), Vec::new());
-            let mut past = machine.wanted().parent.map(|parent| Past::new(parent.marked()));
+            let mut past = machine
+                .wanted()
+                .parent
+                .map(|parent| CarriedChanges::new(parent.marked()));
             let mut bytes_sampled = 0;
             for disk in &live.disks {
                 let source = paced_source(Arc::clone(&disk.source), pace.clone());
                 let (changes, why) = match self.changes(machine, disk).await {
                     Ok((changed, parent)) => {
-                        if let (Some(past), Ok(Record::Bitmap(_))) = (&mut past, &disk.record) {
+                        if let (Some(past), Ok(TrackedChanges::Bitmap(_))) = (&mut past, &disk.record) {
                             past.add(&disk.name, &changed.extents, source.size());
                         }
                         let why = match machine.how.read_all {
-                            Some(_) => Some(Why::Due),
+                            Some(_) => Some(FullReadReason::Due),
                             None => {
                                 self.sample(source.as_ref(), (&changed, &parent), &mut bytes_sampled)
                                     .await
@@ -532,7 +539,7 @@ impl With<'_> {
                         let changes = changed.extents;
                         if why.is_some() {
                             let disk = disk.name.clone();
-                            checked.push(Checked { disk, parent, changes });
+                            checked.push(BitmapCheck { disk, parent, changes });
                             (Changes::Unknown, why)
                         } else {
                             (Changes::Only(changes), None)
@@ -540,7 +547,10 @@ impl With<'_> {
                     }
                     Err(why) => (Changes::Unknown, Some(why)),
                 };
-                job.metrics.machines.disks.add(why.map_or(CHANGES, Why::word));
+                job.metrics
+                    .machines
+                    .disks
+                    .add(why.map_or(CHANGES, FullReadReason::word));
                 tracing::info!(disk = disk.name, how = how_read(why), "reading a disk");
                 read.push((disk.name.clone(), why));
                 disks.push(BackupDisk {
@@ -589,7 +599,7 @@ impl With<'_> {
             let request = BackupRequest {
                 point: machine.point,
                 files,
-                when_read: Some(Arc::new(Read {
+                when_read: Some(Arc::new(ReadCompletion {
                     attended: Arc::clone(&live.attended),
                     permit: Mutex::new(permit),
                 })),
@@ -614,22 +624,28 @@ impl With<'_> {
     }
 
     /// Returns the ranges of a disk that changed since the parent point, or the reason for a full read.
-    async fn changes(&self, machine: &Machine, disk: &LiveDisk) -> Result<(Changed, Arc<Tree>), Why> {
+    async fn changes(
+        &self,
+        machine: &Machine,
+        disk: &LiveDisk,
+    ) -> Result<(IncrementalRanges, Arc<Tree>), FullReadReason> {
         let recorded = match disk.record.as_ref().map_err(|why| *why)? {
-            Record::Bitmap(recorded) => {
+            TrackedChanges::Bitmap(recorded) => {
                 // If the bitmap is older than the parent point, add the changes that the parent point recorded.
                 let past = machine.past.as_ref().and_then(|past| past.changed.get(&disk.name));
                 extent::union(recorded, past.map_or(&[][..], Vec::as_slice))
             }
-            Record::Untouched => Vec::new(),
+            TrackedChanges::Untouched => Vec::new(),
         };
-        let parent = machine.parents_disk(&disk.name, self.vault).ok_or(Why::NewDisk)?;
+        let parent = machine
+            .parents_disk(&disk.name, self.vault)
+            .ok_or(FullReadReason::NewDisk)?;
         match source::changes(&recorded, disk.source.as_ref(), &parent).await {
-            Ok(changed) => Ok((changed.ok_or(Why::ParentUnread)?, parent)),
+            Ok(changed) => Ok((changed.ok_or(FullReadReason::ParentUnread)?, parent)),
             Err(error) => {
                 let error = chain(&error);
                 tracing::warn!(disk = disk.name, error, "cannot check the dirty bitmap of a disk");
-                Err(Why::Unread)
+                Err(FullReadReason::Unread)
             }
         }
     }
@@ -638,9 +654,9 @@ impl With<'_> {
     async fn sample(
         &self,
         disk: &dyn DiskSource,
-        (changed, parent): (&Changed, &Tree),
+        (changed, parent): (&IncrementalRanges, &Tree),
         bytes: &mut u64,
-    ) -> Option<Why> {
+    ) -> Option<FullReadReason> {
         let prints = self.vault.vault.fingerprinter().ok()?;
         let size = disk.size().min(parent.root().size);
         let draw = u64::from_le_bytes(random_bytes());
@@ -650,9 +666,9 @@ impl With<'_> {
             *bytes += SEGMENT;
             match source::differs(disk, parent, &prints, segment).await {
                 Ok(false) => {}
-                Ok(true) => return Some(Why::SampleDiffers),
+                Ok(true) => return Some(FullReadReason::SampleDiffers),
                 // The full read reports what is wrong with the disk.
-                Err(_) => return Some(Why::Unread),
+                Err(_) => return Some(FullReadReason::Unread),
             }
         }
         None

@@ -7,8 +7,8 @@ mod claim;
 mod dates;
 mod delete;
 mod files;
+mod keyless_verify;
 mod keys;
-mod locked;
 mod machine;
 mod restore;
 mod serve;
@@ -34,7 +34,7 @@ pub use verify::verify_report;
 /// The result of a successful attempt.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "an attempt makes one, which is moved once")]
-pub(super) enum Done {
+pub(super) enum AttemptSuccess {
     /// The coordinator has already accepted the report with the point.
     Committed,
     Report {
@@ -67,11 +67,11 @@ pub(super) enum Mode {
     Detached,
 }
 
-type Runner<'a> = Box<dyn FnOnce(&'a Job) -> BoxFuture<'a, Result<Done, JobError>> + Send + 'a>;
+type Runner<'a> = Box<dyn FnOnce(&'a Job) -> BoxFuture<'a, Result<AttemptSuccess, JobError>> + Send + 'a>;
 
 fn runner<'a, F>(run: impl FnOnce(&'a Job) -> F + Send + 'a) -> Runner<'a>
 where
-    F: Future<Output = Result<Done, JobError>> + Send + 'a,
+    F: Future<Output = Result<AttemptSuccess, JobError>> + Send + 'a,
 {
     Box::new(|job| Box::pin(run(job)))
 }
@@ -108,6 +108,6 @@ impl JobProfile {
     }
 }
 
-pub(super) async fn run(job: &Job) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job) -> Result<AttemptSuccess, JobError> {
     kind(&job.lease.work).1(job).await
 }

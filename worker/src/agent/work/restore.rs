@@ -9,12 +9,12 @@ use std::sync::Arc;
 use futures::future::join3;
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
-use tresor_storage::sweep::MovedPlaces;
+use tresor_storage::sweep::RelocationResolver;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
@@ -22,11 +22,11 @@ use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::define::Anew;
+use crate::live::define::VmRestore;
 use crate::live::{LiveConfig, LiveError, saved};
 use crate::restore::{
-    self, DisksRequest, Existing, Placed, RestoreOutcome, Target, choose_disks, make_folder, merge_gap, place_disks,
-    refuse_wrong_names, refuse_wrong_targets,
+    self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
+    place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
 use crate::source::DiskFormat;
 
@@ -47,7 +47,10 @@ pub(in crate::agent) fn place_of(work: &RestoreWork) -> Result<(PathBuf, Option<
 }
 
 /// Refuses to overwrite the disks of a saved VM, if this worker uses libvirt.
-pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: &[Placed<'_>]) -> Result<(), JobError> {
+pub(in crate::agent) async fn refuse_saved(
+    config: Option<&LiveConfig>,
+    placed: &[PlacedDisk<'_>],
+) -> Result<(), JobError> {
     if let Some(hypervisor) = config.and_then(|config| config.hypervisor.as_deref()) {
         Box::pin(saved::refuse_their_disks(hypervisor, placed)).await?;
     }
@@ -57,12 +60,12 @@ pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: 
 pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::NeedsLease);
 
 /// Restores all disks or none, because the partial restore of a damaged point would block the next attempt.
-pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess, JobError> {
     let (to, format) = place_of(work)?;
     let existing = Existing::of(work.overwrite, work.in_place);
     let vault = job.open_vault().await?;
     // Send these requests concurrently, because the store may have high latency.
-    let moves = Arc::new(MovedPlaces::new(Arc::clone(&vault.vault), None));
+    let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault.vault), None));
     let listing = async {
         moves.list().await;
         Ok::<_, JobError>(())
@@ -90,7 +93,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
             let config = job.machines.clone().ok_or(LiveError::Off)?.libvirt()?;
             let replaces = existing != Existing::Refuse;
             let machine = (machine, MachineId::random());
-            let anew = Anew::new(config, &reader, &manifest, machine, &to, replaces);
+            let anew = VmRestore::new(config, &reader, &manifest, machine, &to, replaces);
             Some(job.unless_stopped(Box::pin(anew)).await?)
         }
     };
@@ -138,7 +141,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
         });
     }
     if let Some(anew) = anew {
-        let disk = |placed: &Placed<'_>| {
+        let disk = |placed: &PlacedDisk<'_>| {
             let Target { path, format } = &placed.target;
             (placed.disk.name.clone(), (path.clone(), format.qemu_name()))
         };
@@ -146,7 +149,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
         warnings.extend(job.unless_stopped(Box::pin(anew.define(disks, None))).await?);
     }
     counts.requests = vault.meter().requests();
-    Ok(Done::Report {
+    Ok(AttemptSuccess::Report {
         outcome: Outcome::Nothing,
         counts,
         report: Some(v1::Report {

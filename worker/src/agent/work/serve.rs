@@ -10,7 +10,7 @@ use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::causes::chain;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::join::IDENTITY;
@@ -21,12 +21,12 @@ use crate::agent::vaults::JobVault;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::files;
-use crate::processes::{Process, Word};
+use crate::processes::{Process, ProcessCommand};
 use crate::restore::choose_disks;
-use crate::served::asking::{Place, Question, Said};
 use crate::served::client::Client;
 use crate::served::orders::{Access, Listen, Orders};
 use crate::served::process::REMOVED;
+use crate::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
 
 /// The attempt fails after this many processes in a row exit within `LIFE_MIN`. The next attempt starts after a delay.
 const SHORT_MAX: u32 = 5;
@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_secs(30);
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("serve", Mode::Detached);
 
-pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<AttemptSuccess, JobError> {
     let words = job.processes.socket(&(job.lease.id.job, work.of.point));
     let listen = match work.over_tls {
         true => Listen::Tls {
@@ -55,7 +55,7 @@ pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<Done, JobError> {
     let served = Box::pin(server.keep(None)).await;
     match job.stop.cause() {
         // ◆ Only cancellation ends the process. It may have clients when the worker stops or the lease is not renewed.
-        Some(StopCause::Cancelled) => job.processes.end(server.process(), Word::End).await,
+        Some(StopCause::Cancelled) => job.processes.end(server.process(), ProcessCommand::End).await,
         _ => served?,
     }
     Err(WorkerError::Interrupted.into())
@@ -158,13 +158,13 @@ impl<'a> PointServer<'a> {
     async fn answer(&self, client: &mut Client) {
         while let Some(question) = client.asked().await {
             match question {
-                Question::Access => self.job.stop.stop(StopCause::Renewed),
-                Question::Where(ids) => {
+                ExportRequest::Access => self.job.stop.stop(StopCause::Renewed),
+                ExportRequest::Where(ids) => {
                     let ids: Vec<ChunkId> = ids.into_iter().map(ChunkId).collect();
                     match self.find(&ids).await {
                         Ok(places) => {
                             let places = ids.iter().map(|id| id.0).zip(places).collect();
-                            client.say(&Said::Places(places)).await;
+                            client.say(&WorkerReply::Places(places)).await;
                         }
                         // The process asks again as long as a client wants these chunks.
                         Err(error) => {
@@ -177,14 +177,14 @@ impl<'a> PointServer<'a> {
     }
 
     /// Looks up the locations of pieces in the index.
-    async fn find(&self, ids: &[ChunkId]) -> Result<Vec<Option<Place>>, JobError> {
+    async fn find(&self, ids: &[ChunkId]) -> Result<Vec<Option<WireLocation>>, JobError> {
         let vault = self.job.open_vault().await?;
         self.job.enter(Stage::Serving);
         let Some(index) = Box::pin(self.job.index_for_reading(&vault, Duration::ZERO)).await else {
             return Ok(vec![None; ids.len()]);
         };
         let found = self.job.unless_stopped(index.locate(ids)).await?;
-        Ok(found.into_iter().map(|at| at.map(Place::from)).collect())
+        Ok(found.into_iter().map(|at| at.map(WireLocation::from)).collect())
     }
 
     /// Connects to the process of an earlier attempt, or starts one.
@@ -196,7 +196,7 @@ impl<'a> PointServer<'a> {
         if let Some(mut client) = job.unless_stopped(found).await? {
             // The process may be older than the vault's keys and stores.
             match self.check().await {
-                Ok(access) => client.say(&Said::Access(access)).await,
+                Ok(access) => client.say(&WorkerReply::Access(access)).await,
                 Err(error) => tracing::warn!(error = chain(&error), "the process goes on as it has begun"),
             }
             return Ok(client);

@@ -14,7 +14,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
 use super::serve::PointServer;
-use super::{Done, JobProfile, Mode, place_of};
+use super::{AttemptSuccess, JobProfile, Mode, place_of};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::detached::PointRead;
@@ -23,14 +23,14 @@ use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::StopCause;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::bare::Bare;
-use crate::live::define::{self, Anew};
+use crate::live::bare::BareQemu;
+use crate::live::define::{self, VmRestore};
 use crate::live::hypervisor::Hypervisor;
-use crate::live::instant_restore::{self, Moving, NOTES, Step};
+use crate::live::instant_restore::{self, InstantRestore, NOTES, Step};
 use crate::live::losses;
 use crate::live::{LiveConfig, LiveError, MachineConfig};
-use crate::processes::{Process, Word};
-use crate::restore::{Existing, Placed, choose_disks, lacking, place_disks};
+use crate::processes::{Process, ProcessCommand};
+use crate::restore::{Existing, PlacedDisk, choose_disks, lacking, place_disks};
 use crate::served::orders::Listen;
 use crate::source::DiskFormat;
 
@@ -43,7 +43,7 @@ const FAILURES: u32 = 20;
 const STARTS: u32 = 2;
 
 /// One instant recovery: the VM to start, and its location.
-struct Start<'a> {
+struct InstantRecoveryJob<'a> {
     job: &'a Job,
     work: &'a RestoreWork,
     target: &'a MachineTarget,
@@ -56,11 +56,12 @@ struct Start<'a> {
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::Detached);
 
-pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError> {
-    let start = Start::of(job, work)?;
+pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess, JobError> {
+    let start = InstantRecoveryJob::of(job, work)?;
     let process = start.process();
-    let noted = Moving::load(&start.notes(&process), start.hypervisor()).await?;
-    job.stop.set_needed(noted.as_ref().is_some_and(Moving::is_prepared));
+    let noted = InstantRestore::load(&start.notes(&process), start.hypervisor()).await?;
+    job.stop
+        .set_needed(noted.as_ref().is_some_and(InstantRestore::is_prepared));
     let mut moving = match noted {
         Some(moving) => moving,
         None => Box::pin(start.plan()).await?,
@@ -75,19 +76,19 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
         // A VM that was already created keeps its images and their point.
         if job.stop.cause() == Some(StopCause::Cancelled) && moving.abandon().await? {
             job.processes.release(&process)?;
-            job.processes.end(process, Word::End).await;
+            job.processes.end(process, ProcessCommand::End).await;
             let _ = std::fs::remove_file(&start.socket);
         }
         return Err(error);
     }
     // ◆ Release the point only here. The notes stay until the log knows that the job has ended, or a retry would take the disks for foreign ones.
     job.processes.release(&process)?;
-    job.processes.stop(&process, Word::End).await;
+    job.processes.stop(&process, ProcessCommand::End).await;
     let _ = std::fs::remove_file(&start.socket);
     Ok(start.report(&moving, warnings))
 }
 
-impl<'a> Start<'a> {
+impl<'a> InstantRecoveryJob<'a> {
     fn of(job: &'a Job, work: &'a RestoreWork) -> Result<Self, JobError> {
         let wrong = |what: &str| JobError::Lease(format!("a VM that starts at once {what}"));
         let target = work.machine.as_ref().ok_or_else(|| wrong("needs a name"))?;
@@ -123,8 +124,8 @@ impl<'a> Start<'a> {
         }
     }
 
-    fn by_hand(&self) -> Bare {
-        Bare::new(&self.folder.join(QMP))
+    fn by_hand(&self) -> BareQemu {
+        BareQemu::new(&self.folder.join(QMP))
     }
 
     /// Exports the point to QEMU's Unix group: the group of `host.folders` with libvirt, or of the disks' directory without it.
@@ -154,13 +155,13 @@ impl<'a> Start<'a> {
         Ok((vault.reader(index), point))
     }
 
-    fn place<'p>(&self, point: &'p Manifest) -> Result<Vec<Placed<'p>>, JobError> {
+    fn place<'p>(&self, point: &'p Manifest) -> Result<Vec<PlacedDisk<'p>>, JobError> {
         let disks = choose_disks(point, &[])?;
         Ok(place_disks(disks, &self.folder, Some(DiskFormat::Qcow2)))
     }
 
     /// Finds the same VM in the notes of other jobs, with their processes. Those jobs were abandoned, but the VM still needs its point.
-    async fn inherited(&self) -> Vec<(Process, Moving)> {
+    async fn inherited(&self) -> Vec<(Process, InstantRestore)> {
         let (own, processes) = (self.process(), &self.job.processes);
         let mut found = Vec::new();
         for other in processes.all() {
@@ -168,7 +169,7 @@ impl<'a> Start<'a> {
                 continue;
             }
             // Unreadable notes match no VM.
-            let noted = Moving::load(&self.notes(&other), self.hypervisor()).await;
+            let noted = InstantRestore::load(&self.notes(&other), self.hypervisor()).await;
             let noted = noted.unwrap_or_default();
             let same = noted.and_then(|noted| noted.inherit(&self.notes(&own), (&self.target.name, &self.socket)));
             found.extend(same.map(|same| (other, same)));
@@ -177,7 +178,7 @@ impl<'a> Start<'a> {
     }
 
     /// Checks that the VM can be created, and saves the plan.
-    async fn plan(&self) -> Result<Moving, JobError> {
+    async fn plan(&self) -> Result<InstantRestore, JobError> {
         if let Some((other, moving)) = self.inherited().await.pop() {
             tracing::info!(job = %other.0, "going on with a VM whose job was given up");
             self.job.processes.begin(self.process())?;
@@ -192,7 +193,7 @@ impl<'a> Start<'a> {
         };
         let named = (self.target.name.as_str(), by_hand);
         let notes = self.notes(&self.process());
-        let planning = Moving::plan(&notes, self.hypervisor(), named, &placed, &self.socket);
+        let planning = InstantRestore::plan(&notes, self.hypervisor(), named, &placed, &self.socket);
         let moving = self.job.unless_stopped(planning).await?;
         if let (Some(config), false) = (&self.libvirt, moving.is_prepared()) {
             let looks = define::look(config, &reader, &point, self.target, false);
@@ -208,7 +209,7 @@ impl<'a> Start<'a> {
     }
 
     /// Creates the images and the VM. ◆ Anything replaced here is left from an unfinished attempt, and no guest has seen it.
-    async fn prepare(&self, moving: &mut Moving) -> Result<Vec<String>, JobError> {
+    async fn prepare(&self, moving: &mut InstantRestore) -> Result<Vec<String>, JobError> {
         let (reader, point) = self.open().await?;
         let placed = self.place(&point)?;
         let mut warnings = losses(&reader, &point, (&placed, Existing::Refuse), self.libvirt.is_some()).await;
@@ -224,7 +225,7 @@ impl<'a> Start<'a> {
             ..self.target.clone()
         };
         let target = (&target, moving.machine());
-        let anew = Anew::new(config, &reader, &point, target, &self.folder, true).await?;
+        let anew = VmRestore::new(config, &reader, &point, target, &self.folder, true).await?;
         moving.make_images(&reader, &placed).await?;
         let machine = anew.machine();
         warnings.extend(anew.define(moving.images(), Some(moving)).await?);
@@ -233,7 +234,7 @@ impl<'a> Start<'a> {
     }
 
     /// Exports the point and supervises the VM, until its disks are complete or the job is stopped.
-    async fn until_complete(&self, moving: &mut Moving, warnings: &mut Vec<String>) -> Result<(), JobError> {
+    async fn until_complete(&self, moving: &mut InstantRestore, warnings: &mut Vec<String>) -> Result<(), JobError> {
         let processes = &self.job.processes;
         self.job.stop.set_needed(moving.is_prepared());
         define::make_folder(&self.folder).map_err(LiveError::from)?;
@@ -246,7 +247,7 @@ impl<'a> Start<'a> {
         // ◆ End the other jobs' processes only now that this job keeps the point. They listen on the socket that the VM uses.
         for (other, _) in self.inherited().await {
             processes.release(&other)?;
-            processes.end(other, Word::End).await;
+            processes.end(other, ProcessCommand::End).await;
         }
         let server = self.server();
         let client = server.reach().await?;
@@ -261,7 +262,7 @@ impl<'a> Start<'a> {
     async fn attend(
         &self,
         server: &PointServer<'_>,
-        moving: &mut Moving,
+        moving: &mut InstantRestore,
         warnings: &mut Vec<String>,
     ) -> Result<(), JobError> {
         let progress = self.job.activity.count();
@@ -308,7 +309,7 @@ impl<'a> Start<'a> {
     }
 
     /// Determines the next step and runs it.
-    async fn take_step(&self, moving: &mut Moving, warnings: &mut Vec<String>) -> Result<Step, JobError> {
+    async fn take_step(&self, moving: &mut InstantRestore, warnings: &mut Vec<String>) -> Result<Step, JobError> {
         let step = moving.next().await?;
         match step {
             Step::Prepare => warnings.extend(Box::pin(self.prepare(moving)).await?),
@@ -317,7 +318,7 @@ impl<'a> Start<'a> {
         Ok(step)
     }
 
-    fn report(&self, moving: &Moving, warnings: Vec<String>) -> Done {
+    fn report(&self, moving: &InstantRestore, warnings: Vec<String>) -> AttemptSuccess {
         let disks = moving.served().into_iter().map(|disk| v1::DiskReport {
             name: disk.name,
             size: disk.size,
@@ -325,7 +326,7 @@ impl<'a> Start<'a> {
             format: DiskFormat::Qcow2.name().to_owned(),
             ..Default::default()
         });
-        Done::Report {
+        AttemptSuccess::Report {
             outcome: Outcome::Nothing,
             counts: Counts {
                 bytes_logical: moving.total(),

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::backend::{Backend, BackendError};
-use tresor_storage::copy::{Copy, Place, Sources, find_place_of_full, mend, mend_object};
+use tresor_storage::copy::{CopyOutcome, LocationOverlap, Sources, find_place_of_full, mend, mend_object};
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
 use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
@@ -19,11 +19,13 @@ use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::sweep::told;
-use super::{Done, JobProfile, Mode, check, delete, verify as verifying};
-use crate::agent::asking::Asking;
+use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
+use crate::agent::attempt_client::AttemptClient;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::store::{Copied, OwedRow, Reached, StoreStanding, StoreTask, StoreWork, VaultStore};
+use crate::agent::port::store::{
+    CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, StoreTask, StoreWork, VaultStore,
+};
 use crate::agent::port::sweep::ItemShare;
 use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
@@ -41,17 +43,17 @@ pub(super) fn profile(work: &StoreWork) -> JobProfile {
     JobProfile::new("store", if reads { Mode::Fenced } else { Mode::NeedsLease })
 }
 
-pub(super) async fn run(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &StoreWork) -> Result<AttemptSuccess, JobError> {
     match (Box::pin(run_task(job, work)).await, work.task) {
         (Err(error), StoreTask::Verify(level)) if error.kind() == Kind::Denied && !level.needs_keys() => {
             tracing::info!(why = chain(&error), "verifying the store without the vault's key");
-            Box::pin(super::locked::verify(job, work.store, level)).await
+            Box::pin(super::keyless_verify::verify(job, work.store, level)).await
         }
         (done, _) => done,
     }
 }
 
-async fn run_task(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
+async fn run_task(job: &Job, work: &StoreWork) -> Result<AttemptSuccess, JobError> {
     let stores = &job.lease.vault.stores;
     let store = stores.iter().find(|store| store.number == work.store);
     let store = store.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", work.store)))?;
@@ -73,7 +75,7 @@ async fn run_task(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
 async fn refuse_shared_place(job: &Job, store: &VaultStore) -> Result<(), JobError> {
     let relayed = job.relayed();
     let stores = &job.lease.vault.stores;
-    let stay = |other: &&VaultStore| other.number != store.number && other.standing != StoreStanding::Going;
+    let stay = |other: &&VaultStore| other.number != store.number && other.standing != LeaseStoreState::Going;
     let stay: Vec<&VaultStore> = stores.iter().filter(stay).collect();
     let mut others = Vec::with_capacity(stay.len());
     for other in &stay {
@@ -88,15 +90,15 @@ async fn refuse_shared_place(job: &Job, store: &VaultStore) -> Result<(), JobErr
     let place = job.vaults.opened(&store.url, false).await?.backend;
     let finding = async { Ok::<_, JobError>(find_place_of_full(&place, &others).await) };
     match job.unless_stopped(finding).await? {
-        Place::Own => Ok(()),
-        Place::Shared(position) => Err(JobError::SamePlace(store.url.clone(), stay[position].url.clone())),
-        Place::Unclear(position) => Err(JobError::Undecided(stay[position].url.clone())),
+        LocationOverlap::Own => Ok(()),
+        LocationOverlap::Shared(position) => Err(JobError::SamePlace(store.url.clone(), stay[position].url.clone())),
+        LocationOverlap::Unclear(position) => Err(JobError::Undecided(stay[position].url.clone())),
     }
 }
 
 /// ◆ Refuses an empty directory, whose disk may be unmounted: a copy would fill the file system below it. An empty bucket is refilled.
 pub(super) async fn refuse_empty_folder(job: &Job, store: &VaultStore) -> Result<(), JobError> {
-    let is_new = store.standing == StoreStanding::New;
+    let is_new = store.standing == LeaseStoreState::New;
     let place = match job.unless_stopped(job.vaults.opened(&store.url, is_new)).await {
         // Opening a new store creates its directory, so this error counts.
         Err(error) if is_new => return Err(error),
@@ -112,7 +114,7 @@ pub(super) async fn refuse_empty_folder(job: &Job, store: &VaultStore) -> Result
     Ok(())
 }
 
-async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Result<Done, JobError> {
+async fn copy(job: &Job, store: &VaultStore, from: ReplicaProgress, keeps: bool) -> Result<AttemptSuccess, JobError> {
     let claim = job.claim()?;
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
@@ -153,7 +155,7 @@ async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Resu
     };
     let copied = Box::pin(run_copy(&engine, steering)).await?;
     let stored = job.activity.totals().pipeline.bytes_stored;
-    Ok(Done::Report {
+    Ok(AttemptSuccess::Report {
         outcome: Outcome::Copied(copied),
         counts: Counts {
             bytes_stored: stored,
@@ -169,7 +171,7 @@ async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
     let main = vault.vault.copies().map(|copies| copies.main());
     let known = main.and_then(|main| {
         let mut stores = job.lease.vault.stores.iter();
-        let store = stores.find(|store| store.number == main.number && store.standing == StoreStanding::Counts)?;
+        let store = stores.find(|store| store.number == main.number && store.standing == LeaseStoreState::Counts)?;
         Some((main, store.last?))
     });
     let Some((main, pack)) = known.filter(|_| holds(Rule::Newest)) else {
@@ -212,7 +214,7 @@ async fn is_emptied(store: &dyn Backend) -> Result<bool, Error> {
 }
 
 /// Verifies one store, and repairs its damage from the others. Reports only the damage that remains.
-async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<Done, JobError> {
+async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
     let copies = vault.vault.copies();
@@ -246,7 +248,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
 
     let others = copies.members().iter().filter(|other| other.number != store.number);
     let others: Vec<Arc<dyn Backend>> = others.map(|other| Arc::clone(&other.backend)).collect();
-    let mender = Mender {
+    let mender = StoreRepairer {
         sources: Sources {
             vault: vault.vault.id,
             stores: &others,
@@ -283,13 +285,13 @@ fn tested(logged: &[LoggedPoint], session: SessionId) -> Option<PointId> {
 }
 
 /// Replaces a store's damaged objects with intact copies.
-struct Mender<'a> {
+struct StoreRepairer<'a> {
     sources: Sources<'a>,
     target: &'a dyn Backend,
     hashes: &'a BTreeMap<PointId, [u8; 32]>,
 }
 
-impl Mender<'_> {
+impl StoreRepairer<'_> {
     /// Returns the findings that could not be repaired.
     async fn mend(&self, findings: Vec<Finding>) -> Result<Vec<Finding>, JobError> {
         let (mut left, mut mended) = (Vec::new(), 0);
@@ -322,7 +324,7 @@ impl Mender<'_> {
             }
         };
         match mended {
-            Ok(mended) => matches!(mended, Copy::Put(_) | Copy::There),
+            Ok(mended) => matches!(mended, CopyOutcome::Put(_) | CopyOutcome::There),
             Err(error) => {
                 tracing::warn!(
                     object = name,
@@ -337,14 +339,14 @@ impl Mender<'_> {
 
 /// The copy job's port to the coordinator, under one lease.
 struct LeasePort {
-    asking: Asking,
+    asking: AttemptClient,
     store: u16,
 }
 
 #[async_trait]
 impl CopyPort for LeasePort {
-    async fn owed(&self, after: u64) -> Result<Vec<OwedRow>, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+    async fn owed(&self, after: u64) -> Result<Vec<LeaseBacklogRow>, ControlError> {
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let rows = self
             .asking
             .ask("read what the store lacks", || coordinator.owed(*lease, after));
@@ -352,7 +354,7 @@ impl CopyPort for LeasePort {
     }
 
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let points = self
             .asking
             .ask("read the points of the vault", || coordinator.points_of(*lease, share));
@@ -360,7 +362,7 @@ impl CopyPort for LeasePort {
     }
 
     async fn counts(&self, point: PointId) -> Result<bool, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let found = self
             .asking
             .ask("look for a point", || coordinator.points(*lease, Some(point)));
@@ -368,8 +370,8 @@ impl CopyPort for LeasePort {
         Ok(found.iter().any(|logged| logged.point == point))
     }
 
-    async fn report(&self, copied: &Copied) -> Result<(), ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+    async fn report(&self, copied: &CopyJobResult) -> Result<(), ControlError> {
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let reported = self
             .asking
             .ask("report what was copied", || coordinator.report_copied(*lease, copied));
@@ -377,7 +379,7 @@ impl CopyPort for LeasePort {
     }
 
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let adopted = self.asking.ask("report the points that were found", || {
             coordinator.adopt_points(*lease, found)
         });
@@ -385,7 +387,7 @@ impl CopyPort for LeasePort {
     }
 
     async fn dropped(&self, points: &[PointId]) -> Result<(), ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let dropped = self.asking.ask("report the points that were deleted", || {
             coordinator.drop_points(*lease, points)
         });
@@ -393,7 +395,7 @@ impl CopyPort for LeasePort {
     }
 
     async fn doubt(&self, why: &str) -> Result<bool, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let nowhere = Damage::default();
         let doubted = self.asking.ask("report a store that was set back", || {
             coordinator.doubt_store(*lease, self.store, why, &nowhere)

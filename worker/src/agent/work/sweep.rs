@@ -14,11 +14,11 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
-use super::{Done, JobProfile, Mode, catalogue};
-use crate::agent::asking::Asking;
+use super::{AttemptSuccess, JobProfile, Mode, catalogue};
+use crate::agent::attempt_client::AttemptClient;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::sweep::{ItemShare, SweepStep, SweepWork, Swept};
+use crate::agent::port::sweep::{ItemShare, SweepJobResult, SweepStep, SweepWork};
 use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::store_reports::StoreReports;
@@ -29,7 +29,7 @@ use crate::control::ControlError;
 use crate::control::catalogue::read_newest;
 use crate::control::stores::check_all_claims;
 use crate::error::WorkerError;
-use crate::metrics::{Room, room_of};
+use crate::metrics::{FileSystemSpace, room_of};
 use crate::slots::Routed;
 use crate::sweep::{self, Evictor, SweepEngine, SweepPort};
 
@@ -45,7 +45,7 @@ pub(super) fn profile(work: &SweepWork) -> JobProfile {
 }
 
 /// Runs the step. If the store is too full to accept an object, evicts packs that no point needs.
-pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<AttemptSuccess, JobError> {
     let vault = job.open_vault().await?;
     let may_evict = !work.dry && matches!(work.step, SweepStep::Alone | SweepStep::Names | SweepStep::Delete);
     match Box::pin(part(job, &vault, work)).await {
@@ -65,7 +65,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
         .await?;
     if has_evicted && work.step != SweepStep::Delete {
         // The log has voided this run, and restarts it.
-        return Ok(done(&vault, Swept::default()));
+        return Ok(done(&vault, SweepJobResult::default()));
     }
     let urgent = SweepWork {
         urgent: true,
@@ -74,7 +74,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
     Box::pin(part(job, &vault, &urgent)).await
 }
 
-async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<Done, JobError> {
+async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<AttemptSuccess, JobError> {
     let url = vault.url.clone();
     let room = job
         .unless_stopped(async { Ok::<_, JobError>(blocking(move || room_of(&url)).await) })
@@ -134,12 +134,12 @@ async fn engine(job: &Job, vault: &JobVault, asks_index: bool) -> Result<(SweepE
     Ok((engine, routed))
 }
 
-fn done(vault: &JobVault, mut swept: Swept) -> Done {
+fn done(vault: &JobVault, mut swept: SweepJobResult) -> AttemptSuccess {
     let counts = Counts {
         requests: vault.meter().requests(),
         ..std::mem::take(&mut swept.counts)
     };
-    Done::Report {
+    AttemptSuccess::Report {
         outcome: Outcome::Swept(swept),
         counts,
         report: None,
@@ -160,9 +160,9 @@ impl Evictor for StoreReports {
 
 /// Adapts the work to the store's free space. The leader may not know it yet, for example in a node that has just started for one command.
 /// Jobs that share the moves must agree on them, so only a job that runs all steps decides by itself.
-fn within(work: &SweepWork, room: Option<Room>) -> SweepWork {
+fn within(work: &SweepWork, room: Option<FileSystemSpace>) -> SweepWork {
     let mut work = work.clone();
-    if let Some(Room { free, size }) = room.filter(|_| work.step == SweepStep::Alone && !work.dry) {
+    if let Some(FileSystemSpace { free, size }) = room.filter(|_| work.step == SweepStep::Alone && !work.dry) {
         work.urgent |= free < size / FULL;
         // Moved data takes space before anything is deleted.
         work.moves_max = work.moves_max.min(free / MOVED_OF_FREE);
@@ -172,7 +172,7 @@ fn within(work: &SweepWork, room: Option<Room>) -> SweepWork {
 
 /// The sweep's port to the coordinator, under one lease.
 struct LeasePort {
-    asking: Asking,
+    asking: AttemptClient,
     vault: Arc<Vault>,
     claim: ListedClaim,
     session: SessionId,
@@ -197,7 +197,7 @@ pub(super) fn told(error: JobError) -> ControlError {
 #[async_trait]
 impl SweepPort for LeasePort {
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let points = self
             .asking
             .ask("read the points of the vault", || coordinator.points_of(*lease, share));
@@ -205,7 +205,7 @@ impl SweepPort for LeasePort {
     }
 
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let adopted = self.asking.ask("report the points that were found", || {
             coordinator.adopt_points(*lease, found)
         });
@@ -239,7 +239,7 @@ impl SweepPort for LeasePort {
     }
 
     async fn dropped(&self, points: &[PointId]) -> Result<(), ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let dropped = self.asking.ask("report the points that were deleted", || {
             coordinator.drop_points(*lease, points)
         });
@@ -251,7 +251,7 @@ impl SweepPort for LeasePort {
     }
 
     async fn doubt(&self, store: u16, why: &str) -> Result<(), ControlError> {
-        let Asking { coordinator, lease, .. } = &self.asking;
+        let AttemptClient { coordinator, lease, .. } = &self.asking;
         let nowhere = Damage::default();
         let doubted = self.asking.ask("have a store compared", || {
             coordinator.doubt_store(*lease, store, why, &nowhere)
@@ -282,7 +282,7 @@ mod tests {
             returned: false,
         };
         let said = |work: &SweepWork, free, size| {
-            let within = within(work, Some(Room { free, size }));
+            let within = within(work, Some(FileSystemSpace { free, size }));
             (within.urgent, within.moves_max)
         };
         assert_eq!(said(&work, 1 << 40, 2 << 40), (false, 1000));

@@ -13,7 +13,7 @@ use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
 
-use super::{Done, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
@@ -33,7 +33,7 @@ const HARMED_MAX: usize = 10_000;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("verify", Mode::Fenced);
 
-pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> {
+pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, JobError> {
     let level = Level::of(&work.level)
         .ok_or_else(|| JobError::Lease(format!("this version knows no verify level {:?}", work.level)))?;
     let vault = job.open_vault().await?;
@@ -90,18 +90,18 @@ pub(super) fn check(report: &Report) -> Result<(), JobError> {
     Ok(())
 }
 
-pub(super) fn done(vault: &JobVault, report: &Report, is_of_vault: bool) -> Done {
+pub(super) fn done(vault: &JobVault, report: &Report, is_of_vault: bool) -> AttemptSuccess {
     done_after(vault.meter().requests(), report, is_of_vault)
 }
 
 /// Like [`done`], with the given request counts.
-pub(super) fn done_after(requests: Requests, report: &Report, is_of_vault: bool) -> Done {
+pub(super) fn done_after(requests: Requests, report: &Report, is_of_vault: bool) -> AttemptSuccess {
     let counts = Counts {
         bytes_read: report.checked.bytes,
         requests,
         ..Counts::default()
     };
-    Done::Report {
+    AttemptSuccess::Report {
         outcome: Outcome::Findings(findings(report, is_of_vault)),
         counts,
         report: Some(v1::Report {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tresor_storage::backend::Placed;
+use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::ids::ListId;
 use tresor_storage::keys::Key;
 use tresor_storage::throttle::Rates;
@@ -17,13 +17,13 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 use tresor_worker::agent::Failure;
-use tresor_worker::agent::port::sweep::{SweepStep, Swept};
+use tresor_worker::agent::port::sweep::{SweepJobResult, SweepStep};
 use tresor_worker::agent::port::{
     AdoptedPoint, CallError, Claimed, Completion, Findings, Lease, LeaseId, LeaseProgress, LeaseVault, Life,
     LoggedPoint, Outcome, Work,
 };
 use tresor_worker::control::lists::{KnownList, LogLists};
-use tresor_worker::limits::LimitsTold;
+use tresor_worker::limits::LimitsUpdate;
 
 use super::until;
 
@@ -64,10 +64,10 @@ pub(crate) struct JobRow {
     pub(crate) point: Option<PointId>,
     pub(crate) counts: Counts,
     pub(crate) findings: Option<Findings>,
-    pub(crate) swept: Option<Swept>,
+    pub(crate) swept: Option<SweepJobResult>,
     pub(crate) failures: Vec<Failure>,
     pub(crate) harmed: Vec<PointId>,
-    pub(crate) placed: Option<Placed>,
+    pub(crate) placed: Option<AttemptPlacement>,
     pub(crate) cancel: bool,
     pub(crate) waits: bool,
 }
@@ -111,7 +111,7 @@ struct State {
 struct Shared {
     terms: Terms,
     vault: Mutex<LeaseVault>,
-    limits: watch::Sender<LimitsTold>,
+    limits: watch::Sender<LimitsUpdate>,
     state: Mutex<State>,
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::Notify;
-use tresor_storage::backend::{Backend, BackendError, Listed, OpenStore, StoreConfig, open};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, OpenStore, StoreConfig, open};
 use tresor_worker::home::Stores;
 
 /// What is held, and what waits.
@@ -139,7 +139,7 @@ impl Backend for Gated {
         self.inner.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let prefix = prefix.to_owned();
         let listing = async move {
             self.gate.pass("list", &prefix).await;

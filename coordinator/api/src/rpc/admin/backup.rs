@@ -11,7 +11,7 @@ use tonic::Status;
 use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
-use crate::rpc::context::{Pieces, Services};
+use crate::rpc::context::{MessageStream, Services};
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::archive::Archive;
 use crate::state::command::Command;
@@ -21,7 +21,7 @@ pub(super) async fn backup_cluster(
     services: &Services,
     backups: &Arc<Semaphore>,
     caller: &Caller,
-) -> Answer<Pieces<v1::BackupPiece>> {
+) -> Answer<MessageStream<v1::BackupPiece>> {
     let permit = Arc::clone(backups)
         .try_acquire_owned()
         .map_err(|_| Refused::Busy("another backup of the cluster is running"))?;
@@ -33,9 +33,11 @@ pub(super) async fn backup_cluster(
     Ok(stream::unfold(Some((archive, permit)), piece).boxed())
 }
 
-type Making = (Archive, OwnedSemaphorePermit);
+type BackupStreamState = (Archive, OwnedSemaphorePermit);
 
-async fn piece(making: Option<Making>) -> Option<(Result<v1::BackupPiece, Status>, Option<Making>)> {
+async fn piece(
+    making: Option<BackupStreamState>,
+) -> Option<(Result<v1::BackupPiece, Status>, Option<BackupStreamState>)> {
     let (mut archive, permit) = making?;
     // Encoding a piece takes milliseconds, so keep it off the async executor.
     let encoded = tokio::task::spawn_blocking(move || {

@@ -8,7 +8,7 @@ use tresor_proto::v1;
 use crate::notify::decide::compile;
 use crate::notify::mail::{Server, is_address};
 use crate::notify::secret::Secret;
-use crate::notify::send::{Letter, send};
+use crate::notify::send::{OutgoingMessage, send};
 use crate::notify::task::letterhead;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
@@ -105,7 +105,7 @@ impl Services {
         let secret = Secret::unwrap(&spec.secret, &self.key);
         let secret = secret.map_err(Refused::secrets("open the secret of a channel"))?;
         // The timestamp makes each test message unique.
-        let letter = Letter {
+        let letter = OutgoingMessage {
             id: format!("test-{}", now.0),
             head: head.with_console(&secret.console),
             message: Message {

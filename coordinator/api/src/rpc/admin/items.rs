@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
 
-use super::machines::{Asked, changed_machine};
+use super::machines::{ProtectMachineArgs, changed_machine};
 use super::search::is_search;
 use crate::lead::placement::unreached;
 use crate::lead::presence::Presence;
@@ -20,7 +20,7 @@ use crate::state::command::Command;
 use crate::state::command::CommandKind as Kind;
 use crate::state::rows::Worker;
 use crate::state::{State, Subject};
-use crate::view::compliance::{Board, ItemState};
+use crate::view::compliance::{ComplianceEvaluator, ItemState};
 use crate::view::error::{found, shown};
 use crate::view::machine::machine_at;
 use crate::view::status::has_labels;
@@ -33,7 +33,7 @@ const DEFAULT_VAULT: &str = "main";
 
 /// The page cursor for items.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ByName {
+struct ItemCursor {
     name: String,
     item: ItemId,
 }
@@ -60,7 +60,7 @@ impl Services {
         let key = fields::key(&message.idempotency_key)?;
         let mut spec = message.spec.ok_or_else(|| Refused::invalid("spec", "is missing"))?;
         if let Some(machine) = spec.machine.take() {
-            let asked = Asked {
+            let asked = ProtectMachineArgs {
                 spec,
                 machine,
                 also: message.also,
@@ -114,7 +114,7 @@ impl Services {
     fn item_now(&self, id: ItemId) -> Option<v1::Item> {
         let presence = self.presence();
         self.with_plans(|state, plans| {
-            let board = Board::new(state, plans, self.now(state));
+            let board = ComplianceEvaluator::new(state, plans, self.now(state));
             Some(v1::Item {
                 machine_at: machine_at(state, &presence, id),
                 ..convert::item(state, &board, id, state.items().get(&id)?)
@@ -135,7 +135,7 @@ impl Services {
             return self.search_items(message).await;
         }
         let filters = (&message.vault, &message.labels, &message.state);
-        let page = Page::<ByName>::read("items", &filters, message.page_size, &message.page_token)?;
+        let page = Page::<ItemCursor>::read("items", &filters, message.page_size, &message.page_token)?;
         let wanted = match message.state.as_str() {
             "" => None,
             text => Some(ItemState::read(text).ok_or_else(|| {
@@ -147,7 +147,7 @@ impl Services {
         let (plans, presence) = (self.plans(), self.presence());
         self.handle.read(|state| {
             let of = resolve::named(&message.vault, |name| resolve::vault(state, name))?;
-            let board = Board::new(state, &plans, self.now(state));
+            let board = ComplianceEvaluator::new(state, &plans, self.now(state));
             let (items, next_page_token) = page.fill(rows_after(state, page.after.as_ref()), |_, id| {
                 let row = state.items().get(&id)?;
                 let in_vault = of.is_none_or(|of| row.spec.vault == of);
@@ -246,7 +246,7 @@ impl Services {
             return Ok(item);
         }
         self.with_plans(|state, plans| {
-            let board = Board::new(state, plans, self.now(state));
+            let board = ComplianceEvaluator::new(state, plans, self.now(state));
             Ok(match &before {
                 Some(before) => convert::gone_item(state, &board, id, before),
                 // This is a retry after the item was removed, so only its id and names are known.
@@ -307,7 +307,10 @@ fn to_be_looked_at(
     (!disks.is_empty()).then_some((workers, disks))
 }
 
-fn rows_after<'s>(state: &'s State, after: Option<&ByName>) -> impl Iterator<Item = (ByName, ItemId)> + use<'s> {
+fn rows_after<'s>(
+    state: &'s State,
+    after: Option<&ItemCursor>,
+) -> impl Iterator<Item = (ItemCursor, ItemId)> + use<'s> {
     let (name, first) = after.map_or(("", ItemId([0; 16])), |after| (&after.name, after.item));
     let after = after.cloned();
     state
@@ -318,7 +321,7 @@ fn rows_after<'s>(state: &'s State, after: Option<&ByName>) -> impl Iterator<Ite
                 .is_none_or(|after| (after.name.as_str(), after.item) != (*name, *id))
         })
         .map(|(name, id)| {
-            let key = ByName {
+            let key = ItemCursor {
                 name: name.to_owned(),
                 item: id,
             };

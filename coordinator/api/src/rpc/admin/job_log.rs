@@ -3,7 +3,7 @@
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
-use crate::lead::presence::LastHeard;
+use crate::lead::presence::LastProgress;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
@@ -13,7 +13,7 @@ use crate::view::error::found;
 use crate::view::explain::why_no_log;
 
 /// An attempt from the state, with the explanation to give if its log is missing.
-struct Found {
+struct AttemptLogInfo {
     epoch: Epoch,
     message: v1::Attempt,
     has_log: bool,
@@ -36,7 +36,7 @@ impl Services {
             let attempts = job.attempts.iter().enumerate().map(|(place, attempt)| {
                 let heard = presence.last_heard(id, attempt.epoch);
                 let heard = heard.map(|heard| (now.plus(-ago(now_ms, &heard)), heard));
-                Found {
+                AttemptLogInfo {
                     epoch: attempt.epoch,
                     message: convert::attempt_message(state, first + place + 1, attempt),
                     has_log: state.has_log(attempt.epoch),
@@ -76,6 +76,6 @@ impl Services {
 }
 
 /// Milliseconds since `heard`.
-fn ago(now_ms: u64, heard: &LastHeard) -> i64 {
+fn ago(now_ms: u64, heard: &LastProgress) -> i64 {
     i64::try_from(now_ms.saturating_sub(heard.at)).unwrap_or(i64::MAX)
 }

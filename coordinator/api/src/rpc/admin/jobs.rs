@@ -5,7 +5,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 use tresor_vocabulary::level::Level;
 
 use super::items::vault_for;
-use super::machines::Asked;
+use super::machines::ProtectMachineArgs;
 use super::points::point_named;
 use super::search::TEXT_MAX;
 use crate::lead::detached::who_ends;
@@ -158,7 +158,7 @@ impl Services {
             ..spec.clone()
         };
         if let Some(machine) = spec.machine.clone() {
-            let asked = Asked {
+            let asked = ProtectMachineArgs {
                 spec,
                 machine,
                 also: false,

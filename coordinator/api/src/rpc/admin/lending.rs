@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 
 use super::vaults::read_key_file;
 use crate::rpc::caller::Caller;
-use crate::rpc::context::{Pieces, Services, made_before};
-use crate::rpc::lent::{NextKeys, Secret};
+use crate::rpc::context::{MessageStream, Services, made_before};
+use crate::rpc::lent_keys::{NextKeys, Secret};
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::State;
 use crate::state::command::CommandKind as Kind;
@@ -92,7 +92,7 @@ pub(super) async fn lend_key(
     services: &Services,
     message: v1::LendKeyRequest,
     stopping: CancellationToken,
-) -> Answer<Pieces<v1::KeyLent>> {
+) -> Answer<MessageStream<v1::KeyLent>> {
     // A new leader clears its in-memory state, including lent keys.
     services.handle.barrier().await?;
     check_home(services)?;

@@ -11,7 +11,7 @@ use crate::rpc::context::{Services, made_before};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, ItemSpec, MachineAt, MachineSpec};
+use crate::state::command::{Command, ItemSpec, MachineSpec, VmLocator};
 use crate::state::entry::IdempotencyKey;
 use crate::state::{State, Subject};
 use crate::view::error::found;
@@ -21,7 +21,7 @@ use crate::view::{RequestError, convert, fields, machine, resolve};
 const STANDINGS: [&str; 4] = ["new", "protected", "unprotected", "gone"];
 
 /// A request to protect a VM.
-pub(super) struct Asked {
+pub(super) struct ProtectMachineArgs {
     pub(super) spec: v1::ItemSpec,
     pub(super) machine: v1::MachineSpec,
     /// Protect the VM even if it is protected in another vault.
@@ -32,15 +32,20 @@ pub(super) struct Asked {
 
 /// The page cursor for VMs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct ByName {
+struct MachineCursor {
     name: String,
     uuid: String,
 }
 
 impl Services {
     /// Protects a VM. A file-based item of the same name becomes this VM, and keeps its points, policy and other unspecified settings.
-    pub(super) async fn protect_machine(&self, caller: &Caller, key: IdempotencyKey, asked: Asked) -> Answer<Subject> {
-        let Asked {
+    pub(super) async fn protect_machine(
+        &self,
+        caller: &Caller,
+        key: IdempotencyKey,
+        asked: ProtectMachineArgs,
+    ) -> Answer<Subject> {
+        let ProtectMachineArgs {
             mut spec,
             machine,
             also,
@@ -96,7 +101,7 @@ impl Services {
         _: &Caller,
         message: v1::ListMachinesRequest,
     ) -> Answer<v1::ListMachinesResponse> {
-        let page = Page::<ByName>::read("machines", &message.standing, message.page_size, &message.page_token)?;
+        let page = Page::<MachineCursor>::read("machines", &message.standing, message.page_size, &message.page_token)?;
         if !message.standing.is_empty() {
             fields::one_of("standing", &message.standing, &STANDINGS)?;
         }
@@ -104,7 +109,7 @@ impl Services {
         self.look_long(move |_, state| {
             let machines = machine::machines(state, &presence, now_ms).into_iter();
             let rows = machines.map(|machine| {
-                let key = ByName {
+                let key = MachineCursor {
                     name: machine.name.clone(),
                     uuid: machine.uuid.clone(),
                 };
@@ -161,7 +166,7 @@ impl Services {
 }
 
 /// The spec of an item that is converted to a VM: the old spec with the requested changes.
-fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &MachineAt) -> Answer<ItemSpec> {
+fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &VmLocator) -> Answer<ItemSpec> {
     let row = found(state.items().get(&item), "item", item)?;
     let mut spec = row.spec.clone();
     let asked = convert::item_spec(state, asked, spec.vault)?;
@@ -171,7 +176,7 @@ fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &MachineAt) ->
     }
     // The old worker labels selected workers that read the files. They say nothing about where the VM runs.
     spec.worker_labels = asked.worker_labels;
-    if matches!(at, MachineAt::Libvirt(_)) || !asked.host.is_empty() {
+    if matches!(at, VmLocator::Libvirt(_)) || !asked.host.is_empty() {
         spec.host = asked.host;
     }
     Ok(spec)

@@ -18,7 +18,7 @@ mod overview;
 mod plans;
 mod points;
 mod policies;
-mod removals;
+mod removal_checks;
 mod search;
 mod sign_ins;
 mod stores;
@@ -41,7 +41,7 @@ use tresor_proto::v1::admin_server::Admin;
 use tresor_vocabulary::ids::hex;
 
 use super::caller::Caller;
-use super::context::{Pieces, Services, opened};
+use super::context::{MessageStream, Services, opened};
 use super::permissions;
 use super::refused::Answer;
 use crate::state::entry::Actor;
@@ -84,23 +84,23 @@ macro_rules! calls {
                 self.services.answer(self.services.$name(&caller, message).await)
             })*
 
-            type WatchJobStream = Pieces<v1::Job>;
-            async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<Pieces<v1::Job>>, Status> {
+            type WatchJobStream = MessageStream<v1::Job>;
+            async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<MessageStream<v1::Job>>, Status> {
                 let (_, message) = opened(request)?;
                 self.services.answer(watch::watch_job(&self.services, &self.watches, message.id).await)
             }
 
-            type LendKeyStream = Pieces<v1::KeyLent>;
-            async fn lend_key(&self, request: Request<v1::LendKeyRequest>) -> Result<Response<Pieces<v1::KeyLent>>, Status> {
+            type LendKeyStream = MessageStream<v1::KeyLent>;
+            async fn lend_key(&self, request: Request<v1::LendKeyRequest>) -> Result<Response<MessageStream<v1::KeyLent>>, Status> {
                 let (_, message) = opened(request)?;
                 self.services.answer(lending::lend_key(&self.services, message, self.stopping.clone()).await)
             }
 
-            type BackupClusterStream = Pieces<v1::BackupPiece>;
+            type BackupClusterStream = MessageStream<v1::BackupPiece>;
             async fn backup_cluster(
                 &self,
                 request: Request<v1::BackupClusterRequest>,
-            ) -> Result<Response<Pieces<v1::BackupPiece>>, Status> {
+            ) -> Result<Response<MessageStream<v1::BackupPiece>>, Status> {
                 let (caller, _) = opened(request)?;
                 self.services.answer(backup::backup_cluster(&self.services, &self.backups, &caller).await)
             }

@@ -7,7 +7,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 
 use crate::lead::presence::Presence;
-use crate::node::handle::{Leadership, Membership, Standing};
+use crate::node::handle::{Leadership, Membership, NodeStatus};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::page::Page;
@@ -15,7 +15,7 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::state::State;
 use crate::state::command::Command;
 use crate::state::command::CommandKind as Kind;
-use crate::view::convert::{Reach, SlotCounts};
+use crate::view::convert::{ItemsByHost, SlotCounts};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
@@ -32,7 +32,7 @@ impl Services {
         let page = Page::<String>::read("workers", &(), message.page_size, &message.page_token)?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.look_long(move |_, state| {
-            let (slots, reach) = (SlotCounts::new(state), Reach::new(state, &presence));
+            let (slots, reach) = (SlotCounts::new(state), ItemsByHost::new(state, &presence));
             let (workers, next_page_token) = page.fill_named(state.workers_by_name(), |id| {
                 let row = state.workers().get(&id)?;
                 Some(v1::Worker {
@@ -70,7 +70,7 @@ impl Services {
             let id = resolve::worker(state, &message.name)?;
             let row = found(state.workers().get(&id), "worker", id)?;
             Ok(v1::Worker {
-                items: Some(Reach::new(state, &presence).of(id, row)),
+                items: Some(ItemsByHost::new(state, &presence).of(id, row)),
                 ..one_worker(state, &presence, id, now_ms)?
             })
         })
@@ -109,7 +109,7 @@ impl Services {
         })
     }
 
-    pub(super) fn coordinators(&self, state: &State, standing: &Standing) -> Vec<v1::Coordinator> {
+    pub(super) fn coordinators(&self, state: &State, standing: &NodeStatus) -> Vec<v1::Coordinator> {
         let leader = self.handle.leadership().borrow().leader;
         let present = state.members().iter().filter(|(_, member)| !member.removed);
         present

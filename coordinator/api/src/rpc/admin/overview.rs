@@ -11,7 +11,7 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::Answer;
 use crate::view::explain::explain;
-use crate::view::status::{CLOCK_MS, Census, Seen};
+use crate::view::status::{CLOCK_MS, Census, ClusterView};
 
 // A leader ignores a wall clock that is too far off. The status must report each such clock.
 const _: () = assert!(CLOCK_MS <= DIFFERENCE_MS);
@@ -27,7 +27,7 @@ impl Services {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let (plans, able) = (self.plans(), self.looks.file_workers());
         self.look_long(move |services, state| {
-            let seen = Seen {
+            let seen = ClusterView {
                 state,
                 plans: &plans,
                 presence: &presence,
@@ -61,7 +61,7 @@ impl Services {
         let standing = self.handle.standing().await?;
         let (presence, plans, before) = (self.presence(), self.plans(), kept.take());
         let made = self.look_long(move |services, state| {
-            let seen = Seen {
+            let seen = ClusterView {
                 state,
                 plans: &plans,
                 presence: &presence,
@@ -82,7 +82,7 @@ impl Services {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let plans = self.plans();
         let explained = self.handle.read(|state| {
-            let seen = Seen {
+            let seen = ClusterView {
                 state,
                 plans: &plans,
                 presence: &presence,

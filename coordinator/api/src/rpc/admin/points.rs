@@ -18,7 +18,7 @@ use crate::view::{RequestError, convert, resolve};
 
 /// The page cursor for points: by item name, then newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ByItem {
+struct PointCursor {
     name: String,
     item: ItemId,
     time: Time,
@@ -43,7 +43,7 @@ impl Services {
         message: v1::ListPointsRequest,
     ) -> Answer<v1::ListPointsResponse> {
         let filters = (&message.item, &message.vault, message.hidden);
-        let page = Page::<ByItem>::read("points", &filters, message.page_size, &message.page_token)?;
+        let page = Page::<PointCursor>::read("points", &filters, message.page_size, &message.page_token)?;
         self.look(|state| {
             let of = resolve::named(&message.vault, |name| resolve::vault(state, name))?;
             let only = resolve::named(&message.item, |name| resolve::item(state, name, &message.vault))?;
@@ -155,15 +155,15 @@ fn point_message(state: &State, id: PointId) -> Answer<v1::Point> {
 fn rows_of<'s>(
     state: &'s State,
     item: ItemId,
-    after: Option<&ByItem>,
+    after: Option<&PointCursor>,
     wanted: bool,
-) -> impl Iterator<Item = (ByItem, Option<PointId>)> + use<'s> {
+) -> impl Iterator<Item = (PointCursor, Option<PointId>)> + use<'s> {
     let after = after
         .filter(|after| after.item == item)
         .map(|after| (after.time, after.point));
     let (time, first) = after.unwrap_or((Time(i64::MAX), PointId([255; 16])));
     let name = convert::item_name(state, item);
-    let key = move |time: Time, point: PointId| ByItem {
+    let key = move |time: Time, point: PointId| PointCursor {
         name: name.clone(),
         item,
         time,

@@ -7,9 +7,9 @@ use super::overview::RECENT_MS;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::view::compliance::{Board, ItemState};
+use crate::view::compliance::{ComplianceEvaluator, ItemState};
 use crate::view::machine::machine_at;
-use crate::view::status::{Order, Search, Wanted};
+use crate::view::status::{ItemStateFilter, Order, Search};
 use crate::view::{convert, resolve};
 
 /// Maximum length of the search text, in bytes.
@@ -20,13 +20,13 @@ pub(super) fn is_search(message: &v1::ListItemsRequest) -> bool {
     let texts = [&message.text, &message.policy, &message.host, &message.order];
     let has_text = texts.iter().any(|text| !text.is_empty());
     let wants_more = message.skip > 0 || message.count || message.details;
-    has_text || wants_more || Wanted::read(&message.state) == Some(Wanted::NotSafe)
+    has_text || wants_more || ItemStateFilter::read(&message.state) == Some(ItemStateFilter::NotSafe)
 }
 
-fn wanted(state: &str) -> Answer<Wanted> {
-    Wanted::read(state).ok_or_else(|| {
+fn wanted(state: &str) -> Answer<ItemStateFilter> {
+    ItemStateFilter::read(state).ok_or_else(|| {
         let states = ItemState::ALL.map(ItemState::text).join(", ");
-        Refused::invalid("state", format!("is one of {states}, {}", Wanted::NOT_SAFE))
+        Refused::invalid("state", format!("is one of {states}, {}", ItemStateFilter::NOT_SAFE))
     })
 }
 
@@ -66,7 +66,7 @@ impl Services {
                 order,
             };
             let found = census.find(state, &presence, &search);
-            let board = Board::new(state, &plans, services.now(state));
+            let board = ComplianceEvaluator::new(state, &plans, services.now(state));
             let first = page
                 .after
                 .map_or(u64::from(message.skip), |after| after.saturating_add(1));

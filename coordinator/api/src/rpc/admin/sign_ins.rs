@@ -9,7 +9,7 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::security::TokenHash;
 use crate::state::Subject;
 use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, VisitSpec};
+use crate::state::command::{Command, SignInSpec};
 use crate::state::entry::Actor;
 use crate::view::fields;
 
@@ -39,7 +39,7 @@ impl Services {
         let (visit, secret) = self.derived(caller, key, "session");
         let hash = TokenHash::of(visit, &secret).to_bytes();
         let made = self.change(caller, Kind::StartVisit, &key, |state| {
-            Ok(Command::StartVisit(VisitSpec {
+            Ok(Command::StartVisit(SignInSpec {
                 visit,
                 of,
                 hash,

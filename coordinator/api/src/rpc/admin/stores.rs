@@ -4,7 +4,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::level::Level;
 
-use super::removals::Checked;
+use super::removal_checks::StoreChecks;
 use super::sweeps::check_ready;
 use crate::lead::copies;
 use crate::lead::presence::Presence;
@@ -222,7 +222,7 @@ impl Services {
         &self,
         caller: &Caller,
         message: &v1::RemoveStoreRequest,
-    ) -> Answer<(Checked, Vec<PointId>)> {
+    ) -> Answer<(StoreChecks, Vec<PointId>)> {
         let key = match fields::key(&message.idempotency_key) {
             // A dry run has never required an idempotency key.
             Err(_) if message.dry_run => tresor_vocabulary::ids::random_bytes(),

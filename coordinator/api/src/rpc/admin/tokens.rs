@@ -33,7 +33,7 @@ const CONTEXT: &str = "tresor control v1 token of a request";
 
 /// The page cursor for tokens, newest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Newest {
+struct TokenCursor {
     created: Time,
     token: TokenId,
 }
@@ -134,7 +134,7 @@ impl Services {
         _: &Caller,
         message: v1::ListTokensRequest,
     ) -> Answer<v1::ListTokensResponse> {
-        let page = Page::<Newest>::read("tokens", &(), message.page_size, &message.page_token)?;
+        let page = Page::<TokenCursor>::read("tokens", &(), message.page_size, &message.page_token)?;
         self.look(|state| {
             let rows = newest_first(state, page.after);
             let (tokens, next_page_token) = page.fill(rows.into_iter().map(|key| (key, key.token)), |_, id| {
@@ -160,12 +160,12 @@ impl Services {
 }
 
 /// Sorts again for each page, because there are at most ten thousand tokens.
-fn newest_first(state: &State, after: Option<Newest>) -> Vec<Newest> {
-    let key = |newest: &Newest| std::cmp::Reverse((newest.created, newest.token));
-    let mut rows: Vec<Newest> = state
+fn newest_first(state: &State, after: Option<TokenCursor>) -> Vec<TokenCursor> {
+    let key = |newest: &TokenCursor| std::cmp::Reverse((newest.created, newest.token));
+    let mut rows: Vec<TokenCursor> = state
         .tokens()
         .iter()
-        .map(|(id, token)| Newest {
+        .map(|(id, token)| TokenCursor {
             created: token.created,
             token: *id,
         })

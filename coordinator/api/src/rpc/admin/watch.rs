@@ -11,7 +11,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
 use crate::node::{Leadership, NodeError};
-use crate::rpc::context::{Pieces, Services};
+use crate::rpc::context::{MessageStream, Services};
 use crate::rpc::refused::{Answer, Refused};
 
 /// Maximum concurrent watchers per coordinator. Each polls one job at most ten times a second, and costs a few kilobytes.
@@ -23,9 +23,9 @@ const GATHER: Duration = Duration::from_millis(100);
 /// The initial interval, which doubles with each poll. It is short, because a command may be waiting for a short job.
 const GATHER_FIRST: Duration = Duration::from_millis(2);
 
-pub(super) type JobStream = Pieces<v1::Job>;
+pub(super) type JobStream = MessageStream<v1::Job>;
 
-struct Watching {
+struct JobWatch {
     services: Services,
     job: JobId,
     sent: v1::Job,
@@ -48,7 +48,7 @@ pub(super) async fn watch_job(services: &Services, watches: &Arc<Semaphore>, id:
     let mut applied = services.handle.applied();
     applied.mark_unchanged();
     let sent = services.job_now(job)?;
-    let watching = Watching {
+    let watching = JobWatch {
         services: services.clone(),
         job,
         sent: sent.clone(),
@@ -62,7 +62,7 @@ pub(super) async fn watch_job(services: &Services, watches: &Arc<Semaphore>, id:
     Ok(stream::once(async { Ok(sent) }).chain(changes).boxed())
 }
 
-async fn step(watching: Option<Watching>) -> Option<(Result<v1::Job, Status>, Option<Watching>)> {
+async fn step(watching: Option<JobWatch>) -> Option<(Result<v1::Job, Status>, Option<JobWatch>)> {
     let mut watching = watching?;
     match watching.change().await {
         Ok(()) => Some((Ok(watching.sent.clone()), watching.unless_ended())),
@@ -70,7 +70,7 @@ async fn step(watching: Option<Watching>) -> Option<(Result<v1::Job, Status>, Op
     }
 }
 
-impl Watching {
+impl JobWatch {
     fn unless_ended(self) -> Option<Self> {
         let has_ended = matches!(self.sent.state.as_str(), "done" | "failed" | "cancelled");
         (!has_ended).then_some(self)

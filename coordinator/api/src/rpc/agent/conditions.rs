@@ -5,7 +5,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
-use super::{AgentService, words};
+use super::{AgentService, report_parsing};
 use crate::state::State;
 use crate::state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
 use crate::state::entry::Actor;
@@ -87,7 +87,7 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
             let stays_fenced = before == Some(Fault::TakenOver) && access.state != "ours";
             let is_news =
                 claim.is_some_and(|claim| claim.cluster == access.cluster) && fault != before && !stays_fenced;
-            is_news.then(|| StoreFinding::Access(fault.map(|fault| (fault, words::cut(&access.why)))))
+            is_news.then(|| StoreFinding::Access(fault.map(|fault| (fault, report_parsing::cut(&access.why)))))
         }
         Finding::Lifecycle(seen) => {
             let before = known.map(|known| &known.lifecycle);
@@ -96,7 +96,7 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
                 has_versions: seen.has_versions || kept.has_versions,
                 // Keep the first expiry text, because each object reports a different date.
                 expiry: if kept.expiry.is_empty() {
-                    words::cut(&seen.expiry)
+                    report_parsing::cut(&seen.expiry)
                 } else {
                     kept.expiry
                 },
@@ -106,10 +106,10 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
         }
         Finding::Suspicion(why) => {
             let is_news = known.is_none_or(|known| !known.suspects(None));
-            is_news.then(|| StoreFinding::Suspicion(words::cut(&why), None))
+            is_news.then(|| StoreFinding::Suspicion(report_parsing::cut(&why), None))
         }
-        Finding::Unreadable(packs) => Some(StoreFinding::Unreadable(words::damage(&packs)?)),
-        Finding::Evicting(packs) => Some(StoreFinding::Evicting(words::damage(&packs)?)),
+        Finding::Unreadable(packs) => Some(StoreFinding::Unreadable(report_parsing::damage(&packs)?)),
+        Finding::Evicting(packs) => Some(StoreFinding::Evicting(report_parsing::damage(&packs)?)),
         Finding::Evicted(bytes) => Some(StoreFinding::Evicted(bytes)),
     })
 }

@@ -8,10 +8,10 @@ use tonic::Status;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
-pub(super) use super::super::context::Pieces;
+pub(super) use super::super::context::MessageStream;
 use super::super::refused::{Answer, Refused};
 use super::lease::list_name;
-use super::{AgentService, denied, fenced, own_attempt, stores, words};
+use super::{AgentService, denied, fenced, own_attempt, report_parsing, stores};
 use crate::node::Handle;
 use crate::state::State;
 use crate::state::command::{Command, StoreTask, SweepPart, Work};
@@ -35,8 +35,8 @@ impl AgentService {
         &self,
         worker: WorkerId,
         request: v1::CatalogueRequest,
-    ) -> Answer<Pieces<v1::CataloguePiece>> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+    ) -> Answer<MessageStream<v1::CataloguePiece>> {
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let handle = &self.services.handle;
         handle.barrier().await?;
         let (vault, index, compares_dates) = handle.read(|state| {
@@ -103,12 +103,12 @@ impl AgentService {
         &self,
         worker: WorkerId,
         request: v1::AgentPointsRequest,
-    ) -> Answer<Pieces<v1::AgentPoints>> {
+    ) -> Answer<MessageStream<v1::AgentPoints>> {
         let handle = self.services.handle.clone();
         handle.barrier().await?;
         let (vault, work) = self.job_of(worker, request.id.as_ref())?;
         if request.point.is_empty() {
-            let share = Share {
+            let share = ItemPartition {
                 vault,
                 number: request.number,
                 parts: request.parts,
@@ -178,7 +178,7 @@ impl AgentService {
 
     /// The vault and work of a lease that this worker holds or once held.
     pub(super) fn job_of(&self, worker: WorkerId, id: Option<&v1::LeaseId>) -> Answer<(VaultId, Work)> {
-        let (job, epoch) = words::lease_id(id)?;
+        let (job, epoch) = report_parsing::lease_id(id)?;
         self.services.handle.read(|state| {
             let row = found(state.jobs().get(&job), "job", job)?;
             let attempt = row.attempts.iter().find(|attempt| attempt.epoch == epoch);
@@ -205,7 +205,7 @@ pub(super) fn point_message(state: &State, id: PointId) -> Option<v1::AgentPoint
 
 /// One partition of a vault's items. Workers that share the items request the same `parts` and different values of `number`.
 #[derive(Debug, Clone, Copy)]
-struct Share {
+struct ItemPartition {
     vault: VaultId,
     number: u32,
     /// 0: all items.
@@ -221,7 +221,7 @@ struct Share {
     is_tested: bool,
 }
 
-impl Share {
+impl ItemPartition {
     fn has(self, item: ItemId) -> bool {
         // Ids are random, so the partitions have about equal sizes.
         self.parts == 0 || u128::from_be_bytes(item.0) % u128::from(self.parts) == u128::from(self.number)
@@ -231,7 +231,7 @@ impl Share {
 /// One batch of a vault's points, for the items after `after`. Also returns the cursor for the next batch.
 ///
 /// ◆ All points of an item come from one batch. So the mark phase misses no point that a later point of the item follows.
-fn some_points(state: &State, share: Share, after: Option<ItemId>) -> (Vec<v1::AgentPoint>, Option<ItemId>) {
+fn some_points(state: &State, share: ItemPartition, after: Option<ItemId>) -> (Vec<v1::AgentPoint>, Option<ItemId>) {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut points = Vec::new();
     for (looked_at, (id, item)) in state.items().range((from, Bound::Unbounded)).enumerate() {
@@ -254,7 +254,11 @@ fn some_points(state: &State, share: Share, after: Option<ItemId>) -> (Vec<v1::A
 }
 
 /// One batch of a vault's given-up points, after `after`. Also returns the cursor for the next batch.
-fn some_given_up(state: &State, share: Share, after: Option<PointId>) -> (Vec<v1::AgentPoint>, Option<PointId>) {
+fn some_given_up(
+    state: &State,
+    share: ItemPartition,
+    after: Option<PointId>,
+) -> (Vec<v1::AgentPoint>, Option<PointId>) {
     let requests = state.forgotten().iter().filter(|(_, row)| row.vault == share.vault);
     let forgotten = requests.flat_map(|(entry, row)| row.points.iter().map(|point| (*point, *entry)));
     let forgotten: BTreeMap<PointId, u64> = forgotten.collect();
@@ -280,12 +284,12 @@ fn some_given_up(state: &State, share: Share, after: Option<PointId>) -> (Vec<v1
 }
 
 /// Streams a partition's points lazily. Points that are added or removed meanwhile may or may not be included.
-fn all_points(handle: Handle, share: Share) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
+fn all_points(handle: Handle, share: ItemPartition) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
     in_looks(handle, move |state, after| some_points(state, share, after))
 }
 
 /// Like [`all_points`], for given-up points.
-fn all_given_up(handle: Handle, share: Share) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
+fn all_given_up(handle: Handle, share: ItemPartition) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
     in_looks(handle, move |state, after| some_given_up(state, share, after))
 }
 

@@ -6,8 +6,8 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
-use super::{AgentService, own_attempt, words};
-use crate::lead::detached::{Standing, standing};
+use super::{AgentService, own_attempt, report_parsing};
+use crate::lead::detached::{DetachedJobStatus, standing};
 use crate::state::State;
 use crate::state::command::{Command, Work};
 use crate::state::entry::Actor;
@@ -23,14 +23,14 @@ const PATHS_BYTES: usize = 180;
 
 /// The jobs of lease-less detached processes that have ended, and those that are unknown to the log.
 pub(super) fn over(state: &State, apart: &[v1::Apart]) -> (Vec<u64>, Vec<u64>) {
-    let with = |wanted: Standing| -> Vec<u64> {
+    let with = |wanted: DetachedJobStatus| -> Vec<u64> {
         let of = apart.iter().filter(|process| {
             let point = <[u8; 16]>::try_from(&*process.point).map(PointId);
             point.is_ok_and(|point| standing(state, JobId(process.job), point) == wanted)
         });
         of.map(|process| process.job).collect()
     };
-    (with(Standing::Ended), with(Standing::Unknown))
+    (with(DetachedJobStatus::Ended), with(DetachedJobStatus::Unknown))
 }
 
 /// The points that the processes of `jobs` read.
@@ -68,7 +68,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::NoteFilesRequest,
     ) -> Answer<v1::NoteFilesResponse> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let by = line("by", request.by, BY_MAX)?;
         if request.paths.len() > PATHS_MAX {
             return Err(Refused::invalid("paths", format!("must be {PATHS_MAX} at most")));

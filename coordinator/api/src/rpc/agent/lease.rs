@@ -111,7 +111,7 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
 
 /// The status of a vault's pack lists, as sent to workers. Garbage collection runs are identified by their `begin`.
 #[derive(Debug, Default)]
-pub(super) struct Lists {
+pub(super) struct PackListStatus {
     pub(super) newest: Option<v1::ListName>,
     /// The newest run that ended after its list became valid.
     pub(super) known: u64,
@@ -121,9 +121,9 @@ pub(super) struct Lists {
     pub(super) cycle: u64,
 }
 
-pub(super) fn lists(state: &State, vault: VaultId) -> Lists {
+pub(super) fn lists(state: &State, vault: VaultId) -> PackListStatus {
     let row = state.sweeps().get(&vault);
-    row.map_or_else(Lists::default, |row| Lists {
+    row.map_or_else(PackListStatus::default, |row| PackListStatus {
         newest: row.newest_list().map(list_name),
         known: row.known,
         uncounted: row.uncounted.clone(),

@@ -8,9 +8,9 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
-use super::{AgentService, own_attempt, words};
-use crate::lead::group_barrier::{Group, MEET_MS, Next, Reached};
-use crate::lead::inventory::{Doing, Seen};
+use super::{AgentService, own_attempt, report_parsing};
+use crate::lead::group_barrier::{BarrierAction, BarrierStep, Group, MEET_MS};
+use crate::lead::inventory::{PowerState, ReportedVm};
 use crate::node::NodeError;
 use crate::state::command::Work;
 use crate::state::work::GroupBackupJob;
@@ -26,39 +26,39 @@ const WAIT_MAX: Duration = Duration::from_secs(25);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Parses a reported VM. Oversized values are truncated, so that one odd VM does not fail the whole report.
-fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, Seen)> {
-    let machine = MachineId(words::fixed("machines.uuid", &message.uuid)?);
-    let name = match words::cut(&message.name) {
+fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)> {
+    let machine = MachineId(report_parsing::fixed("machines.uuid", &message.uuid)?);
+    let name = match report_parsing::cut(&message.name) {
         name if name.is_empty() => machine.to_string(),
         name => name,
     };
     let metadata = message.metadata.iter().take(METADATA_MAX);
     let marks = message.marked_by.iter().take(MARKS_MAX);
-    let seen = Seen {
+    let seen = ReportedVm {
         name,
-        doing: Doing::ALL
+        doing: PowerState::ALL
             .into_iter()
             .find(|doing| doing.word() == message.state)
-            .unwrap_or(Doing::Off),
+            .unwrap_or(PowerState::Off),
         bytes: message.bytes,
         disks: message.disks,
         metadata: metadata
-            .map(|(key, value)| (words::cut(key), words::cut(value)))
+            .map(|(key, value)| (report_parsing::cut(key), report_parsing::cut(value)))
             .collect(),
         marked_by: marks
-            .map(|item| words::fixed("machines.marked_by", item).map(ItemId))
+            .map(|item| report_parsing::fixed("machines.marked_by", item).map(ItemId))
             .collect::<Result<_, _>>()?,
     };
     Ok((machine, seen))
 }
 
-fn reached(word: &str) -> Answer<Reached> {
+fn reached(word: &str) -> Answer<BarrierStep> {
     match word {
-        "ready" => Ok(Reached::Ready),
-        "held" => Ok(Reached::Held),
-        "begun" => Ok(Reached::Begun),
-        "released" => Ok(Reached::Released),
-        "loose" => Ok(Reached::Loose),
+        "ready" => Ok(BarrierStep::Ready),
+        "held" => Ok(BarrierStep::Held),
+        "begun" => Ok(BarrierStep::Begun),
+        "released" => Ok(BarrierStep::Released),
+        "loose" => Ok(BarrierStep::Loose),
         _ => Err(Refused::invalid(
             "reached",
             "must be ready, held, begun, released or loose",
@@ -66,14 +66,14 @@ fn reached(word: &str) -> Answer<Reached> {
     }
 }
 
-fn next_word(next: Option<Next>) -> &'static str {
+fn next_word(next: Option<BarrierAction>) -> &'static str {
     match next {
         None => "",
-        Some(Next::Hold) => "hold",
-        Some(Next::Begin) => "begin",
-        Some(Next::Release) => "release",
-        Some(Next::Together) => "together",
-        Some(Next::Alone) => "alone",
+        Some(BarrierAction::Hold) => "hold",
+        Some(BarrierAction::Begin) => "begin",
+        Some(BarrierAction::Release) => "release",
+        Some(BarrierAction::Together) => "together",
+        Some(BarrierAction::Alone) => "alone",
     }
 }
 
@@ -85,13 +85,13 @@ impl AgentService {
         request: v1::ReportMachinesRequest,
     ) -> Answer<v1::ReportMachinesResponse> {
         let v1::ReportMachinesRequest { life, machines } = request;
-        let life = words::life(&life)?;
+        let life = report_parsing::life(&life)?;
         if machines.len() > MACHINES_MAX {
             let rule = format!("must be {MACHINES_MAX} at most");
             return Err(Refused::invalid("machines", rule));
         }
         let machines = machines.iter().map(seen);
-        let machines: BTreeMap<MachineId, Seen> = machines.collect::<Result<_, _>>()?;
+        let machines: BTreeMap<MachineId, ReportedVm> = machines.collect::<Result<_, _>>()?;
         // ◆ A stale state would declare bitmaps obsolete that the current state needs.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
@@ -114,8 +114,8 @@ impl AgentService {
 
     /// The group barrier: responds to a job once all jobs of its group have reached the same phase.
     pub(super) async fn gather(&self, worker: WorkerId, request: v1::GatherRequest) -> Answer<v1::GatherResponse> {
-        let life = words::life(&request.life)?;
-        let lease = words::lease_id(request.lease.as_ref())?;
+        let life = report_parsing::life(&request.life)?;
+        let lease = report_parsing::lease_id(request.lease.as_ref())?;
         let reached = reached(&request.reached)?;
         let until = Instant::now() + WAIT_MAX;
         self.services.handle.barrier().await?;

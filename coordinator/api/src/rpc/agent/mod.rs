@@ -13,7 +13,7 @@
 //! - `slot_map`: the slot map message;
 //! - `stores`: replication of multi-store vaults;
 //! - `regrant`: new grants after an owner lost its slot data;
-//! - `words`: conversion of messages to commands.
+//! - `report_parsing`: conversion of messages to commands.
 
 mod conditions;
 mod contents;
@@ -21,11 +21,11 @@ mod detached;
 pub mod lease;
 mod machines;
 mod regrant;
+mod report_parsing;
 mod reports;
 mod slot_map;
 mod stores;
 mod watch;
-mod words;
 mod work;
 
 #[cfg(test)]
@@ -41,10 +41,10 @@ use tresor_proto::v1::agent_server::Agent;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 use zeroize::Zeroizing;
 
-use super::context::{Pieces, Services, opened};
+use super::context::{MessageStream, Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, denied, fenced};
-use crate::lead::capabilities::Skills;
+use crate::lead::capabilities::Capabilities;
 use crate::security::ClusterKey;
 use crate::state::State;
 use crate::state::entry::Actor;
@@ -55,7 +55,7 @@ use crate::view::error::found;
 pub const ASKED: &str = "tresor_coordinator::asked";
 
 /// Vault keys from the standalone node's home. Key changes happen there, while the log keeps the key from the time of the takeover.
-pub trait KeysHere: Send + Sync + 'static {
+pub trait LocalVaultKeys: Send + Sync + 'static {
     /// The platform's key of a vault, if the home has it.
     fn vault_key(&self, vault: VaultId) -> Option<Zeroizing<[u8; 32]>>;
 }
@@ -65,7 +65,7 @@ pub(crate) struct AgentService {
     services: Services,
     key: ClusterKey,
     /// Takes precedence over the log as the source of vault keys.
-    pub(super) keys_here: Option<Arc<dyn KeysHere>>,
+    pub(super) keys_here: Option<Arc<dyn LocalVaultKeys>>,
     watches: watch::Watches,
     stopping: CancellationToken,
 }
@@ -100,7 +100,7 @@ impl AgentService {
     }
 
     /// Records that a worker is alive, and its capabilities. `clock_ms` is its wall clock minus ours, if reported.
-    fn hear(&self, worker: WorkerId, life: [u8; 16], clock_ms: Option<i64>, skills: Skills) {
+    fn hear(&self, worker: WorkerId, life: [u8; 16], clock_ms: Option<i64>, skills: Capabilities) {
         let now = self.services.clock.monotonic_ms();
         let mut presence = self.services.known();
         let clock_ms = clock_ms.or_else(|| presence.heard(worker).map(|heard| heard.clock_ms));
@@ -130,10 +130,10 @@ macro_rules! calls {
     ($($name:ident($request:ident) -> $answer:ty;)*) => {
         #[tonic::async_trait]
         impl Agent for AgentService {
-            type CatalogueStream = Pieces<v1::CataloguePiece>;
-            type PointsStream = Pieces<v1::AgentPoints>;
-            type OwedStream = Pieces<v1::OwedRows>;
-            type WatchStream = Pieces<v1::WatchUpdate>;
+            type CatalogueStream = MessageStream<v1::CataloguePiece>;
+            type PointsStream = MessageStream<v1::AgentPoints>;
+            type OwedStream = MessageStream<v1::OwedRows>;
+            type WatchStream = MessageStream<v1::WatchUpdate>;
 
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<$answer>, Status> {
                 let (worker, message) = worker_of(request)?;
@@ -163,14 +163,14 @@ calls! {
     complete(CompleteRequest) -> v1::CompleteResponse;
     fail(FailRequest) -> v1::FailResponse;
     report_log(ReportLogRequest) -> v1::ReportLogResponse;
-    catalogue(CatalogueRequest) -> Pieces<v1::CataloguePiece>;
-    points(AgentPointsRequest) -> Pieces<v1::AgentPoints>;
+    catalogue(CatalogueRequest) -> MessageStream<v1::CataloguePiece>;
+    points(AgentPointsRequest) -> MessageStream<v1::AgentPoints>;
     adopt_points(AdoptPointsRequest) -> v1::AdoptPointsResponse;
-    owed(OwedRequest) -> Pieces<v1::OwedRows>;
+    owed(OwedRequest) -> MessageStream<v1::OwedRows>;
     report_copied(ReportCopiedRequest) -> v1::ReportCopiedResponse;
     doubt_store(DoubtStoreRequest) -> v1::DoubtStoreResponse;
     report_store(ReportStoreRequest) -> v1::ReportStoreResponse;
-    watch(WatchRequest) -> Pieces<v1::WatchUpdate>;
+    watch(WatchRequest) -> MessageStream<v1::WatchUpdate>;
     index_vaults(IndexVaultsRequest) -> v1::IndexVaultsResponse;
     renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
     lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;

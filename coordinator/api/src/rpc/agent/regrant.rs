@@ -7,7 +7,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::super::refused::{Answer, Refused};
-use super::{AgentService, words};
+use super::{AgentService, report_parsing};
 use crate::node::NodeError;
 use crate::state::command::Command;
 use crate::state::entry::Actor;
@@ -23,7 +23,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::RenewSlotsRequest,
     ) -> Answer<v1::RenewSlotsResponse> {
-        let life = words::life(&request.life)?;
+        let life = report_parsing::life(&request.life)?;
         let handle = &self.services.handle;
         for _ in 0..TRIES {
             handle.barrier().await?;

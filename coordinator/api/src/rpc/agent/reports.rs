@@ -9,7 +9,7 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused, fenced};
-use super::{ASKED, AgentService, own_attempt, stores, words};
+use super::{ASKED, AgentService, own_attempt, report_parsing, stores};
 use crate::lead::retries;
 use crate::node::NodeError;
 use crate::state::State;
@@ -23,7 +23,7 @@ const ADOPT_AN_ENTRY: usize = 500;
 
 /// What a job may report from a vault's manifests.
 #[derive(Debug, Clone, Copy)]
-enum Finds {
+enum AdoptionScope {
     /// Points that the log may not know, and any of the log's points that the vault has lost.
     All,
     /// Points that the log may not know, and which of those the vault has lost.
@@ -75,7 +75,7 @@ impl AgentService {
         }
         let report = request.report.clone();
         let placed = request.placed.as_ref().map(stores::placed).transpose()?;
-        let (mut completion, harmed) = words::completion(request)?;
+        let (mut completion, harmed) = report_parsing::completion(request)?;
         let lease = (completion.job, completion.epoch);
         if let Outcome::Copied { copied, .. } = &completion.outcome {
             self.leave_out(worker, lease, copied).await?;
@@ -109,7 +109,7 @@ impl AgentService {
         let Some(vault) = vault else {
             return Ok(v1::CompleteResponse {});
         };
-        for (number, some) in harmed.chunks(words::HARMED_AN_ENTRY).enumerate() {
+        for (number, some) in harmed.chunks(report_parsing::HARMED_AN_ENTRY).enumerate() {
             let key = report_key(&format!("harmed {number}"), worker, lease, &content);
             let command = Command::ReportFindings {
                 vault,
@@ -170,9 +170,9 @@ impl AgentService {
     }
 
     pub(super) async fn fail(&self, worker: WorkerId, request: v1::FailRequest) -> Answer<v1::FailResponse> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let key = report_key("fail", worker, (job, epoch), &request.encode_to_vec());
-        let failure = words::failure(&request);
+        let failure = report_parsing::failure(&request);
         let handle = &self.services.handle;
         let of_machine = request.report.as_ref().is_some_and(|report| report.of_machine);
         if failure.kind == failure::Kind::Full && !of_machine {
@@ -223,7 +223,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::ReportLogRequest,
     ) -> Answer<v1::ReportLogResponse> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         // Reject a log that could not be decoded later.
         attempt_log::decode(&request.log).map_err(|error| Refused::invalid("log", error.to_string()))?;
         let command = Command::KeepLog {
@@ -243,11 +243,11 @@ impl AgentService {
         request: v1::AdoptPointsRequest,
     ) -> Answer<v1::AdoptPointsResponse> {
         let content = request.encode_to_vec();
-        let lease = words::lease_id(request.id.as_ref())?;
-        let held = words::held(&request.points)?;
-        let deleted = words::deleted(&request.deleted)?;
+        let lease = report_parsing::lease_id(request.id.as_ref())?;
+        let held = report_parsing::held(&request.points)?;
+        let deleted = report_parsing::deleted(&request.deleted)?;
         let makers: Vec<_> = request.points.iter().map(|point| SessionId(point.session)).collect();
-        let points = words::adopted(request.points)?;
+        let points = report_parsing::adopted(request.points)?;
         let handle = &self.services.handle;
         handle.barrier().await?;
         let (vault, finds) = handle.read(|state| {
@@ -255,30 +255,31 @@ impl AgentService {
             let vault = state.vaults().get(&row.spec.vault);
             let has_other_main = state.is_of_former_main(row.spec.vault, attempt.session);
             let finds = match row.spec.work {
-                Work::Claim if vault.is_some_and(|vault| !vault.is_made_by_claim()) => Finds::All,
+                Work::Claim if vault.is_some_and(|vault| !vault.is_made_by_claim()) => AdoptionScope::All,
                 // ◆ A manifest that the log does not know becomes a point, and the garbage collection run restarts.
                 Work::Sweep(SweepJob {
                     part: SweepPart::Alone | SweepPart::Names,
                     ..
-                }) => Finds::Points,
-                Work::Catalogue => Finds::Dates,
+                }) => AdoptionScope::Points,
+                Work::Catalogue => AdoptionScope::Dates,
                 Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
                     ..
                 }) => match state.stores().get(&row.spec.vault) {
-                    Some(_) if has_other_main => Finds::Formerly,
-                    Some(stores) => Finds::Store(stores.main),
-                    None => Finds::Nothing,
+                    Some(_) if has_other_main => AdoptionScope::Formerly,
+                    Some(stores) => AdoptionScope::Store(stores.main),
+                    None => AdoptionScope::Nothing,
                 },
                 Work::Store(StoreJob {
                     store,
                     task: StoreTask::Copy,
-                }) => Finds::Store(store),
+                }) => AdoptionScope::Store(store),
                 _ => return Err(Refused::invalid("id", "is not the lease of a job that finds points")),
             };
             // ◆ These points are in the former main store. The log would assume that the current one has them, and allow removing their only copy.
             // The next attempt copies them to the current main store first.
-            if has_other_main && !points.is_empty() && matches!(finds, Finds::Points | Finds::Store(_)) {
+            if has_other_main && !points.is_empty() && matches!(finds, AdoptionScope::Points | AdoptionScope::Store(_))
+            {
                 return Err(fenced(String::from(
                     "the vault has another main store since the job began",
                 )));
@@ -286,13 +287,13 @@ impl AgentService {
             Ok((row.spec.vault, finds))
         })?;
         match finds {
-            Finds::All | Finds::Points | Finds::Store(_) => {}
-            Finds::Formerly => return Ok(v1::AdoptPointsResponse::default()),
-            Finds::Dates => {
+            AdoptionScope::All | AdoptionScope::Points | AdoptionScope::Store(_) => {}
+            AdoptionScope::Formerly => return Ok(v1::AdoptPointsResponse::default()),
+            AdoptionScope::Dates => {
                 let adopted = self.date(vault, &points).await?;
                 return Ok(v1::AdoptPointsResponse { adopted });
             }
-            Finds::Nothing => {
+            AdoptionScope::Nothing => {
                 let points = deleted;
                 // No idempotency key is needed, because a retry finds the points already dropped.
                 let command = Command::DropGivenUp { vault, points };
@@ -323,7 +324,7 @@ impl AgentService {
         self.hold(vault, held).await?;
         if !deleted.is_empty() {
             let points = deleted;
-            let command = if let Finds::Store(store) = finds {
+            let command = if let AdoptionScope::Store(store) = finds {
                 Command::NoteDeleted { vault, store, points }
             } else {
                 tracing::warn!(%vault, points = points.len(), "the manifests of some points are not in the vault any more, or do not count, so the cluster forgets them");

@@ -6,14 +6,14 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
-use super::contents::{Pieces, point_message};
-use super::{AgentService, own_attempt, words};
+use super::contents::{MessageStream, point_message};
+use super::{AgentService, own_attempt, report_parsing};
 use crate::node::NodeError;
 use crate::state::State;
-use crate::state::backlog::Owed;
-use crate::state::command::{Command, Copied, PackName, PackRun, PartPut, Placed, StoreSpec};
+use crate::state::backlog::BacklogRow;
+use crate::state::command::{Command, CopyProgress, ObjectPlacement, PackName, PackRun, PartUpload, StoreSpec};
 use crate::state::entry::Actor;
-use crate::state::stores::{Standing, Store, Stores};
+use crate::state::stores::{ReplicaState, Store, Stores};
 
 /// A backlog response ends after the row that reaches this size. The largest row has about 2 MB.
 const OWED_BYTES: usize = 1 << 20;
@@ -38,11 +38,11 @@ fn read_pack(pack: v1::PackName) -> PackName {
 
 fn store_message(number: u16, store: &Store) -> v1::VaultStore {
     let standing = match store.standing {
-        Standing::Counts { .. } => "counts",
-        Standing::Doubted { .. } if store.heard.is_none() => "new",
-        Standing::Doubted { .. } => "doubted",
-        Standing::Drained => "drained",
-        Standing::Going => "going",
+        ReplicaState::Counts { .. } => "counts",
+        ReplicaState::Doubted { .. } if store.heard.is_none() => "new",
+        ReplicaState::Doubted { .. } => "doubted",
+        ReplicaState::Drained => "drained",
+        ReplicaState::Going => "going",
     };
     v1::VaultStore {
         number: number.into(),
@@ -103,8 +103,8 @@ pub(super) fn inherited(stores: Vec<v1::VaultStore>) -> Vec<StoreSpec> {
 }
 
 /// Parses a worker's report of which stores have its session's objects.
-pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
-    let part = |part: &v1::PartPut| PartPut {
+pub(super) fn placed(placed: &v1::Placed) -> Answer<ObjectPlacement> {
+    let part = |part: &v1::PartPut| PartUpload {
         part: part.part,
         packs: part.packs,
         segments: part.segments,
@@ -116,7 +116,7 @@ pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
             count: run.count,
         })
     };
-    Ok(Placed {
+    Ok(ObjectPlacement {
         // Ignore numbers that are out of range for a store.
         whole_in: placed
             .whole_in
@@ -129,22 +129,22 @@ pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
 }
 
 /// Parses a copy job's progress.
-pub(super) fn copied(copied: &v1::Copied) -> Answer<Copied> {
-    Ok(Copied {
+pub(super) fn copied(copied: &v1::Copied) -> Answer<CopyProgress> {
+    Ok(CopyProgress {
         done: copied.done,
         level: copied.whole,
         passed: copied.passed,
         swept: copied.swept,
         is_compared: copied.compared,
         last: copied.last.map(read_pack),
-        lost: words::damage(&copied.lost)?,
-        harmed: words::points("harmed", &copied.harmed)?,
-        mended: words::damage(&copied.mended)?,
+        lost: report_parsing::damage(&copied.lost)?,
+        harmed: report_parsing::points("harmed", &copied.harmed)?,
+        mended: report_parsing::damage(&copied.mended)?,
     })
 }
 
-fn owed_row(state: &State, index: u64, row: &Owed) -> v1::OwedRow {
-    let part = |part: &PartPut| v1::PartPut {
+fn owed_row(state: &State, index: u64, row: &BacklogRow) -> v1::OwedRow {
+    let part = |part: &PartUpload| v1::PartPut {
         part: part.part,
         packs: part.packs,
         segments: part.segments,
@@ -174,8 +174,8 @@ fn owed_row(state: &State, index: u64, row: &Owed) -> v1::OwedRow {
 
 impl AgentService {
     /// The next backlog rows for a copy job's store. An empty response means that there are no more for now.
-    pub(super) async fn owed(&self, worker: WorkerId, request: v1::OwedRequest) -> Answer<Pieces<v1::OwedRows>> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+    pub(super) async fn owed(&self, worker: WorkerId, request: v1::OwedRequest) -> Answer<MessageStream<v1::OwedRows>> {
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let handle = &self.services.handle;
         handle.barrier().await?;
         let rows = handle.read(|state| {
@@ -202,7 +202,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::ReportCopiedRequest,
     ) -> Answer<v1::ReportCopiedResponse> {
-        let (job, epoch) = words::lease_id(request.id.as_ref())?;
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let said = request.copied.unwrap_or_default();
         let copied = copied(&said)?;
         self.leave_out(worker, (job, epoch), &copied).await?;
@@ -218,7 +218,7 @@ impl AgentService {
         &self,
         worker: WorkerId,
         (job, epoch): (JobId, Epoch),
-        copied: &Copied,
+        copied: &CopyProgress,
     ) -> Answer<()> {
         if copied.harmed.is_empty() {
             return Ok(());
@@ -246,11 +246,11 @@ impl AgentService {
     ) -> Answer<v1::DoubtStoreResponse> {
         let store =
             u16::try_from(request.store).map_err(|_| Refused::invalid("store", "must be a number of a store"))?;
-        let damage = words::damage(&request.damage)?;
+        let damage = report_parsing::damage(&request.damage)?;
         let handle = &self.services.handle;
         handle.barrier().await?;
         let (vault, _) = self.job_of(worker, request.id.as_ref())?;
-        let why = words::cut(&request.why);
+        let why = report_parsing::cut(&request.why);
         tracing::warn!(%vault, store, why, "a worker found that a store may lack something");
         let command = Command::DoubtStore {
             vault,

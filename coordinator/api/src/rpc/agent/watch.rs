@@ -15,9 +15,9 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
-use super::contents::Pieces;
+use super::contents::MessageStream;
 use super::lease::lists;
-use super::{AgentService, denied, slot_map, stores, words};
+use super::{AgentService, denied, report_parsing, slot_map, stores};
 use crate::lead::limits::{LimitPlans, is_host_of, running};
 use crate::lead::placement::reaches_store;
 use crate::node::{Leadership, NodeError};
@@ -43,7 +43,7 @@ pub(super) struct Watches {
     permits: Arc<Semaphore>,
     /// The last map sent. An older snapshot of the same version is safe to reuse, because it only reports fewer sessions as ended.
     told: Arc<Mutex<Option<Arc<v1::SlotMap>>>>,
-    limits: Arc<Mutex<InForce>>,
+    limits: Arc<Mutex<LimitCache>>,
     /// [`LEADERLESS`]; tests wait less.
     pub(super) leaderless: Duration,
 }
@@ -74,7 +74,7 @@ impl Watches {
 
 /// The limits in effect, computed once for all watchers.
 #[derive(Debug, Default)]
-struct InForce {
+struct LimitCache {
     plans: LimitPlans,
     /// The log index and the second for which this cache is valid.
     of: Option<(u64, i64)>,
@@ -168,7 +168,7 @@ fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
 }
 
 #[derive(PartialEq)]
-struct Told {
+struct SentVersions {
     /// The slot map's version.
     map: u64,
     vaults: u64,
@@ -176,11 +176,11 @@ struct Told {
     limits: v1::Limits,
 }
 
-struct Watching {
+struct WorkerWatch {
     service: AgentService,
     worker: WorkerId,
     life: [u8; 16],
-    told: Option<Told>,
+    told: Option<SentVersions>,
     applied: watch::Receiver<u64>,
     leadership: watch::Receiver<Leadership>,
     leaderless_since: Option<Instant>,
@@ -189,8 +189,12 @@ struct Watching {
 
 impl AgentService {
     /// Starts a watch for the worker's latest incarnation.
-    pub(super) async fn watch(&self, worker: WorkerId, request: v1::WatchRequest) -> Answer<Pieces<v1::WatchUpdate>> {
-        let life = words::life(&request.life)?;
+    pub(super) async fn watch(
+        &self,
+        worker: WorkerId,
+        request: v1::WatchRequest,
+    ) -> Answer<MessageStream<v1::WatchUpdate>> {
+        let life = report_parsing::life(&request.life)?;
         let permits = Arc::clone(&self.watches.permits);
         let permit = permits
             .try_acquire_owned()
@@ -200,7 +204,7 @@ impl AgentService {
         self.check_life(worker, life)?;
         let mut applied = self.services.handle.applied();
         applied.mark_unchanged();
-        let watching = Watching {
+        let watching = WorkerWatch {
             service: self.clone(),
             worker,
             life,
@@ -219,7 +223,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::IndexVaultsRequest,
     ) -> Answer<v1::IndexVaultsResponse> {
-        let life = words::life(&request.life)?;
+        let life = report_parsing::life(&request.life)?;
         let handle = &self.services.handle;
         handle.barrier().await?;
         self.check_life(worker, life)?;
@@ -311,7 +315,7 @@ fn note_key(worker: WorkerId, life: [u8; 16]) -> IdempotencyKey {
     *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
-async fn step(watching: Option<Watching>) -> Option<(Result<v1::WatchUpdate, Status>, Option<Watching>)> {
+async fn step(watching: Option<WorkerWatch>) -> Option<(Result<v1::WatchUpdate, Status>, Option<WorkerWatch>)> {
     let mut watching = watching?;
     match watching.next().await {
         Ok(update) => Some((Ok(update), Some(watching))),
@@ -319,7 +323,7 @@ async fn step(watching: Option<Watching>) -> Option<(Result<v1::WatchUpdate, Sta
     }
 }
 
-impl Watching {
+impl WorkerWatch {
     /// Waits for the next update.
     async fn next(&mut self) -> Answer<v1::WatchUpdate> {
         loop {
@@ -338,7 +342,7 @@ impl Watching {
         let told = self.told.as_ref();
         // Read the state only once, so that the map and the sessions are consistent.
         let (now, update) = services.handle.read(|state| {
-            let now = Told {
+            let now = SentVersions {
                 map: state.marks().slot_map,
                 vaults: state.marks().vaults,
                 removals: state.marks().removals,

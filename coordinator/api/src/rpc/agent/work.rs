@@ -6,13 +6,13 @@ use tokio::time::Instant;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 
-use super::super::host_probe::Can;
+use super::super::host_probe::ProbeCapabilities;
 use super::super::refused::{Answer, Refused};
 use super::super::tickets;
-use super::{AgentService, denied, detached, fenced, lease, words};
-use crate::lead::capabilities::Skills;
+use super::{AgentService, denied, detached, fenced, lease, report_parsing};
+use crate::lead::capabilities::Capabilities;
 use crate::lead::placement;
-use crate::lead::presence::SaidLease;
+use crate::lead::presence::ReportedLease;
 use crate::lead::relays;
 use crate::node::NodeError;
 use crate::state::command::{Command, Work};
@@ -36,10 +36,10 @@ impl AgentService {
         worker: WorkerId,
         request: v1::RegisterRequest,
     ) -> Answer<v1::RegisterResponse> {
-        let life = words::life(&request.life)?;
-        let kept_life = words::kept_life(&request.kept_life)?;
-        let skills = words::skills(request.lists, request.copies);
-        let facts = words::facts(request)?;
+        let life = report_parsing::life(&request.life)?;
+        let kept_life = report_parsing::kept_life(&request.kept_life)?;
+        let skills = report_parsing::skills(request.lists, request.copies);
+        let facts = report_parsing::facts(request)?;
         let serves = !facts.serves.is_empty();
         let command = Command::Register {
             worker,
@@ -77,7 +77,7 @@ impl AgentService {
         worker: WorkerId,
         request: v1::NextLeaseRequest,
     ) -> Answer<v1::NextLeaseResponse> {
-        let life = words::life(&request.life)?;
+        let life = report_parsing::life(&request.life)?;
         let until = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
         // A new leader may not have applied the registration yet.
         self.services.handle.barrier().await?;
@@ -87,10 +87,15 @@ impl AgentService {
             applied.mark_unchanged();
             self.check_lead()?;
             self.check_life(worker, life)?;
-            self.hear(worker, life, None, words::skills(request.lists, request.copies));
+            self.hear(
+                worker,
+                life,
+                None,
+                report_parsing::skills(request.lists, request.copies),
+            );
             let (looks, keys) = (self.services.looks.news(), self.services.lent.news());
             // Probes go first, because a user is waiting, and the worker polls again at once.
-            let can = Can {
+            let can = ProbeCapabilities {
                 look: request.looks,
                 plan: request.plans,
                 files: request.files,
@@ -256,8 +261,8 @@ impl AgentService {
 
     /// Describes a backup or store job that another worker has leased, for a worker that helps with it.
     pub(super) async fn lease_of(&self, worker: WorkerId, request: v1::LeaseOfRequest) -> Answer<v1::LeaseOfResponse> {
-        let life = words::life(&request.life)?;
-        let (job_id, epoch) = words::lease_id(request.lease.as_ref())?;
+        let life = report_parsing::life(&request.life)?;
+        let (job_id, epoch) = report_parsing::lease_id(request.lease.as_ref())?;
         let holder = WorkerId(request.worker);
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
@@ -285,7 +290,7 @@ impl AgentService {
                     "worker {worker} does not reach what job {job_id} is about"
                 )));
             }
-            if !words::skills(request.lists, request.copies).covers(Skills::used(state)) {
+            if !report_parsing::skills(request.lists, request.copies).covers(Capabilities::used(state)) {
                 return Err(denied(format!(
                     "worker {worker} runs an older version, which does not know all that this cluster does"
                 )));
@@ -327,8 +332,8 @@ impl AgentService {
     }
 
     pub(super) async fn beat(&self, worker: WorkerId, request: v1::BeatRequest) -> Answer<v1::BeatResponse> {
-        let life = words::life(&request.life)?;
-        let said: Vec<SaidLease> = words::said(request.leases)?;
+        let life = report_parsing::life(&request.life)?;
+        let said: Vec<ReportedLease> = report_parsing::said(request.leases)?;
         // A former leader must not renew leases, and a new one must first have applied earlier grants.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
@@ -338,7 +343,7 @@ impl AgentService {
             worker,
             life,
             Some(clock_ms),
-            words::skills(request.lists, request.copies),
+            report_parsing::skills(request.lists, request.copies),
         );
         let now = self.services.clock.monotonic_ms();
         // Lock the state before the presence table, as the node's task does.
@@ -349,14 +354,20 @@ impl AgentService {
                 true => presence.without_checks.remove(&worker),
                 false => presence.without_checks.insert(worker),
             };
-            for (vault, room) in words::rooms(state, &request.rooms) {
+            for (vault, room) in report_parsing::rooms(state, &request.rooms) {
                 presence.rooms.note(vault, room);
             }
             let jobs: Vec<JobId> = said.iter().map(|lease| lease.job).collect();
-            let disks = words::unfinished(&request.unfinished);
+            let disks = report_parsing::unfinished(&request.unfinished);
             presence.unfinished.note(state, worker, disks, &jobs);
             let answer = presence.beat(state, worker, life, &said, now);
-            let shares = presence.share(state, worker, life, &words::shares(state, &request.shares), now);
+            let shares = presence.share(
+                state,
+                worker,
+                life,
+                &report_parsing::shares(state, &request.shares),
+                now,
+            );
             let over = detached::over(state, &request.apart);
             // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
             let without_job = [over.0.as_slice(), &over.1].concat();
@@ -380,7 +391,7 @@ impl AgentService {
             drained,
             coordinators,
             shares_pending: shares.values().any(|given| given.is_pending),
-            shares: shares.iter().map(words::share).collect(),
+            shares: shares.iter().map(report_parsing::share).collect(),
             ended,
             unknown,
             claim_checks,

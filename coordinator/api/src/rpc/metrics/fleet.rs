@@ -16,7 +16,7 @@ use crate::lead::plans::Plans;
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
-use crate::view::compliance::{Board, ItemState, count};
+use crate::view::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::view::{convert, verdict};
 
 /// Items per step.
@@ -44,14 +44,14 @@ fn label(state: ItemState) -> &'static str {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct OfPolicy {
+struct PolicyStats {
     items: ByState,
     /// The oldest time among the newest points of the protected items.
     oldest: Option<Time>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct OneItem {
+struct ItemSeries {
     name: String,
     vault: String,
     state: ItemState,
@@ -60,7 +60,7 @@ struct OneItem {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Waiting {
+struct QueueStats {
     count: u64,
     /// The start of the longest wait among jobs that could have begun.
     since: Option<Time>,
@@ -81,31 +81,31 @@ pub(crate) struct Fleet {
     hidden: u64,
     held: u64,
     points_harmed: u64,
-    policies: BTreeMap<PolicyId, OfPolicy>,
+    policies: BTreeMap<PolicyId, PolicyStats>,
     policies_left_out: usize,
     names: BTreeMap<PolicyId, String>,
-    waiting: BTreeMap<&'static str, Waiting>,
-    of_items: Vec<OneItem>,
+    waiting: BTreeMap<&'static str, QueueStats>,
+    of_items: Vec<ItemSeries>,
     items_left_out: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ScanCursor {
     Items(Option<ItemId>),
     Jobs(Option<JobId>),
     End,
 }
 
 #[derive(Debug)]
-pub(crate) struct Counting<'p> {
+pub(crate) struct FleetScan<'p> {
     plans: &'p Plans,
-    board: Board<'p>,
-    place: Place,
+    board: ComplianceEvaluator<'p>,
+    place: ScanCursor,
     shows_items: bool,
     fleet: Fleet,
 }
 
-impl<'p> Counting<'p> {
+impl<'p> FleetScan<'p> {
     /// Starts a scan at `now`. `shows_items` enables per-item series.
     pub(crate) fn begin(state: &State, plans: &'p Plans, now: Time, shows_items: bool) -> Self {
         let all = state.policies_by_name();
@@ -113,15 +113,15 @@ impl<'p> Counting<'p> {
             all.take(POLICIES_MAX).map(|(name, id)| (id, name.to_owned())).collect();
         let fleet = Fleet {
             at: now,
-            policies: names.keys().map(|id| (*id, OfPolicy::default())).collect(),
+            policies: names.keys().map(|id| (*id, PolicyStats::default())).collect(),
             policies_left_out: state.policies().len() - names.len(),
             names,
             ..Fleet::default()
         };
         Self {
             plans,
-            board: Board::new(state, plans, now),
-            place: Place::Items(None),
+            board: ComplianceEvaluator::new(state, plans, now),
+            place: ScanCursor::Items(None),
             shows_items,
             fleet,
         }
@@ -130,11 +130,11 @@ impl<'p> Counting<'p> {
     /// Runs one bounded step, and returns the count once it is complete. Each row is counted as it is when the scan reaches it.
     pub(crate) fn step(&mut self, state: &State) -> Option<Fleet> {
         self.place = match self.place {
-            Place::Items(after) => self.items(state, after),
-            Place::Jobs(after) => self.jobs(state, after),
-            Place::End => Place::End,
+            ScanCursor::Items(after) => self.items(state, after),
+            ScanCursor::Jobs(after) => self.jobs(state, after),
+            ScanCursor::End => ScanCursor::End,
         };
-        if self.place != Place::End {
+        if self.place != ScanCursor::End {
             return None;
         }
         let mut counts = v1::ItemCounts::default();
@@ -145,13 +145,13 @@ impl<'p> Counting<'p> {
         Some(std::mem::take(&mut self.fleet))
     }
 
-    fn items(&mut self, state: &State, after: Option<ItemId>) -> Place {
+    fn items(&mut self, state: &State, after: Option<ItemId>) -> ScanCursor {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = after;
         let (mut items, mut points) = (0, 0);
         for (id, item) in state.items().range((from, Bound::Unbounded)) {
             if items >= ITEMS || points >= POINTS {
-                return Place::Items(last);
+                return ScanCursor::Items(last);
             }
             items += 1;
             last = Some(*id);
@@ -182,7 +182,7 @@ impl<'p> Counting<'p> {
                 fleet.items_left_out += 1;
                 continue;
             }
-            fleet.of_items.push(OneItem {
+            fleet.of_items.push(ItemSeries {
                 name: item.spec.name.clone(),
                 vault: convert::vault_name(state, item.spec.vault),
                 state: standing.state,
@@ -190,7 +190,7 @@ impl<'p> Counting<'p> {
                 failures: item.failures,
             });
         }
-        Place::Jobs(None)
+        ScanCursor::Jobs(None)
     }
 
     /// Adds an item's points to the totals, and returns their number.
@@ -213,11 +213,11 @@ impl<'p> Counting<'p> {
         count
     }
 
-    fn jobs(&mut self, state: &State, after: Option<JobId>) -> Place {
+    fn jobs(&mut self, state: &State, after: Option<JobId>) -> ScanCursor {
         let mut last = after;
         for (looked, id) in state.open_jobs_after(after).enumerate() {
             if looked >= JOBS {
-                return Place::Jobs(last);
+                return ScanCursor::Jobs(last);
             }
             last = Some(id);
             let Some(job) = state.jobs().get(&id) else {
@@ -232,7 +232,7 @@ impl<'p> Counting<'p> {
                 waiting.since = Some(waiting.since.map_or(kept, |since| since.min(kept)));
             }
         }
-        Place::End
+        ScanCursor::End
     }
 }
 
@@ -392,7 +392,7 @@ mod tests {
     fn count(story: &Story, shows_items: bool) -> (Fleet, usize) {
         let mut plans = Plans::default();
         plans.refresh(&story.state);
-        let mut counting = Counting::begin(&story.state, &plans, story.now, shows_items);
+        let mut counting = FleetScan::begin(&story.state, &plans, story.now, shows_items);
         let mut steps = 0;
         loop {
             steps += 1;

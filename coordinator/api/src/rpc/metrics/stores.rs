@@ -4,7 +4,7 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::page::{Page, float, seconds};
 use crate::state::State;
-use crate::state::backlog::Behind;
+use crate::state::backlog::ReplicationLag;
 use crate::state::entry::Time;
 use crate::state::stores::FIRST_STORE;
 use crate::view::stores::state_text;
@@ -13,7 +13,7 @@ struct Row<'s> {
     vault: &'s str,
     url: &'s str,
     state: &'static str,
-    behind: Behind,
+    behind: ReplicationLag,
     /// When the store was last fully read, or else added.
     read: Time,
 }
@@ -36,7 +36,7 @@ fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> 
         vault,
         url: &only.spec.url,
         state: state_text(state, id, state.stores().get(&id).map_or(FIRST_STORE, |row| row.main)),
-        behind: Behind::default(),
+        behind: ReplicationLag::default(),
         read: state.read_whole_at(id).unwrap_or(only.added),
     });
     several.chain(only).collect()

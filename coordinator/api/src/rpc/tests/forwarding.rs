@@ -18,7 +18,7 @@ use tresor_vocabulary::ids::{JobId, MemberId, WorkerId};
 
 use super::super::forward::CertificateEnd;
 use super::super::metrics::Metrics;
-use super::super::server::{Listeners, Served, serve};
+use super::super::server::{Listeners, ServerParts, serve};
 use super::super::testing::{Cluster, Stop, listener, now_seconds};
 use crate::node::testing::TestNode;
 use crate::security::Purpose;
@@ -50,7 +50,7 @@ impl Peer for NoPeer {
 /// A member with all its services, as coordinator `id`.
 pub(super) async fn member(cluster: &Cluster, node: &TestNode, id: u64, listeners: Listeners) -> Stop {
     let stop = CancellationToken::new();
-    let served = Served {
+    let served = ServerParts {
         services: cluster.services(node),
         key: cluster.key.clone(),
         identity: cluster.identity(Role::Coordinator, id),

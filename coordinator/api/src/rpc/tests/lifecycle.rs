@@ -13,7 +13,7 @@ use tresor_proto::v1::agent_client::AgentClient;
 use tresor_proto::v1::peer_client::PeerClient;
 
 use super::super::permissions::{Access, PERMISSIONS};
-use super::super::server::{Listeners, Served, serve};
+use super::super::server::{Listeners, ServerParts, serve};
 use super::super::testing::{Cluster, listener};
 use super::forwarding::{NoPeer, member};
 use crate::security::Permission;
@@ -122,7 +122,7 @@ async fn long_a_stop_is_bounded_whoever_still_waits_for_something() {
     let mut node = cluster.found(&address);
     let (_, identity) = cluster.worker(&mut node, "w1");
     let stop = tokio_util::sync::CancellationToken::new();
-    let served = Served {
+    let served = ServerParts {
         services: cluster.services(&node),
         key: cluster.key.clone(),
         identity: cluster.identity(Role::Coordinator, 1),

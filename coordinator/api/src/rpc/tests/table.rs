@@ -12,14 +12,14 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
-use tresor_proto::tls::inside::{Doorway, doorway};
+use tresor_proto::tls::inside::{InProcessConnector, doorway};
 use tresor_proto::tls::{Role, SharedIdentity, local};
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::ids::MemberId;
 
 use super::super::gate::Gate;
-use super::super::metrics::{Around, Metrics, Watching};
+use super::super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::super::permissions::{Access, LOCAL, PERMISSIONS};
 use super::super::server::{Listeners, run};
 use super::super::testing::{Cluster, Stop, listener, stranger};
@@ -86,7 +86,7 @@ struct Served {
     node: TestNode,
     address: String,
     socket: std::path::PathBuf,
-    doorway: Doorway,
+    doorway: InProcessConnector,
     metrics: Arc<Metrics>,
     _folder: tempfile::TempDir,
     _stop: Stop,
@@ -114,10 +114,10 @@ async fn serve() -> Served {
         local: Some(local::listen(&socket).unwrap()),
         http: None,
     };
-    let watched = Arc::new(Watching {
+    let watched = Arc::new(MetricsCollector {
         services: cluster.services(&node),
         metrics: Arc::clone(&metrics),
-        around: Around {
+        around: MetricsContext {
             identity: identity.clone(),
             folder: None,
         },

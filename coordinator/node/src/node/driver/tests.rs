@@ -21,7 +21,7 @@ fn known_at_first(is_embedded: bool) -> Presence {
         driver.set_embedded();
     }
     let leads = (1..100).any(|tick| {
-        let now = Now {
+        let now = ClockReading {
             ms: tick * TICK_MS,
             wall: START,
         };
@@ -46,7 +46,7 @@ fn who_leads_beside_its_only_worker_knows_that_nobody_has_a_share_of_a_limit() {
 /// A process that leads alone, on tables that outlive it. Its clock is what the test says.
 struct Process {
     driver: Driver<Memory>,
-    now: Now,
+    now: ClockReading,
     asked: u64,
 }
 
@@ -70,7 +70,7 @@ impl Process {
         }
         let mut process = Self {
             driver,
-            now: Now { ms: 0, wall },
+            now: ClockReading { ms: 0, wall },
             asked: 0,
         };
         while !process.driver.core.standing().in_charge {
@@ -106,11 +106,11 @@ impl Acts for Process {
         self.asked += 1;
         let key = None;
         self.driver
-            .ask(self.asked, Ask::Change { actor, key, command }, self.now);
+            .ask(self.asked, DriverRequest::Change { actor, key, command }, self.now);
         for _ in 0..100 {
             self.pass(1);
             for (number, answer) in self.driver.process(self.now).unwrap().answers {
-                if let (true, Answer::Applied(applied)) = (number == self.asked, answer.unwrap()) {
+                if let (true, DriverResponse::Applied(applied)) = (number == self.asked, answer.unwrap()) {
                     return applied.reply;
                 }
             }

@@ -13,8 +13,8 @@ mod register;
 mod subject;
 mod world;
 
-use crate::raft::Keep;
-use crate::store::faulty::Lie;
+use crate::raft::LogRetention;
+use crate::store::faulty::SilentFault;
 
 pub(crate) use register::Register;
 pub(crate) use subject::Subject;
@@ -44,9 +44,9 @@ pub(crate) struct Settings {
     /// Leadership is handed over, in each round.
     pub(crate) transfers: u64,
     /// How much of the log is kept.
-    pub(crate) keep: Keep,
+    pub(crate) keep: LogRetention,
     /// How disks lie.
-    pub(crate) lie: Option<Lie>,
+    pub(crate) lie: Option<SilentFault>,
     /// How clients err.
     pub(crate) error: Option<ClientError>,
 }
@@ -76,7 +76,7 @@ impl Settings {
             cuts: 60,
             changes: 0,
             transfers: 100,
-            keep: Keep {
+            keep: LogRetention {
                 entries: 12,
                 bytes: 1 << 20,
             },

@@ -7,7 +7,7 @@ mod scripted;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::simulation::{ClientError, Register, Report, Settings, run};
-use crate::store::faulty::Lie;
+use crate::store::faulty::SilentFault;
 use tresor_testkit::random::for_seeds;
 use tresor_testkit::tier::share;
 
@@ -106,11 +106,11 @@ fn is_noticed(settings: &Settings) -> bool {
 #[test]
 fn disks_and_programs_that_lie_are_noticed() {
     for lie in [
-        Lie::ForgetsSyncs,
-        Lie::SyncsLate,
-        Lie::LosesVotes,
-        Lie::LosesCommits,
-        Lie::LosesApplied,
+        SilentFault::ForgetsSyncs,
+        SilentFault::SyncsLate,
+        SilentFault::LosesVotes,
+        SilentFault::LosesCommits,
+        SilentFault::LosesApplied,
     ] {
         let settings = Settings {
             lie: Some(lie),

@@ -7,7 +7,7 @@ use tresor_vocabulary::ids::MachineId;
 
 impl Player {
     /// Points of some machines, mostly of all; now and then of another one, too.
-    pub(super) fn machines_done(&mut self, items: &[ItemId], moment: u64) -> MachinesDone {
+    pub(super) fn machines_done(&mut self, items: &[ItemId], moment: u64) -> GroupBackupResult {
         let (mut made, mut failed) = (Vec::new(), Vec::new());
         for item in items {
             let item = if self.dice.one_in(30) { self.item() } else { *item };
@@ -19,16 +19,16 @@ impl Player {
             made.push(MachinePoint {
                 item,
                 point: committed(&self.bench.state, point_id(self.points_made)),
-                note: Note {
+                note: PointNote {
                     less: self.dice.pick(&["", "the guest agent does not answer"]).unwrap().into(),
                     moment: if self.dice.one_in(2) { moment } else { 0 },
-                    ..Note::default()
+                    ..PointNote::default()
                 },
                 read_all: self.dice.one_in(5),
                 lied: self.dice.one_in(9),
             });
         }
-        MachinesDone {
+        GroupBackupResult {
             made,
             failed,
             retry_at: self.retry_at(),
@@ -39,7 +39,7 @@ impl Player {
     /// Machines, their groups, and rules for them.
     pub(super) fn machine_command(&mut self) -> (Actor, Command) {
         let uuid = MachineId([u8::try_from(self.dice.below(9)).unwrap(); 16]);
-        let machine = MachineSpec::new(MachineAt::Libvirt(uuid));
+        let machine = MachineSpec::new(VmLocator::Libvirt(uuid));
         let item = self.item();
         let mut spec = self.item_spec();
         let name = String::from(self.dice.pick(&["all", "some"]).unwrap());
@@ -66,7 +66,7 @@ impl Player {
                 spec: policy_spec(self.dice.pick(&["nightly", "hourly"]).unwrap()),
                 together: self
                     .dice
-                    .pick(&[None, Some(Together::Freeze), Some(Together::Suspend)])
+                    .pick(&[None, Some(GroupQuiesce::Freeze), Some(GroupQuiesce::Suspend)])
                     .unwrap(),
             },
             6 if self.dice.one_in(2) => Command::RemoveRule { name },

@@ -24,12 +24,12 @@ impl Player {
         if self.dice.one_in(6) {
             whole_in.pop();
         }
-        let part = PartPut {
+        let part = PartUpload {
             part: 1,
             packs: u32::try_from(self.dice.below(3)).unwrap(),
             segments: 1,
         };
-        let placed = Placed {
+        let placed = ObjectPlacement {
             whole_in,
             parts: vec![part],
             relies: Vec::new(),
@@ -43,17 +43,17 @@ impl Player {
         match task {
             StoreTask::Copy => {
                 let done = self.bench.index;
-                let copied = Copied {
+                let copied = CopyProgress {
                     done,
                     level: if self.dice.one_in(6) { done / 2 } else { done },
                     passed: if self.dice.one_in(9) { done } else { 0 },
                     swept: self.bench.state.counted_list(VAULT),
                     is_compared: !self.dice.one_in(4),
-                    ..Copied::default()
+                    ..CopyProgress::default()
                 };
                 Outcome::Copied { counts, copied }
             }
-            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => Outcome::Examined(Examination {
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => Outcome::Examined(VerifyOutcome {
                 counts,
                 harmed: Vec::new(),
                 findings: self.dice.below(2),

@@ -107,10 +107,10 @@ impl Dice {
         }
     }
 
-    fn placed(&mut self) -> Placed {
-        Placed {
+    fn placed(&mut self) -> ObjectPlacement {
+        ObjectPlacement {
             whole_in: self.some(Self::store),
-            parts: self.some(|dice| PartPut {
+            parts: self.some(|dice| PartUpload {
                 part: dice.next(),
                 packs: dice.small(),
                 segments: dice.small(),
@@ -122,8 +122,8 @@ impl Dice {
         }
     }
 
-    fn copied(&mut self) -> Copied {
-        Copied {
+    fn copied(&mut self) -> CopyProgress {
+        CopyProgress {
             done: self.next(),
             level: self.next(),
             passed: self.next(),

@@ -68,13 +68,13 @@ impl Dice {
         }
     }
 
-    pub(super) fn swept(&mut self) -> Swept {
-        Swept {
+    pub(super) fn swept(&mut self) -> SweepPartResult {
+        SweepPartResult {
             counts: self.counts(),
-            list: self.maybe(|dice| ListSaid {
+            list: self.maybe(|dice| PackListSummary {
                 stored: dice.next(),
                 needed: dice.next(),
-                struck: dice.some(|dice| Struck {
+                struck: dice.some(|dice| CondemnedBatch {
                     at: dice.next(),
                     packs: dice.next(),
                     bytes: dice.next(),
@@ -84,7 +84,7 @@ impl Dice {
                 forgotten: dice.next(),
                 has_marks: dice.one_in(2),
             }),
-            freed: self.maybe(|dice| Freed {
+            freed: self.maybe(|dice| FreedTotals {
                 packs: dice.next(),
                 bytes: dice.next(),
                 points: dice.next(),

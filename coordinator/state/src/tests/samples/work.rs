@@ -51,7 +51,7 @@ impl Dice {
                 items: self.some(|dice| ItemId(dice.bytes())),
                 moment: self.next(),
                 jobs: self.small(),
-                made: self.some(|dice| Made {
+                made: self.some(|dice| MemberBackupCounts {
                     item: ItemId(dice.bytes()),
                     bytes_logical: dice.next(),
                     bytes_read: dice.next(),

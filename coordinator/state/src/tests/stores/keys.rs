@@ -21,9 +21,9 @@ impl Bench {
             None => done,
             Some(whole_in) => Outcome::Placed {
                 outcome: Box::new(done),
-                placed: Placed {
+                placed: ObjectPlacement {
                     whole_in: whole_in.to_vec(),
-                    ..Placed::default()
+                    ..ObjectPlacement::default()
                 },
             },
         };
@@ -61,7 +61,7 @@ fn a_store_that_is_in_doubt_or_takes_nothing_lacks_changed_keys_too() {
     bench.does(set(SECOND_STORE, StoreChange::Drained(true)));
     bench.changes_keys(worker, None);
     assert_eq!(bench.lack_keys(), [false, true]);
-    bench.copies(SECOND_STORE, worker, Copied::default());
+    bench.copies(SECOND_STORE, worker, CopyProgress::default());
     assert_eq!(bench.lack_keys(), [false; 2]);
 }
 

@@ -25,7 +25,7 @@ fn a_store_stays_while_no_other_one_has_a_point_that_copies_left_out() {
     let second = bench.backs_up(2, worker, &[FIRST_STORE]);
     bench.copies_without((SECOND_STORE, 2), worker, second);
     // The point holds up no others.
-    assert_eq!(bench.state.behind(VAULT, SECOND_STORE), Behind::default());
+    assert_eq!(bench.state.behind(VAULT, SECOND_STORE), ReplicationLag::default());
     assert_eq!((bench.have(1), bench.have(2)), ([true; 2], [true, false]));
     assert_eq!(bench.state.left_out_of(VAULT, SECOND_STORE), 1);
     assert_eq!(bench.state.lacked_points(VAULT).collect::<Vec<_>>(), [point_id(2)]);
@@ -67,7 +67,7 @@ fn a_copy_job_that_brings_no_points_takes_nothing_back() {
         bench.copies_without((store, 1), worker, 0);
     }
     bench.does(set(third, StoreChange::Drained(true)));
-    bench.copies(third, worker, Copied::default());
+    bench.copies(third, worker, CopyProgress::default());
     assert_eq!(bench.state.lacked_points(VAULT).collect::<Vec<_>>(), [point_id(1)]);
     assert_eq!(bench.does(remove(FIRST_STORE, true)), Reply::Changed(1));
 }

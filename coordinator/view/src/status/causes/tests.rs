@@ -19,7 +19,7 @@ fn on(story: &mut Story, name: &str, host: &str) -> ItemId {
 fn reported(story: &Story, presence: &Presence) -> StatusReport {
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    report(Seen {
+    report(ClusterView {
         state: &story.state,
         plans: &plans,
         presence,
@@ -130,7 +130,7 @@ fn the_counts_of_a_brief_report_are_those_of_the_long_one() {
     let presence = presence(&story);
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    let seen = Seen {
+    let seen = ClusterView {
         state: &story.state,
         plans: &plans,
         presence: &presence,

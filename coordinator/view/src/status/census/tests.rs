@@ -34,7 +34,7 @@ fn search<'m>(text: &'m str, labels: &'m BTreeMap<String, String>) -> Search<'m>
         vault: None,
         policy: None,
         labels,
-        wanted: Wanted::All,
+        wanted: ItemStateFilter::All,
         order: Order::Name,
     }
 }
@@ -44,7 +44,7 @@ fn found(story: &Story, search: &Search<'_>) -> (Vec<String>, u64) {
     let mut plans = Plans::default();
     plans.refresh(&story.state);
     let presence = Presence::default();
-    let seen = Seen {
+    let seen = ClusterView {
         state: &story.state,
         plans: &plans,
         presence: &presence,
@@ -97,7 +97,7 @@ fn lists_are_ordered_and_counts_are_those_of_all_states() {
     assert_eq!(found(&story, &by(Order::Age)).0, ["ämter", "Billing DB", "mail"]);
     assert_eq!(found(&story, &by(Order::Size)).0, ["Billing DB", "mail", "ämter"]);
     let unsafe_ones = Search {
-        wanted: Wanted::NotSafe,
+        wanted: ItemStateFilter::NotSafe,
         ..by(Order::Name)
     };
     assert_eq!(found(&story, &unsafe_ones), (vec![String::from("mail")], 2));
@@ -107,7 +107,10 @@ fn lists_are_ordered_and_counts_are_those_of_all_states() {
 fn orders_and_states_are_read_by_their_names() {
     assert!(Order::NAMES.iter().all(|name| Order::read(name).is_some()));
     assert_eq!(Order::read("colour"), None);
-    assert_eq!(Wanted::read("not safe"), Some(Wanted::NotSafe));
-    assert_eq!(Wanted::read("no-schedule"), Some(Wanted::Only(ItemState::NoSchedule)));
-    assert_eq!(Wanted::read("fine"), None);
+    assert_eq!(ItemStateFilter::read("not safe"), Some(ItemStateFilter::NotSafe));
+    assert_eq!(
+        ItemStateFilter::read("no-schedule"),
+        Some(ItemStateFilter::Only(ItemState::NoSchedule))
+    );
+    assert_eq!(ItemStateFilter::read("fine"), None);
 }

@@ -4,11 +4,13 @@ use tresor_vocabulary::ids::{JobId, PointId};
 
 use super::super::report;
 use super::*;
-use crate::lead::capabilities::Skills;
+use crate::lead::capabilities::Capabilities;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::state::UNDO_MS;
-use crate::state::command::{Command, JobSpec, ListSaid, Outcome, Struck, SweepPart, SweepSpec, Swept, Work};
+use crate::state::command::{
+    Command, CondemnedBatch, JobSpec, Outcome, PackListSummary, SweepPart, SweepPartResult, SweepSpec, Work,
+};
 use crate::state::work::SweepJob;
 use crate::testing::{Acts, LIFE, MAIN, Story};
 
@@ -25,14 +27,14 @@ impl Told {
         let story = Story::new();
         let mut presence = Presence::default();
         presence.hear(story.worker, LIFE, 0, 5_000);
-        presence.note_skills(story.worker, LIFE, Skills::ALL);
+        presence.note_skills(story.worker, LIFE, Capabilities::ALL);
         Self { story, presence }
     }
 
     fn attention(&self) -> Vec<String> {
         let mut plans = Plans::default();
         plans.refresh(&self.story.state);
-        let report = report(Seen {
+        let report = report(ClusterView {
             state: &self.story.state,
             plans: &plans,
             presence: &self.presence,
@@ -63,17 +65,17 @@ impl Told {
     fn strikes(&mut self) -> u64 {
         let begin = self.begins();
         let job = self.part(begin, SweepPart::Alone);
-        let struck = Struck {
+        let struck = CondemnedBatch {
             at: 0,
             packs: 1,
             bytes: 3 << 10,
         };
-        let said = ListSaid {
+        let said = PackListSummary {
             stored: 3 << 10,
             struck: vec![struck],
-            ..ListSaid::default()
+            ..PackListSummary::default()
         };
-        let swept = Swept {
+        let swept = SweepPartResult {
             counts: Counts::default(),
             list: Some(said),
             freed: None,
@@ -133,10 +135,10 @@ fn a_backup_that_keeps_much_for_days_is_named() {
     told.story.leases(job, told.story.worker);
     let begin = told.strikes();
     let delete = told.part(begin, SweepPart::Delete);
-    let swept = Swept {
+    let swept = SweepPartResult {
         counts: Counts::default(),
         list: None,
-        freed: Some(crate::state::command::Freed::default()),
+        freed: Some(crate::state::command::FreedTotals::default()),
     };
     told.story.ends_well(delete, told.story.worker, Outcome::Swept(swept));
     assert_eq!(told.attention(), [""; 0]);
@@ -151,7 +153,7 @@ fn a_store_that_is_nearly_full_says_what_helps() {
     let mut told = Told::new();
     told.presence.rooms.note(
         MAIN,
-        Room {
+        VaultSpace {
             free: 1 << 20,
             total: 1 << 30,
         },
@@ -207,17 +209,17 @@ fn what_a_cycle_only_moves_is_no_gain() {
     let mut told = Told::new();
     let begin = told.begins();
     let job = told.part(begin, SweepPart::Alone);
-    let said = ListSaid {
+    let said = PackListSummary {
         stored: 15,
         needed: 11,
-        struck: vec![Struck {
+        struck: vec![CondemnedBatch {
             at: 0,
             packs: 3,
             bytes: 15,
         }],
-        ..ListSaid::default()
+        ..PackListSummary::default()
     };
-    let swept = Swept {
+    let swept = SweepPartResult {
         counts: Counts::default(),
         list: Some(said),
         freed: None,

@@ -3,12 +3,12 @@ use tresor_vocabulary::ids::JobId;
 
 use super::super::report;
 use super::*;
-use crate::lead::capabilities::Skills;
+use crate::lead::capabilities::Capabilities;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::state::command::{
-    Command, CommittedPoint, Copied, FIRST_STORE, Failure, JobSpec, Outcome, Placed, StoreChange, StoreSpec, StoreTask,
-    Work,
+    Command, CommittedPoint, CopyProgress, FIRST_STORE, Failure, JobSpec, ObjectPlacement, Outcome, StoreChange,
+    StoreSpec, StoreTask, Work,
 };
 use crate::state::work::{KeysJob, StoreJob};
 use crate::testing::{Acts, LIFE, MAIN, Story};
@@ -25,10 +25,10 @@ fn with_two_stores() -> Story {
         replaces: None,
     };
     story.makes(Command::AddStore { vault: MAIN, spec });
-    let copied = Copied {
+    let copied = CopyProgress {
         done: 1,
         is_compared: true,
-        ..Copied::default()
+        ..CopyProgress::default()
     };
     let counts = tresor_vocabulary::counts::Counts::default();
     let job = copy_to(&mut story);
@@ -68,10 +68,10 @@ fn says(story: &Story, expected: &[&str]) {
 fn told(story: &Story) -> Vec<String> {
     let mut presence = Presence::default();
     presence.hear(story.worker, LIFE, 0, 5_000);
-    presence.note_skills(story.worker, LIFE, Skills::ALL);
+    presence.note_skills(story.worker, LIFE, Capabilities::ALL);
     let mut plans = Plans::default();
     plans.refresh(&story.state);
-    let report = report(Seen {
+    let report = report(ClusterView {
         state: &story.state,
         plans: &plans,
         presence: &presence,
@@ -116,9 +116,9 @@ fn a_point_is_named_that_only_a_store_has_which_does_not_answer() {
         findings_seen: 0,
         counts: tresor_vocabulary::counts::Counts::default(),
     };
-    let placed = Placed {
+    let placed = ObjectPlacement {
         whole_in: vec![FIRST_STORE],
-        ..Placed::default()
+        ..ObjectPlacement::default()
     };
     let outcome = Box::new(Outcome::Backup(point));
     let (worker, named) = (story.worker, format!("web of {}", story.now));

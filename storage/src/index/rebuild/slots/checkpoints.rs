@@ -8,9 +8,9 @@ use tokio::sync::Semaphore;
 use super::{Loss, PackList, SlotReport, stops};
 use crate::error::Result;
 use crate::ids::{CheckpointId, Location, PackId};
-use crate::index::Found;
+use crate::index::RebuiltEntry;
 use crate::index::checkpoint::{self, CheckpointReader, PackSet};
-use crate::index::rocks::{FILE_ENTRIES, Filling};
+use crate::index::rocks::{FILE_ENTRIES, SlotRebuild};
 use crate::index::slot::{SlotSet, slot_of};
 use crate::vault::{Vault, names};
 
@@ -24,7 +24,7 @@ static MORE_GROUPS: Semaphore = Semaphore::const_new(GROUPS_AHEAD - 1);
 /// Reads checkpoints, and adds their entries to the slots that are being filled.
 pub(super) struct Checkpoints<'a> {
     pub(super) vault: &'a Arc<Vault>,
-    pub(super) filling: &'a Filling,
+    pub(super) filling: &'a SlotRebuild,
     pub(super) list: &'a PackList,
     pub(super) dead: &'a (dyn Fn(PackId) -> bool + Send + Sync),
     pub(super) damaged: &'a (dyn Fn(&Location) -> bool + Send + Sync),
@@ -36,7 +36,7 @@ pub(super) struct Checkpoints<'a> {
 
 /// The result of reading one group's checkpoints.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct GroupBases {
     /// The slots of a group that are being filled, by their starting point: the packs in their checkpoint, or none.
     pub(super) bases: Vec<(SlotSet, Vec<PackSet>)>,
     pub(super) report: SlotReport,
@@ -44,7 +44,7 @@ pub(super) struct Taken {
 
 impl Checkpoints<'_> {
     /// Finds a base for each slot of a group. Returns `None` once another group has failed.
-    pub(super) async fn take(&self, group: u8) -> Result<Option<Taken>> {
+    pub(super) async fn take(&self, group: u8) -> Result<Option<GroupBases>> {
         let _place = tokio::select! {
             place = self.first.acquire() => place,
             place = MORE_GROUPS.acquire() => place,
@@ -56,11 +56,11 @@ impl Checkpoints<'_> {
         taken
     }
 
-    async fn take_group(&self, group: u8) -> Result<Option<Taken>> {
+    async fn take_group(&self, group: u8) -> Result<Option<GroupBases>> {
         if self.has_failed.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let mut taken = Taken::default();
+        let mut taken = GroupBases::default();
         let mut left = self.filling.slots().group(group);
         let listed = checkpoint::list(self.vault, group).await?;
         for name in listed.strange {
@@ -133,7 +133,7 @@ impl Checkpoints<'_> {
         Ok(Some(packs))
     }
 
-    async fn add(&self, entries: Vec<Found>, report: &mut SlotReport) -> Result<()> {
+    async fn add(&self, entries: Vec<RebuiltEntry>, report: &mut SlotReport) -> Result<()> {
         report.checkpoint_entries += entries.len() as u64;
         Ok(self.filling.add_sorted(entries).await?)
     }

@@ -23,7 +23,7 @@ use crate::index::entry::Entry;
 use crate::index::rocks::Stamp;
 use crate::index::segment::IndexSegmentBuilder;
 use crate::index::slot::group_of;
-use crate::index::{Answer, RocksIndex};
+use crate::index::{LookupResult, RocksIndex};
 use crate::keys::Keyring;
 use crate::pack::{PackBuilder, PiecesBuilder};
 use crate::seal::{FrameKind, ObjectKind, compress, seal_object};
@@ -449,7 +449,7 @@ async fn an_entry_of_a_pack_that_died_since_does_not_come_back_with_an_old_check
         let (index, report) = world.moved(&slots, &dead).await;
         assert_eq!((report.checkpoints_read, report.entries_left_out), (1, 1), "{when}");
         let answers = index.lookup(session(2, 0), &[id]).await.unwrap();
-        assert_eq!(answers, [Answer::Known(in_b)], "{when}");
+        assert_eq!(answers, [LookupResult::Known(in_b)], "{when}");
     }
 }
 
@@ -464,7 +464,7 @@ async fn a_chunk_whose_pack_the_store_lost_is_new_whatever_a_checkpoint_says() {
     world.store.delete(&names::pack(pack)).await.unwrap();
     let (index, _) = world.moved(&slots, &BTreeSet::new()).await;
     let answers = index.lookup(session(2, 0), &[id]).await.unwrap();
-    assert_eq!(answers, [Answer::New]);
+    assert_eq!(answers, [LookupResult::New]);
 }
 
 #[tokio::test]
@@ -491,12 +491,12 @@ async fn what_lies_in_known_damage_comes_in_as_lost_and_another_copy_wins() {
         let located = index.locate(&ids).await.unwrap();
         assert_eq!(located[1..], [None, Some(place_of(&world, good, ids[2]))]);
         let answers = index.lookup(session(3, 0), &ids).await.unwrap();
-        assert_eq!(answers[1], Answer::New, "the next backup stores it again");
+        assert_eq!(answers[1], LookupResult::New, "the next backup stores it again");
         if with_checkpoints {
             // The checkpoint had the damaged copy alone: the good one is in a pack that it has, so nobody looks there.
-            assert_eq!((located[0], answers[0]), (None, Answer::New));
+            assert_eq!((located[0], answers[0]), (None, LookupResult::New));
         } else {
-            assert_eq!((located[0], answers[0]), (Some(healed), Answer::Known(healed)));
+            assert_eq!((located[0], answers[0]), (Some(healed), LookupResult::Known(healed)));
         }
     }
 }
@@ -564,7 +564,7 @@ async fn a_checkpoint_of_many_pieces_is_read_in_part() {
         id[2..6].copy_from_slice(&n.to_be_bytes());
         ChunkId(id)
     };
-    let found = |slot, n| Found {
+    let found = |slot, n| RebuiltEntry {
         id: id(slot, n),
         location: Location { place: n, ..place },
         is_lost: false,
@@ -691,7 +691,7 @@ proptest! {
                             let (found, _) = new.get(id).unwrap_or_else(|| panic!("{id} at {place:?} was forgotten, {when}"));
                             if !is_lost {
                                 let answers = index.lookup(session(2, 0), &[*id]).await.unwrap();
-                                let is_good = matches!(answers[..], [Answer::Known(_)]);
+                                let is_good = matches!(answers[..], [LookupResult::Known(_)]);
                                 // A second place, of a pack that the old owner was not told of or that was the second to come.
                                 assert!(is_good || new[id].1 && found != place, "{when}");
                             }

@@ -15,8 +15,8 @@ use crate::ids::{ClusterId, ListId, Location};
 use crate::index::conformance::{location, session};
 use crate::index::entry::{Entry, answer, decide_insert, decide_lost};
 use crate::index::slot::keys_of;
-use crate::index::{Answer, ByList, ChunkIndex};
-use crate::sweep::{List, Standing};
+use crate::index::{ActivePackList, ChunkIndex, LookupResult};
+use crate::sweep::{List, PackStatus};
 
 const STAMP: Stamp = Stamp {
     vault: VaultId([7; 16]),
@@ -33,8 +33,8 @@ fn id_in(slot: u16, n: u32) -> ChunkId {
     ChunkId(id)
 }
 
-fn found(id: ChunkId, seq: u32, is_lost: bool) -> Found {
-    Found {
+fn found(id: ChunkId, seq: u32, is_lost: bool) -> RebuiltEntry {
+    RebuiltEntry {
         id,
         location: location(u64::from(seq % 3), seq),
         is_lost,
@@ -152,7 +152,7 @@ async fn slots_that_may_lack_entries_are_filled_again_and_keep_what_they_have() 
     assert_eq!(index.complete(), set([2]), "99 is not here, and nothing lacks in 2");
     let filling = index.filling(&SlotSet::all());
     assert_eq!(filling.slots(), set([1]));
-    let found = [whole, lost, late].map(|id| Found {
+    let found = [whole, lost, late].map(|id| RebuiltEntry {
         id,
         location: location(1, 1),
         is_lost: false,
@@ -258,16 +258,16 @@ async fn what_sessions_insert_while_files_are_taken_in_wins() {
                 let new: Vec<_> = ids
                     .iter()
                     .zip(&answers)
-                    .filter(|(_, answer)| **answer == Answer::New)
+                    .filter(|(_, answer)| **answer == LookupResult::New)
                     .map(|(id, _)| (*id, mine))
                     .collect();
                 index.insert(session(1, 0), &new).await.unwrap();
                 let after = index.lookup(session(1, 0), &ids).await.unwrap();
                 for ((id, answer), after) in ids.iter().zip(answers).zip(after) {
-                    let Answer::Known(place) = after else {
+                    let LookupResult::Known(place) = after else {
                         panic!("{id} was inserted")
                     };
-                    if let Answer::Known(before) = answer {
+                    if let LookupResult::Known(before) = answer {
                         assert_eq!(place, before);
                     }
                     inserted.push((*id, place));
@@ -323,7 +323,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A list by which these of three packs are struck. The `seq`-th is that of `location(seq, seq)`.
-fn by(struck: &BTreeSet<u32>) -> Arc<ByList> {
+fn by(struck: &BTreeSet<u32>) -> Arc<ActivePackList> {
     let mut list = List::new(ListId {
         cluster: ClusterId(0xc1),
         begin: 10,
@@ -331,13 +331,13 @@ fn by(struck: &BTreeSet<u32>) -> Arc<ByList> {
     });
     for seq in 0..3 {
         let standing = match struck.contains(&seq) {
-            true => Standing::Struck { at: 0 },
-            false => Standing::Good,
+            true => PackStatus::Struck { at: 0 },
+            false => PackStatus::Good,
         };
         list.add(location(u64::from(seq), seq).pack, standing);
     }
     let list = Arc::new(list);
-    Arc::new(ByList { number: 12, list })
+    Arc::new(ActivePackList { number: 12, list })
 }
 
 proptest! {

@@ -12,7 +12,7 @@ use super::super::{GroupMessage, SlotRow, Stamp};
 use super::*;
 use crate::ids::ClusterId;
 use crate::index::conformance::{location, session};
-use crate::index::entry::Found;
+use crate::index::entry::RebuiltEntry;
 use crate::index::slot::{SLOTS, group_of, keys_of, slot_of};
 
 const STAMP: Stamp = Stamp {
@@ -178,7 +178,7 @@ async fn take(index: &RocksIndex, stories: &mut BTreeMap<u16, Story>, step: &Ste
         }
         Step::Fill(pack) => {
             let filling = index.filling(&SlotSet::all());
-            let found = |slot| Found {
+            let found = |slot| RebuiltEntry {
                 id: id_in(slot, *pack),
                 location: place(*pack),
                 is_lost: false,
@@ -305,7 +305,7 @@ async fn a_log_cut_anywhere_never_has_a_pack_without_its_entries_nor_a_complete_
     let slots: SlotSet = USED.into_iter().collect();
     index.begin_slots(&slots, SINCE).await.unwrap();
     let filling = index.filling(&slots);
-    let found = |slot, pack| Found {
+    let found = |slot, pack| RebuiltEntry {
         id: id_in(slot, pack),
         location: place(pack),
         is_lost: false,

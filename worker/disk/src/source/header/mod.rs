@@ -3,9 +3,9 @@
 //! QEMU reads the images. These parsers run first, because QEMU follows references unchecked, and mistakes some
 //! differencing images for complete ones. The data is untrusted, so everything has a limit.
 
-pub(super) mod first;
+mod min_length;
 pub(super) mod qcow2;
-mod reach;
+pub(super) mod sector_offset;
 mod vdi;
 mod vmdk;
 mod writing;
@@ -36,7 +36,7 @@ pub(super) struct ExtentFile {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct HeaderInfo {
     pub(super) backing: Option<Backing>,
     pub(super) parts: Vec<ExtentFile>,
     /// Set for a VHD whose size QEMU must be told.
@@ -70,9 +70,9 @@ fn mendable(why: &'static str, remedy: &'static str) -> HeaderError {
     HeaderError::Mendable { why, remedy }
 }
 
-pub(super) fn examine(file: &File, size: u64, format: DiskFormat) -> Result<Facts, HeaderError> {
+pub(super) fn examine(file: &File, size: u64, format: DiskFormat) -> Result<HeaderInfo, HeaderError> {
     match format {
-        DiskFormat::Raw => Ok(Facts::default()),
+        DiskFormat::Raw => Ok(HeaderInfo::default()),
         DiskFormat::Qcow2 => qcow2::parse(&read_up_to(file, 0, qcow2::HEAD_MAX)?),
         DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => {
             let image = hyperv::parse(format, size, &|offset, length| Ok(read_up_to(file, offset, length)?))?;
@@ -81,9 +81,9 @@ pub(super) fn examine(file: &File, size: u64, format: DiskFormat) -> Result<Fact
                     "it is a differencing disk, which Tresor cannot write to or read below an image of another format",
                 ));
             }
-            Ok(Facts {
+            Ok(HeaderInfo {
                 vhd: image.vhd(),
-                ..Facts::default()
+                ..HeaderInfo::default()
             })
         }
         DiskFormat::Vdi => vdi::parse(&read_up_to(file, 0, vdi::HEADER)?),
@@ -102,20 +102,20 @@ pub(super) fn examine(file: &File, size: u64, format: DiskFormat) -> Result<Fact
 pub(super) fn check_whole(file: &File, size: u64, format: DiskFormat) -> Result<(), HeaderError> {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> { Ok(read_up_to(file, offset, length)?) };
     match format {
-        DiskFormat::Qcow2 => check_end(file, reach::qcow2(&read, size)?),
-        DiskFormat::Vmdk if read(0, 4)? == b"KDMV" => check_end(file, reach::sparse_extent(&read, size)?),
-        DiskFormat::Vdi => check_end(file, reach::vdi(&read)?),
+        DiskFormat::Qcow2 => check_end(file, min_length::qcow2(&read, size)?),
+        DiskFormat::Vmdk if read(0, 4)? == b"KDMV" => check_end(file, min_length::sparse_extent(&read, size)?),
+        DiskFormat::Vdi => check_end(file, min_length::vdi(&read)?),
         // Hyper-V images have their own reader. A VMDK that is only a descriptor has its data in other files.
         _ => Ok(()),
     }
 }
 
 /// Whether an overlay has all data that was copied into it. If QEMU dies at the end of the copy, it has no backing file and lacks unflushed tables.
-pub(super) fn has_filled(file: &File, size: u64, facts: &Facts) -> Result<bool, HeaderError> {
+pub(super) fn has_filled(file: &File, size: u64, facts: &HeaderInfo) -> Result<bool, HeaderError> {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> { Ok(read_up_to(file, offset, length)?) };
     facts
         .filled
-        .map_or(Ok(true), |bytes| reach::has_first(&read, size, bytes))
+        .map_or(Ok(true), |bytes| min_length::has_first(&read, size, bytes))
 }
 
 /// Checks that an extent file of `size` bytes is complete.
@@ -125,7 +125,7 @@ pub(super) fn check_extent(file: &File, size: u64, extent: &ExtentFile) -> Resul
         Some(place) => place.end,
         None => {
             vmdk::check_size(&read_up_to(file, 0, 512)?)?;
-            reach::sparse_extent(&read, size)?
+            min_length::sparse_extent(&read, size)?
         }
     };
     check_end(file, end)
@@ -159,11 +159,11 @@ pub(super) fn parse_foreign(bytes: &[u8]) {
         let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
         Ok(bytes[start..bytes.len().min(start.saturating_add(length))].to_vec())
     };
-    let _ = reach::qcow2(&read, bytes.len() as u64);
-    let _ = reach::has_first(&read, bytes.len() as u64, u64::MAX);
-    let _ = reach::sparse_extent(&read, bytes.len() as u64);
-    let _ = reach::vdi(&read);
-    let _ = [first::qcow2, first::vdi, first::sparse_extent].map(|place| place(&read));
+    let _ = min_length::qcow2(&read, bytes.len() as u64);
+    let _ = min_length::has_first(&read, bytes.len() as u64, u64::MAX);
+    let _ = min_length::sparse_extent(&read, bytes.len() as u64);
+    let _ = min_length::vdi(&read);
+    let _ = [sector_offset::qcow2, sector_offset::vdi, sector_offset::sparse_extent].map(|place| place(&read));
     match vmdk::descriptor_place(bytes) {
         Ok(Some((offset, length))) => {
             let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
@@ -242,11 +242,11 @@ mod tests {
                 Ok(bytes[start..bytes.len().min(start + length)].to_vec())
             };
             for size in [bytes.len() as u64, u64::MAX] {
-                let _ = reach::qcow2(&read, size);
-                let _ = reach::sparse_extent(&read, size);
+                let _ = min_length::qcow2(&read, size);
+                let _ = min_length::sparse_extent(&read, size);
             }
-            let _ = reach::vdi(&read);
-            let _ = [first::qcow2, first::vdi, first::sparse_extent].map(|place| place(&read));
+            let _ = min_length::vdi(&read);
+            let _ = [sector_offset::qcow2, sector_offset::vdi, sector_offset::sparse_extent].map(|place| place(&read));
         }
     }
 }

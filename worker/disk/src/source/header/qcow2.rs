@@ -1,6 +1,6 @@
 //! Reads headers of qcow2 images, after `docs/interop/qcow2.rst` of QEMU.
 
-use super::{Backing, Facts, HeaderError, be32, be64, mendable};
+use super::{Backing, HeaderError, HeaderInfo, be32, be64, mendable};
 
 /// The header, its extensions and the name of the backing file lie in the first cluster, of at most 2 MiB.
 pub(super) const HEAD_MAX: usize = 2 << 20;
@@ -21,7 +21,7 @@ pub const EXTENSION_FILLED: u32 = u32::from_be_bytes(*b"TRSR");
 const INCOMPATIBLE_DATA_FILE: u64 = 1 << 2;
 
 /// Reads the first cluster, or as much of it as is given.
-pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
+pub(super) fn parse(head: &[u8]) -> Result<HeaderInfo, HeaderError> {
     if be32(head, 0)? != MAGIC {
         return Err(HeaderError::Malformed("it does not begin like one"));
     }
@@ -69,9 +69,9 @@ pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
     let filled = |found: &Extensions| found.filled.filter(|_| version >= 3);
     if backing_offset == 0 {
         let found = extensions(head, header_length, cluster)?;
-        return Ok(Facts {
+        return Ok(HeaderInfo {
             filled: filled(&found),
-            ..Facts::default()
+            ..HeaderInfo::default()
         });
     }
     if backing_length == 0 || backing_length > NAME_MAX || backing_offset < header_length as u64 {
@@ -84,13 +84,13 @@ pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
         .and_then(|end| head.get(start..end));
     let name = name.ok_or(HeaderError::Malformed("the name of its backing file is incomplete"))?;
     let found = extensions(head, header_length, start)?;
-    Ok(Facts {
+    Ok(HeaderInfo {
         filled: filled(&found),
         backing: Some(Backing {
             name: text(name)?,
             format: found.format,
         }),
-        ..Facts::default()
+        ..HeaderInfo::default()
     })
 }
 
@@ -176,7 +176,7 @@ mod tests {
         );
         let facts = parse(&header(0, Some(("base.img", None)))).unwrap();
         assert_eq!(facts.backing.unwrap().format, None);
-        assert_eq!(parse(&header(0, None)).unwrap(), Facts::default());
+        assert_eq!(parse(&header(0, None)).unwrap(), HeaderInfo::default());
     }
 
     #[test]

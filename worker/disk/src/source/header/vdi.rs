@@ -1,6 +1,6 @@
 //! Reads headers of VDI, VirtualBox's own format. QEMU uses the same fields (`block/vdi.c`).
 
-use super::{Facts, HeaderError, le32, mendable};
+use super::{HeaderError, HeaderInfo, le32, mendable};
 
 pub(super) const HEADER: usize = 512;
 
@@ -13,7 +13,7 @@ const UNDO: u32 = 3;
 const DIFFERENCING: u32 = 4;
 
 /// Refuses images that do not contain their whole disk.
-pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
+pub(super) fn parse(head: &[u8]) -> Result<HeaderInfo, HeaderError> {
     if le32(head, 64)? != SIGNATURE {
         return Err(HeaderError::Malformed("it does not begin like one"));
     }
@@ -21,7 +21,7 @@ pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
         return Err(HeaderError::Unsupported("it has an unknown version"));
     }
     match le32(head, 76)? {
-        DYNAMIC | FIXED => Ok(Facts::default()),
+        DYNAMIC | FIXED => Ok(HeaderInfo::default()),
         UNDO | DIFFERENCING => Err(mendable(
             "it is a differencing disk",
             "clone it with VirtualBox, and back up the clone: `VBoxManage clonemedium disk IMAGE NEW.vdi`",
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn a_disk_alone_is_read_and_a_differencing_one_is_not() {
         for kind in [DYNAMIC, FIXED] {
-            assert_eq!(parse(&header(kind)).unwrap(), Facts::default());
+            assert_eq!(parse(&header(kind)).unwrap(), HeaderInfo::default());
         }
         for kind in [UNDO, DIFFERENCING] {
             assert!(matches!(parse(&header(kind)), Err(HeaderError::Mendable { .. })));

@@ -4,7 +4,7 @@
 //! must find every name that QEMU would find, or refuse the image. Otherwise an image could make QEMU open any file of this host. In a sparse
 //! extent QEMU uses the descriptor only if the extent has no size. We refuse such extents, so the files in their descriptors do not matter.
 
-use super::{Backing, ExtentFile, Facts, HeaderError, le64, mendable};
+use super::{Backing, ExtentFile, HeaderError, HeaderInfo, le64, mendable};
 
 /// The longest accepted descriptor, separate or embedded.
 pub(super) const DESCRIPTOR_MAX: usize = 1 << 20;
@@ -55,7 +55,7 @@ pub(super) fn check_size(head: &[u8]) -> Result<(), HeaderError> {
 }
 
 /// Parses a descriptor. An `embedded` one is in the only file of its image, and may contain an old name for it.
-pub(super) fn parse(descriptor: &[u8], embedded: bool) -> Result<Facts, HeaderError> {
+pub(super) fn parse(descriptor: &[u8], embedded: bool) -> Result<HeaderInfo, HeaderError> {
     let end = descriptor.iter().position(|b| *b == 0).unwrap_or(descriptor.len());
     // Comments may have any encoding. Names that are not UTF-8 are refused below.
     let text = String::from_utf8_lossy(&descriptor[..end]);
@@ -63,7 +63,7 @@ pub(super) fn parse(descriptor: &[u8], embedded: bool) -> Result<Facts, HeaderEr
     if text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t')) {
         return Err(no_description());
     }
-    let mut facts = Facts::default();
+    let mut facts = HeaderInfo::default();
     let (mut kind, mut has_parent, mut parts) = (None, false, 0);
     let mut is_after_blank = false;
     for line in text.split('\n') {
@@ -233,9 +233,16 @@ mod tests {
             "# Description file created by VMDK stream converter\nversion=1\nRDONLY 2048 SPARSE \"/etc/passwd\"\n",
             "version=1\n",
         ] {
-            assert_eq!(parse(single.as_bytes(), true).unwrap(), Facts::default(), "{single}");
+            assert_eq!(
+                parse(single.as_bytes(), true).unwrap(),
+                HeaderInfo::default(),
+                "{single}"
+            );
         }
-        assert_eq!(parse(b"# gr\xfc\xdfe\nversion=1\n", true).unwrap(), Facts::default());
+        assert_eq!(
+            parse(b"# gr\xfc\xdfe\nversion=1\n", true).unwrap(),
+            HeaderInfo::default()
+        );
         assert!(is_mendable(SPLIT, true));
         assert!(is_mendable(
             &SPLIT.replace("twoGbMaxExtentSparse", "monolithicSparse"),

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FileType;
 
 use super::parent::Parent;
-use super::span::{Mixed, Place, Span};
+use super::span::{PartialBlock, Span, SpanLocation};
 use super::{Image, WINDOW, parse};
 use crate::extent::{self, Extent};
-use crate::source::change_check::{Watched, all_steady};
+use crate::source::change_check::{WatchedFile, all_steady};
 use crate::source::header::{HeaderError, check_reach, read_up_to};
-use crate::source::image::{CHAIN_MAX, Rules, named_error};
+use crate::source::image::{CHAIN_MAX, ReferencePolicy, named_error};
 use crate::source::raw::{RawFile, check_size};
-use crate::source::{Direct, DiskFormat, SourceError, SourceSpec, Steadiness};
+use crate::source::{BlockingDisk, DiskFormat, ReadStability, SourceError, SourceSpec};
 
 /// A chain of differencing images, the newest first.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct Layer {
 impl Chain {
     /// Opens an image and all its ancestors.
     pub(super) fn open(spec: &SourceSpec) -> Result<Self, SourceError> {
-        let (path, rules) = Rules::of(&spec.path, spec.allow_backing)?;
+        let (path, rules) = ReferencePolicy::of(&spec.path, spec.allow_backing)?;
         let mut layers = vec![Layer::open(&path, spec)?];
         while let Some((above, parent)) = layers
             .last_mut()
@@ -71,11 +71,11 @@ impl Chain {
         let layer = &self.layers[level];
         for span in layer.spans(within)? {
             match span.place {
-                Place::Zeros => {}
-                Place::File(at) => held.extend(layer.held(at, span.extent)?),
-                Place::Below => self.held(level + 1, span.extent, held)?,
+                SpanLocation::Zeros => {}
+                SpanLocation::File(at) => held.extend(layer.held(at, span.extent)?),
+                SpanLocation::Below => self.held(level + 1, span.extent, held)?,
                 // This is a part of one block. Reading zeros from memory is cheaper than looking at each sector.
-                Place::Mixed(_) => held.push(span.extent),
+                SpanLocation::Mixed(_) => held.push(span.extent),
             }
         }
         Ok(())
@@ -96,17 +96,17 @@ impl Chain {
             let start = (extent.offset - offset) as usize;
             let part = &mut buffer[start..start + extent.length as usize];
             match place {
-                Place::Zeros => part.fill(0),
-                Place::File(at) => layer.read(*at, part)?,
-                Place::Below => self.read_from(level + 1, extent.offset, part)?,
-                Place::Mixed(mixed) => self.fill(level, &layer.split(mixed, *extent)?, extent.offset, part)?,
+                SpanLocation::Zeros => part.fill(0),
+                SpanLocation::File(at) => layer.read(*at, part)?,
+                SpanLocation::Below => self.read_from(level + 1, extent.offset, part)?,
+                SpanLocation::Mixed(mixed) => self.fill(level, &layer.split(mixed, *extent)?, extent.offset, part)?,
             }
         }
         Ok(())
     }
 }
 
-impl Direct for Chain {
+impl BlockingDisk for Chain {
     fn size(&self) -> u64 {
         self.layers[0].image.size
     }
@@ -134,13 +134,13 @@ impl Direct for Chain {
         self.read_from(0, offset, buffer)
     }
 
-    fn steadiness(&self) -> Result<Steadiness, SourceError> {
+    fn steadiness(&self) -> Result<ReadStability, SourceError> {
         all_steady(self.layers.iter().map(|layer| &layer.file.watched))
     }
 }
 
 /// Finds a parent's file. A candidate that exists but is refused is reported in preference to a missing one.
-fn find(parent: &Parent, above: &Path, rules: &Rules) -> Result<PathBuf, SourceError> {
+fn find(parent: &Parent, above: &Path, rules: &ReferencePolicy) -> Result<PathBuf, SourceError> {
     let (mut refused, mut missing) = (None, None);
     for name in &parent.names {
         match rules.resolve(above, name) {
@@ -156,7 +156,7 @@ fn find(parent: &Parent, above: &Path, rules: &Rules) -> Result<PathBuf, SourceE
 
 impl Layer {
     fn open(path: &Path, spec: &SourceSpec) -> Result<Self, SourceError> {
-        let file = RawFile::new(Watched::open(path, spec.allow_live)?);
+        let file = RawFile::new(WatchedFile::open(path, spec.allow_live)?);
         let format = spec.format();
         let read = |offset: u64, length: usize| read_up_to(&file.watched.file, offset, length).map_err(HeaderError::Io);
         let image = parse(format, file.watched.size, &read).map_err(|error| named_error(path, format, error))?;
@@ -190,7 +190,7 @@ impl Layer {
         self.image.spans(within, &read).map_err(|error| self.failed(error))
     }
 
-    fn split(&self, mixed: &Mixed, extent: Extent) -> Result<Vec<Span>, SourceError> {
+    fn split(&self, mixed: &PartialBlock, extent: Extent) -> Result<Vec<Span>, SourceError> {
         let read = |offset: u64, length: usize| self.bytes(offset, length);
         mixed.split(extent, &read).map_err(|error| self.failed(error))
     }

@@ -20,9 +20,9 @@ use rustix::fs::FileType;
 use self::chain::Chain;
 use self::overlay::Overlay;
 use self::parent::Parent;
-use self::span::{Mixed, Place, Span};
+use self::span::{PartialBlock, Span, SpanLocation};
 use super::header::HeaderError;
-use super::{DirectSource, DiskFormat, DiskSource, SourceDescription, SourceError, SourceSpec};
+use super::{BlockingDiskSource, DiskFormat, DiskSource, SourceDescription, SourceError, SourceSpec};
 use crate::extent::Extent;
 use crate::qemu::VhdSize;
 
@@ -68,7 +68,7 @@ impl Image {
         match &self.table {
             Table::Whole => Ok(vec![Span {
                 extent: within,
-                place: Place::File(within.offset),
+                place: SpanLocation::File(within.offset),
             }]),
             Table::Vhd(blocks) => blocks.spans(within, read),
             Table::Vhdx(blocks) => blocks.spans(within, read),
@@ -80,7 +80,7 @@ impl Image {
         let (mut at, mut end) = (0, 0);
         while at < self.size {
             for span in self.spans(Extent::new(at, WINDOW), read)? {
-                if let Place::File(start) | Place::Mixed(Mixed { data: start, .. }) = span.place {
+                if let SpanLocation::File(start) | SpanLocation::Mixed(PartialBlock { data: start, .. }) = span.place {
                     end = end.max(start + span.extent.length);
                 }
             }
@@ -138,7 +138,8 @@ pub(super) fn first_sector(format: DiskFormat, size: u64, read: &Read<'_>) -> Re
     let read = |offset: u64, length: usize| image.overlay.read(read, offset, length);
     match image.spans(Extent::new(0, SECTOR), &read)?.first() {
         Some(Span {
-            place: Place::File(at), ..
+            place: SpanLocation::File(at),
+            ..
         }) => read(*at, SECTOR as usize),
         _ => Ok(Vec::new()),
     }
@@ -162,7 +163,7 @@ pub(super) fn parse_foreign(bytes: &[u8]) {
 /// Opens a Hyper-V image with all its ancestors.
 pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
     let chain = Chain::open(spec)?;
-    Ok(Arc::new(DirectSource {
+    Ok(Arc::new(BlockingDiskSource {
         description: SourceDescription::of(spec, chain.kind() == FileType::BlockDevice, None),
         disk: Arc::new(chain),
     }))

@@ -8,24 +8,24 @@ use crate::source::header::HeaderError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) extent: Extent,
-    pub(super) place: Place,
+    pub(super) place: SpanLocation,
 }
 
 /// Where an image stores a range of its disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum SpanLocation {
     Zeros,
     /// In its file, at this offset.
     File(u64),
     /// In the parent image.
     Below,
     /// Some sectors in its file, the others in the parent.
-    Mixed(Mixed),
+    Mixed(PartialBlock),
 }
 
 /// A range of a partly present block. Each present sector is at the offset that it would have in a full block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Mixed {
+pub(super) struct PartialBlock {
     /// Where the part begins in the file.
     pub(super) data: u64,
     /// Where the part begins in the block.
@@ -45,7 +45,7 @@ pub(super) enum FirstBit {
     Highest,
 }
 
-impl Mixed {
+impl PartialBlock {
     /// Splits this range, which is `extent` of the disk, into spans in the file and spans in the parent.
     pub(super) fn split(&self, extent: Extent, read: &Read<'_>) -> Result<Vec<Span>, HeaderError> {
         let end = self.start + extent.length;
@@ -63,8 +63,8 @@ impl Mixed {
             let inside = Extent::new(sector * self.sector, self.sector).clip(Extent::between(self.start, end));
             let at = inside.offset - self.start;
             let place = match byte >> bit & 1 {
-                0 => Place::Below,
-                _ => Place::File(self.data + at),
+                0 => SpanLocation::Below,
+                _ => SpanLocation::File(self.data + at),
             };
             let extent = Extent::new(extent.offset + at, inside.length);
             push(&mut spans, Span { extent, place });
@@ -77,8 +77,8 @@ impl Mixed {
 pub(super) fn push(spans: &mut Vec<Span>, span: Span) {
     if let Some(last) = spans.last_mut() {
         let goes_on = match (&last.place, &span.place) {
-            (Place::Zeros, Place::Zeros) | (Place::Below, Place::Below) => true,
-            (Place::File(at), Place::File(next)) => at + last.extent.length == *next,
+            (SpanLocation::Zeros, SpanLocation::Zeros) | (SpanLocation::Below, SpanLocation::Below) => true,
+            (SpanLocation::File(at), SpanLocation::File(next)) => at + last.extent.length == *next,
             _ => false,
         };
         if goes_on && last.extent.end() == span.extent.offset {
@@ -110,7 +110,7 @@ mod tests {
             first_bit in prop_oneof![Just(FirstBit::Lowest), Just(FirstBit::Highest)],
         ) {
             let length = length.min(64 * SECTOR - start);
-            let mixed = Mixed {
+            let mixed = PartialBlock {
                 data: DATA + start,
                 start,
                 bitmap: BITMAP,
@@ -133,7 +133,7 @@ mod tests {
                         FirstBit::Highest => of_eight << (sector % 8) & 0x80 == 0x80,
                     };
                     let place = match span.place {
-                        Place::File(place) => Some(place + byte - at),
+                        SpanLocation::File(place) => Some(place + byte - at),
                         _ => None,
                     };
                     prop_assert_eq!(place, is_here.then_some(DATA + byte));

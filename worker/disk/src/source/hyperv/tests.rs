@@ -11,7 +11,7 @@ use super::overlay::{Change, PAGE};
 use super::vhd::build::{differencing, footer, known_as};
 use super::vhdx::build::{BLOCK, Block, Build, entry, put_journal};
 use crate::extent::Extent;
-use crate::source::{self, DiskFormat, SourceError, SourceSpec, Steadiness};
+use crate::source::{self, DiskFormat, ReadStability, SourceError, SourceSpec};
 
 const BASE: [u8; 16] = *b"the base's bytes";
 const MIDDLE: [u8; 16] = *b"in the middle...";
@@ -80,7 +80,7 @@ async fn read(path: &Path) -> Result<Vec<u8>, SourceError> {
         rest[extent.offset as usize..extent.end() as usize].fill(0);
     }
     assert!(rest.iter().all(|byte| *byte == 0), "data outside of what is allocated");
-    assert_eq!(source.finish().await?, Steadiness::Steady);
+    assert_eq!(source.finish().await?, ReadStability::Steady);
     Ok(whole.to_vec())
 }
 

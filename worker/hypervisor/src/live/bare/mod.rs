@@ -15,9 +15,9 @@ use tresor_storage::manifest;
 use tresor_vocabulary::ids::MachineId;
 
 use self::qmp::{Qmp, QmpError};
-use super::hypervisor::{Hypervisor, HypervisorError, Job, Pause, Pulled, State};
+use super::hypervisor::{Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmRunState};
 use super::name;
-use super::pull::{self, Order};
+use super::pull::{self, QmpCommand};
 use super::xml::Element;
 
 /// Timeout of one operation, including the wait for other clients of the socket.
@@ -33,7 +33,7 @@ const MOMENT: &str = "-m";
 
 /// A QEMU reached through its QMP socket, which no other client may hold open.
 #[derive(Debug, Clone)]
-pub struct Bare {
+pub struct BareQemu {
     socket: PathBuf,
 }
 
@@ -55,7 +55,7 @@ struct Device {
     is_encrypted: bool,
 }
 
-impl Bare {
+impl BareQemu {
     pub fn new(socket: &Path) -> Self {
         Self {
             socket: socket.to_owned(),
@@ -97,13 +97,13 @@ impl Bare {
 }
 
 /// A snapshot of QEMU's block layer.
-struct Layer {
+struct BlockGraph {
     devices: Vec<Value>,
     nodes: Vec<Value>,
     graph: Value,
 }
 
-impl Layer {
+impl BlockGraph {
     async fn look(qmp: &mut Qmp) -> Result<Self, QmpError> {
         Ok(Self {
             devices: qmp.list("query-block").await?,
@@ -187,12 +187,12 @@ fn target(place: &str, drive: &str) -> String {
 }
 
 /// The state in the answer to `query-status`.
-fn state(answer: &Value) -> State {
+fn state(answer: &Value) -> VmRunState {
     match answer["status"].as_str().unwrap_or_default() {
-        "running" => State::Running,
-        "io-error" => State::Paused(Pause::IoError),
-        "shutdown" | "guest-panicked" | "internal-error" => State::Off,
-        other => State::Paused(Pause::Other(other.to_owned())),
+        "running" => VmRunState::Running,
+        "io-error" => VmRunState::Paused(PauseReason::IoError),
+        "shutdown" | "guest-panicked" | "internal-error" => VmRunState::Off,
+        other => VmRunState::Paused(PauseReason::Other(other.to_owned())),
     }
 }
 
@@ -211,7 +211,7 @@ fn ordered<'a>(order: &'a Element, attribute: &'static str, value: &'static str)
 
 /// The QMP commands that begin a backup, in three phases: insert the filters, start the NBD server, add the exports.
 /// The VM must stay paused through the first phase, so that all disks share one point in time.
-fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpError> {
+fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<QmpCommand>; 3], QmpError> {
     let lacks = |what: &str| QmpError::Broken(format!("the order has no {what}"));
     let found = |target: &str| {
         let disk = disks.iter().find(|disk| disk.target == target);
@@ -272,7 +272,7 @@ fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpE
 }
 
 /// The QMP commands that tear down a backup, even a partial one, and the scratch files to delete afterwards.
-fn ending(layer: &Layer, exports: &[Value]) -> (Vec<Order>, Vec<PathBuf>) {
+fn ending(layer: &BlockGraph, exports: &[Value]) -> (Vec<QmpCommand>, Vec<PathBuf>) {
     let mut orders = Vec::new();
     let ids = exports.iter().filter_map(|export| export["id"].as_str());
     let ids: Vec<&str> = ids.filter(|id| id.starts_with(OURS)).collect();
@@ -304,7 +304,7 @@ fn ending(layer: &Layer, exports: &[Value]) -> (Vec<Order>, Vec<PathBuf>) {
     (orders, files.map(|(_, file)| PathBuf::from(file)).collect())
 }
 
-async fn carry_out(qmp: &mut Qmp, orders: Vec<Order>) -> Result<(), QmpError> {
+async fn carry_out(qmp: &mut Qmp, orders: Vec<QmpCommand>) -> Result<(), QmpError> {
     for (command, arguments) in orders {
         match command {
             "blockdev-create" => qmp.create(arguments).await?,
@@ -317,7 +317,7 @@ async fn carry_out(qmp: &mut Qmp, orders: Vec<Order>) -> Result<(), QmpError> {
 /// Tears down a backup, even a partial one.
 async fn end(qmp: &mut Qmp) -> Result<(), QmpError> {
     let exports = qmp.list("query-block-exports").await?;
-    let (orders, files) = ending(&Layer::look(qmp).await?, &exports);
+    let (orders, files) = ending(&BlockGraph::look(qmp).await?, &exports);
     carry_out(qmp, orders).await?;
     for file in files {
         match std::fs::remove_file(&file) {
@@ -334,7 +334,7 @@ async fn end(qmp: &mut Qmp) -> Result<(), QmpError> {
 }
 
 #[async_trait]
-impl Hypervisor for Bare {
+impl Hypervisor for BareQemu {
     fn qmp(&self) -> Option<&Path> {
         Some(&self.socket)
     }
@@ -354,7 +354,7 @@ impl Hypervisor for Bare {
             // Any disk may use any of the threads.
             let has_io_thread = qmp.ask("query-iothreads", json!({})).await?.get(0).is_some();
             let mut disks = Vec::new();
-            for disk in Layer::look(&mut qmp).await?.disks() {
+            for disk in BlockGraph::look(&mut qmp).await?.disks() {
                 let property = json!({ "path": disk.place, "property": "logical_block_size" });
                 // Not every device has that property.
                 let sector_size = qmp.ask("qom-get", property).await.ok().and_then(|size| size.as_u64());
@@ -406,20 +406,20 @@ impl Hypervisor for Bare {
 
     async fn sizes(&self, _: MachineId) -> Result<BTreeMap<String, u64>, HypervisorError> {
         let found = self.run("look at the VM's disks", async {
-            Layer::look(&mut self.connect().await?).await
+            BlockGraph::look(&mut self.connect().await?).await
         });
         let disks = found.await?.disks().into_iter();
         Ok(disks.map(|disk| (disk.target, disk.size)).collect())
     }
 
-    async fn state(&self, _: MachineId) -> Result<State, HypervisorError> {
+    async fn state(&self, _: MachineId) -> Result<VmRunState, HypervisorError> {
         let asked = self.run("ask what the VM does", async {
             let mut qmp = self.connect().await?;
             qmp.ask("query-status", json!({})).await
         });
         match asked.await {
             Ok(answer) => Ok(state(&answer)),
-            Err(HypervisorError::Gone { .. }) => Ok(State::Off),
+            Err(HypervisorError::Gone { .. }) => Ok(VmRunState::Off),
             Err(error) => Err(error),
         }
     }
@@ -427,7 +427,7 @@ impl Hypervisor for Bare {
     async fn job(&self, _: MachineId) -> Result<Job, HypervisorError> {
         let found = self.run("ask for the VM's job", async {
             let mut qmp = self.connect().await?;
-            Ok((Layer::look(&mut qmp).await?, qmp.list("query-block-jobs").await?))
+            Ok((BlockGraph::look(&mut qmp).await?, qmp.list("query-block-jobs").await?))
         });
         let (layer, jobs) = found.await?;
         let names = layer.ours().into_iter();
@@ -444,7 +444,7 @@ impl Hypervisor for Bare {
     async fn begin(&self, _: MachineId, backup: &Element) -> Result<(), HypervisorError> {
         self.run("begin the backup", async {
             let mut qmp = self.connect().await?;
-            let disks = Layer::look(&mut qmp).await?.disks();
+            let disks = BlockGraph::look(&mut qmp).await?.disks();
             let [first, then, exports] = beginning(&disks, backup)?;
             let begun = async {
                 carry_out(&mut qmp, first).await?;
@@ -547,17 +547,17 @@ impl Hypervisor for Bare {
     async fn pull(&self, _: MachineId, image: &str) -> Result<(), HypervisorError> {
         self.run("move data into an image", async {
             let mut qmp = self.connect().await?;
-            let disk = Layer::look(&mut qmp).await?.disk_of(image)?;
+            let disk = BlockGraph::look(&mut qmp).await?.disk_of(image)?;
             let (command, arguments) = pull::begin(&disk.target, &disk.node);
             qmp.ask(command, arguments).await.map(drop)
         })
         .await
     }
 
-    async fn pulled(&self, _: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError> {
+    async fn pulled(&self, _: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError> {
         self.run("ask how far an image is", async {
             let mut qmp = self.connect().await?;
-            let Ok(disk) = Layer::look(&mut qmp).await?.disk_of(image) else {
+            let Ok(disk) = BlockGraph::look(&mut qmp).await?.disk_of(image) else {
                 return Ok(None);
             };
             let jobs = qmp.list("query-block-jobs").await?;
@@ -569,7 +569,7 @@ impl Hypervisor for Bare {
     async fn let_go(&self, _: MachineId, image: &str) -> Result<(), HypervisorError> {
         self.run("let go what is below an image", async {
             let mut qmp = self.connect().await?;
-            let disk = Layer::look(&mut qmp).await?.disk_of(image)?;
+            let disk = BlockGraph::look(&mut qmp).await?.disk_of(image)?;
             let (command, arguments) = pull::finish(&disk.target);
             qmp.ask(command, arguments).await.map(drop)
         })

@@ -10,7 +10,7 @@ use tresor_testkit::wait::limit;
 
 use super::*;
 use crate::live::libvirt_xml;
-use crate::live::plan::{DiskPlan, Plan, Reading, Why};
+use crate::live::plan::{DiskPlan, DiskReadMode, FullReadReason, Plan};
 use crate::live::source::LiveSource;
 use crate::nbd::{NbdClient, NbdOptions};
 use crate::source::DiskSource as _;
@@ -31,7 +31,7 @@ fn disks_are_named_after_their_devices_and_firmware_is_none() {
         found("floppy0", Value::Null),
         json!({ "device": "cd0", "qdev": "cd", "removable": true }),
     ];
-    let layer = Layer {
+    let layer = BlockGraph {
         devices: answer.into(),
         nodes: Vec::new(),
         graph: Value::Null,
@@ -50,8 +50,11 @@ fn a_job_is_known_by_its_socket_whoever_asks() {
     assert_eq!(socket_of(folder, &format!("{ours}.vda")), Some(socket));
     assert_eq!(socket_of(folder, "mirror.vda"), None);
     assert_eq!(socket_of(folder, "mirror"), None);
-    assert_eq!(state(&json!({ "status": "io-error" })), State::Paused(Pause::IoError));
-    assert_eq!(state(&json!({ "status": "shutdown" })), State::Off);
+    assert_eq!(
+        state(&json!({ "status": "io-error" })),
+        VmRunState::Paused(PauseReason::IoError)
+    );
+    assert_eq!(state(&json!({ "status": "shutdown" })), VmRunState::Off);
 }
 
 /// QEMU's block layer with one disk.
@@ -112,15 +115,17 @@ fn plan() -> Plan {
     Plan {
         disks: vec![DiskPlan {
             target: String::from("vda"),
-            reading: Reading::All { why: Why::First },
+            reading: DiskReadMode::All {
+                why: FullReadReason::First,
+            },
         }],
         left_out: Vec::new(),
     }
 }
 
 /// The daemon has no devices, so the node `top` plays one.
-fn played(orders: Vec<Order>) -> Vec<Order> {
-    let played = |(command, arguments): Order| match command {
+fn played(orders: Vec<QmpCommand>) -> Vec<QmpCommand> {
+    let played = |(command, arguments): QmpCommand| match command {
         "qom-set" => {
             let top = json!({ "driver": "raw", "node-name": "top", "file": arguments["value"] });
             ("blockdev-reopen", json!({ "options": [top] }))
@@ -130,17 +135,17 @@ fn played(orders: Vec<Order>) -> Vec<Order> {
     orders.into_iter().map(played).collect()
 }
 
-async fn look(qmp: &mut Qmp) -> Layer {
-    let mut layer = Layer::look(qmp).await.unwrap();
+async fn look(qmp: &mut Qmp) -> BlockGraph {
+    let mut layer = BlockGraph::look(qmp).await.unwrap();
     let root = layer.below("top").and_then(|root| layer.node(root)).unwrap().clone();
     layer.devices = vec![json!({ "device": "", "qdev": "vda", "removable": false, "inserted": root })];
     layer
 }
 
 /// The same with scratch files that are full after half a MiB.
-fn cramped(orders: Vec<Order>) -> Vec<Order> {
+fn cramped(orders: Vec<QmpCommand>) -> Vec<QmpCommand> {
     const ROOM: u64 = 512 << 10;
-    let cramped = |(command, mut arguments): Order| {
+    let cramped = |(command, mut arguments): QmpCommand| {
         match command {
             "blockdev-create" if arguments["driver"] == "file" => arguments["size"] = json!(ROOM),
             "blockdev-add" if arguments["driver"] == "file" => {

@@ -12,11 +12,11 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 
 use super::rescue::Rescue;
-use super::steps::Told;
-use super::wire::{self, Ask, Orders};
-use crate::detached::Apart;
+use super::steps::GuardMessage;
+use super::wire::{self, GuardConfig, GuardRequest};
+use crate::detached::DetachedLauncher;
 use crate::live::MachineConfig;
-use crate::live::consistency::{Held, How};
+use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
 
 /// Timeout for a guard to acknowledge its orders.
 const BEGIN_MAX: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ pub trait Guards: fmt::Debug + Send + Sync + 'static {
 }
 
 #[async_trait]
-impl Guards for Apart {
+impl Guards for DetachedLauncher {
     async fn start(&self) -> io::Result<UnixStream> {
         Self::start(self).await
     }
@@ -42,13 +42,13 @@ impl Guards for Apart {
 #[derive(Debug)]
 pub(crate) struct Guard {
     writer: OwnedWriteHalf,
-    told: mpsc::Receiver<Told>,
+    told: mpsc::Receiver<GuardMessage>,
     rescue: Rescue,
 }
 
 impl Guard {
     /// Starts a guard and sends its orders. Fails with the reason if it refuses them.
-    pub(crate) async fn begin(config: &MachineConfig, orders: &Orders) -> Result<Self, String> {
+    pub(crate) async fn begin(config: &MachineConfig, orders: &GuardConfig) -> Result<Self, String> {
         let begin = async {
             let (reader, mut writer) = config.host.guards.start().await?.into_split();
             let mut reader = BufReader::new(reader);
@@ -62,7 +62,7 @@ impl Guard {
         answer.unwrap_or_else(|| Err(String::from("the guard ended at once")))?;
         let (send, told) = mpsc::channel(TOLD_MAX);
         tokio::spawn(async move {
-            while let Ok(Some(told)) = wire::read::<Told>(&mut reader).await {
+            while let Ok(Some(told)) = wire::read::<GuardMessage>(&mut reader).await {
                 if send.send(told).await.is_err() {
                     return;
                 }
@@ -76,13 +76,13 @@ impl Guard {
     }
 
     /// Sends a request. A write error is ignored, because `told` detects a dead guard.
-    pub(crate) async fn ask(&mut self, ask: Ask) {
+    pub(crate) async fn ask(&mut self, ask: GuardRequest) {
         self.rescue.asked(ask);
         let _ = wire::write(&mut self.writer, &ask).await;
     }
 
     /// Returns and logs the guard's next message. `None` means that the guard is gone and this process has tried its cleanup. Cancel safe.
-    pub(crate) async fn told(&mut self) -> Option<Told> {
+    pub(crate) async fn told(&mut self) -> Option<GuardMessage> {
         let told = self.told.recv().await;
         match &told {
             Some(told) => {
@@ -95,17 +95,17 @@ impl Guard {
     }
 }
 
-pub fn log(told: &Told) {
+pub fn log(told: &GuardMessage) {
     match told {
-        Told::Held(Ok(())) => tracing::info!("the guest is held"),
-        Told::Held(Err(why)) => tracing::warn!(why, "could not hold the guest"),
-        Told::Hookless(why) => tracing::warn!(why, "the hook failed, and the item wants no backup without it"),
-        Told::Begun(Ok(())) => tracing::info!("the backup job has begun"),
-        Told::Begun(Err(why)) => tracing::warn!(why, "the backup job has not begun"),
-        Told::GoesOn => tracing::info!("the guest goes on"),
-        Told::Released(held) => log_release(held),
-        Told::HangUp(end) => tracing::warn!(why = %end, "the backup job has to end early"),
-        Told::Ended { why, resumed } => {
+        GuardMessage::Held(Ok(())) => tracing::info!("the guest is held"),
+        GuardMessage::Held(Err(why)) => tracing::warn!(why, "could not hold the guest"),
+        GuardMessage::Hookless(why) => tracing::warn!(why, "the hook failed, and the item wants no backup without it"),
+        GuardMessage::Begun(Ok(())) => tracing::info!("the backup job has begun"),
+        GuardMessage::Begun(Err(why)) => tracing::warn!(why, "the backup job has not begun"),
+        GuardMessage::GoesOn => tracing::info!("the guest goes on"),
+        GuardMessage::Released(held) => log_release(held),
+        GuardMessage::HangUp(end) => tracing::warn!(why = %end, "the backup job has to end early"),
+        GuardMessage::Ended { why, resumed } => {
             let why = why.as_ref().map(ToString::to_string);
             match resumed {
                 None => tracing::info!(why, "the backup job has ended"),
@@ -119,19 +119,21 @@ pub fn log(told: &Told) {
     }
 }
 
-fn log_release(held: &Held) {
+fn log_release(held: &QuiesceOutcome) {
     if let Some(Err(why)) = &held.hooks {
         tracing::warn!(why, "the hook failed");
     }
     match &held.how {
-        How::Frozen {
+        QuiesceMethod::Frozen {
             freeze: Ok(frozen),
             thaw: Ok(thawed),
         } => tracing::info!(frozen, thawed, "the file systems of the guest were frozen and thawed"),
-        How::Frozen { thaw: Err(why), .. } => tracing::warn!(why, "could not thaw the file systems of the guest"),
+        QuiesceMethod::Frozen { thaw: Err(why), .. } => {
+            tracing::warn!(why, "could not thaw the file systems of the guest");
+        }
         // The earlier log line about the failed freeze gave the reason.
-        How::Frozen { freeze: Err(_), .. } => {}
-        How::Suspended => tracing::info!("the VM was paused, and runs again"),
-        How::Free => tracing::info!("the guest was not held, as the item says"),
+        QuiesceMethod::Frozen { freeze: Err(_), .. } => {}
+        QuiesceMethod::Suspended => tracing::info!("the VM was paused, and runs again"),
+        QuiesceMethod::Free => tracing::info!("the guest was not held, as the item says"),
     }
 }

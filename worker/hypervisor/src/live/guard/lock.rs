@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tresor_storage::manifest;
 
-use crate::byte_locks::{self, Beside};
+use crate::byte_locks::{self, ByteLockMode};
 
 /// Held by the guard of a machine.
 #[derive(Debug)]
@@ -43,13 +43,13 @@ impl Lock {
 
 /// The directory, or the byte of it, that a VM's guard locks.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct GuardLockTarget {
     folder: PathBuf,
     /// `None` locks the whole directory.
     byte: Option<RangeInclusive<i64>>,
 }
 
-impl Place {
+impl GuardLockTarget {
     /// The lock for the backup at `socket`. `qmp` is given for a VM that may share its directory with others.
     pub fn of(socket: &Path, qmp: Option<&Path>) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl Place {
             return Ok(None);
         }
         // A directory cannot be opened for writing, so only shared locks are possible. The check above makes them exclusive.
-        match byte_locks::lock(&folder, byte, Beside::Shared) {
+        match byte_locks::lock(&folder, byte, ByteLockMode::Shared) {
             Ok(true) => Ok(Some(Lock { _folder: folder })),
             // This file system has no byte-range locks on directories.
             Ok(false) | Err(_) => Ok(Some(whole)),
@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     /// The place of a machine with a folder of its own.
-    fn of_libvirt(folder: &Path) -> Place {
-        Place::of(&folder.join("tresor-01"), None)
+    fn of_libvirt(folder: &Path) -> GuardLockTarget {
+        GuardLockTarget::of(&folder.join("tresor-01"), None)
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn machines_that_share_a_folder_have_a_guard_each() {
         let folder = tempfile::tempdir().unwrap();
-        let of = |qmp: &str, draw: &str| Place::of(&folder.path().join(draw), Some(&folder.path().join(qmp)));
+        let of = |qmp: &str, draw: &str| GuardLockTarget::of(&folder.path().join(draw), Some(&folder.path().join(qmp)));
         let (web, db) = (of("web.qmp", "tresor-01"), of("db.qmp", "tresor-02"));
         let lock = web.take().unwrap().unwrap();
         assert!(web.is_locked().unwrap() && !db.is_locked().unwrap());

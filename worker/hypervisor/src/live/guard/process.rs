@@ -15,13 +15,15 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
 
 use super::lock::Lock;
-use super::steps::{Action, Event, HANG_UP_MAX, Hold, NotHeld, Steps, Told, Whose};
-use super::wire::{self, Ask, Orders};
+use super::steps::{
+    Action, Event, GuardMessage, GuardStateMachine, HANG_UP_MAX, JobOwner, QuiesceFailure, QuiescePolicy,
+};
+use super::wire::{self, GuardConfig, GuardRequest};
 use crate::blocking::lock;
 use crate::files;
-use crate::live::bare::Bare;
+use crate::live::bare::BareQemu;
 use crate::live::domain::Domain;
-use crate::live::hypervisor::{Hypervisor, HypervisorError, Job, State};
+use crate::live::hypervisor::{Hypervisor, HypervisorError, Job, VmRunState};
 use crate::live::name::is_scratch_of;
 use crate::live::xml::Element;
 use crate::live::{LiveError, hooks};
@@ -53,13 +55,13 @@ pub async fn run(
 ) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
-    let orders = tokio::time::timeout(ORDERS_MAX, wire::read::<Orders>(&mut reader)).await;
+    let orders = tokio::time::timeout(ORDERS_MAX, wire::read::<GuardConfig>(&mut reader)).await;
     let Some(orders) = orders.map_err(|_| io::ErrorKind::TimedOut)?? else {
         return Ok(());
     };
     let hypervisor = match &orders.qmp {
         None => libvirt.ok_or_else(|| LiveError::Off.to_string()),
-        Some(socket) => Ok(Arc::new(Bare::new(socket)) as Arc<dyn Hypervisor>),
+        Some(socket) => Ok(Arc::new(BareQemu::new(socket)) as Arc<dyn Hypervisor>),
     };
     let begun = match hypervisor {
         Ok(hypervisor) => begin(&orders).await.map(|begun| (hypervisor, begun)),
@@ -72,7 +74,7 @@ pub async fn run(
     };
     let (events, heard) = mpsc::channel(EVENTS_MAX);
     tokio::spawn(listen(reader, events.clone()));
-    let steps = Steps::new(orders.order.clone());
+    let steps = GuardStateMachine::new(orders.order.clone());
     let guard = Arc::new(Guard {
         free: watch(&orders.scratch),
         orders,
@@ -86,9 +88,9 @@ pub async fn run(
 }
 
 /// The VM's lock, and the backup XML for the hypervisor.
-type Begun = (Lock, Element);
+type GuardSetup = (Lock, Element);
 
-async fn begin(orders: &Orders) -> Result<Begun, String> {
+async fn begin(orders: &GuardConfig) -> Result<GuardSetup, String> {
     let unreadable = |error| format!("the guard cannot read its orders: {}", chain(&error));
     let backup = Element::parse(&orders.backup).map_err(unreadable)?;
     let place = orders.place();
@@ -135,7 +137,7 @@ fn remove_leftovers(folder: &Path, machine: MachineId) {
 
 async fn listen(mut reader: BufReader<OwnedReadHalf>, events: mpsc::Sender<Event>) {
     // Treat a malformed message like a dead worker.
-    while let Ok(Some(ask)) = wire::read::<Ask>(&mut reader).await {
+    while let Ok(Some(ask)) = wire::read::<GuardRequest>(&mut reader).await {
         if events.send(ask.into()).await.is_err() {
             return;
         }
@@ -144,10 +146,10 @@ async fn listen(mut reader: BufReader<OwnedReadHalf>, events: mpsc::Sender<Event
 }
 
 /// Free scratch space in bytes, and when it was measured.
-type Free = Mutex<(u64, Instant)>;
+type FreeSpaceSample = Mutex<(u64, Instant)>;
 
 /// Polls a directory's free space every second until the result is dropped. It has its own thread, because the call hangs on unresponsive storage.
-fn watch(folder: &Path) -> Arc<Free> {
+fn watch(folder: &Path) -> Arc<FreeSpaceSample> {
     let free = Arc::new(Mutex::new((u64::MAX, Instant::now())));
     let (wanted, folder) = (Arc::downgrade(&free), folder.to_owned());
     std::thread::spawn(move || {
@@ -163,18 +165,18 @@ fn watch(folder: &Path) -> Arc<Free> {
 }
 
 struct Guard {
-    orders: Orders,
+    orders: GuardConfig,
     backup: Element,
     hypervisor: Arc<dyn Hypervisor>,
     hooks: PathBuf,
-    free: Arc<Free>,
+    free: Arc<FreeSpaceSample>,
     events: mpsc::Sender<Event>,
 }
 
 impl Guard {
     async fn attend(
         self: Arc<Self>,
-        mut steps: Steps,
+        mut steps: GuardStateMachine,
         mut writer: OwnedWriteHalf,
         mut heard: mpsc::Receiver<Event>,
         stop: CancellationToken,
@@ -252,18 +254,20 @@ impl Guard {
         }
     }
 
-    async fn hold(&self) -> Result<u32, NotHeld> {
+    async fn hold(&self) -> Result<u32, QuiesceFailure> {
         let machine = self.orders.machine;
         let hold = self.orders.order.hold;
         // ◆ Any freeze or pause request leads to repeated releases. So send none without an agent, or if another program holds the guest.
-        let unasked = |why: &str| NotHeld {
+        let unasked = |why: &str| QuiesceFailure {
             why: why.to_owned(),
             is_doubtful: false,
             was_asked: false,
         };
         let held = match hold {
-            Hold::Freeze if !self.has_agent().await => return Err(unasked("the guest agent is not connected")),
-            Hold::Freeze => {
+            QuiescePolicy::Freeze if !self.has_agent().await => {
+                return Err(unasked("the guest agent is not connected"));
+            }
+            QuiescePolicy::Freeze => {
                 let guest = self.hypervisor.guest(machine).await;
                 if guest.is_frozen {
                     return Err(unasked(
@@ -278,13 +282,13 @@ impl Guard {
                 let limit = self.orders.freeze_max.unwrap_or(usual);
                 self.hypervisor.freeze(machine, &self.orders.mounts, limit).await
             }
-            Hold::Suspend if matches!(self.hypervisor.state(machine).await, Ok(State::Paused(_))) => {
+            QuiescePolicy::Suspend if matches!(self.hypervisor.state(machine).await, Ok(VmRunState::Paused(_))) => {
                 return Err(unasked("somebody else has paused the VM"));
             }
-            Hold::Suspend => self.hypervisor.suspend(machine).await.map(|()| 1),
-            Hold::Nothing => Ok(0),
+            QuiescePolicy::Suspend => self.hypervisor.suspend(machine).await.map(|()| 1),
+            QuiescePolicy::Nothing => Ok(0),
         };
-        held.map_err(|error| NotHeld {
+        held.map_err(|error| QuiesceFailure {
             // Only a refusal is definite. After any other error the request may still take effect.
             is_doubtful: !matches!(error, HypervisorError::Refused { .. }),
             was_asked: true,
@@ -321,23 +325,23 @@ impl Guard {
         }
     }
 
-    async fn try_look(&self) -> Result<(State, Whose), HypervisorError> {
+    async fn try_look(&self) -> Result<(VmRunState, JobOwner), HypervisorError> {
         let job = self.whose().await?;
         Ok((self.hypervisor.state(self.orders.machine).await?, job))
     }
 
     /// ◆ A job with an unknown socket may still be ours, and would run without a guard. So retry before treating it as foreign.
-    async fn whose(&self) -> Result<Whose, HypervisorError> {
+    async fn whose(&self) -> Result<JobOwner, HypervisorError> {
         for _ in 0..ASKED_MAX {
             match self.hypervisor.job(self.orders.machine).await {
-                Ok(Job::None) | Err(HypervisorError::Gone { .. }) => return Ok(Whose::Nobodys),
-                Ok(Job::Backup { socket: Some(socket) }) if socket == self.orders.socket => return Ok(Whose::Ours),
+                Ok(Job::None) | Err(HypervisorError::Gone { .. }) => return Ok(JobOwner::Nobodys),
+                Ok(Job::Backup { socket: Some(socket) }) if socket == self.orders.socket => return Ok(JobOwner::Ours),
                 Ok(Job::Backup { socket: None }) => tokio::time::sleep(AGAIN).await,
-                Ok(_) => return Ok(Whose::Others),
+                Ok(_) => return Ok(JobOwner::Others),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Whose::Others)
+        Ok(JobOwner::Others)
     }
 }
 
@@ -345,21 +349,21 @@ impl Guard {
 pub(super) async fn let_go(
     hypervisor: &dyn Hypervisor,
     machine: MachineId,
-    hold: Hold,
+    hold: QuiescePolicy,
 ) -> Result<u32, HypervisorError> {
     match hold {
-        Hold::Freeze => hypervisor.thaw(machine).await,
-        Hold::Suspend => match hypervisor.resume(machine).await {
+        QuiescePolicy::Freeze => hypervisor.thaw(machine).await,
+        QuiescePolicy::Suspend => match hypervisor.resume(machine).await {
             Ok(()) => Ok(1),
             // Resuming fails if the VM is already running.
-            Err(_) if hypervisor.state(machine).await? == State::Running => Ok(0),
+            Err(_) if hypervisor.state(machine).await? == VmRunState::Running => Ok(0),
             Err(error) => Err(error),
         },
-        Hold::Nothing => Ok(0),
+        QuiescePolicy::Nothing => Ok(0),
     }
 }
 
 /// Ignores errors, because `listen` detects a dead worker.
-async fn tell(writer: &mut OwnedWriteHalf, told: &Told) {
+async fn tell(writer: &mut OwnedWriteHalf, told: &GuardMessage) {
     let _ = tokio::time::timeout(TELL_MAX, wire::write(writer, told)).await;
 }

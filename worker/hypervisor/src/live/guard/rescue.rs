@@ -6,11 +6,11 @@ use std::time::Duration;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
 
-use super::lock::Place;
+use super::lock::GuardLockTarget;
 use super::process::let_go;
-use super::steps::{Hold, Told};
-use super::wire::{Ask, Orders};
-use crate::live::hypervisor::{Hypervisor, State};
+use super::steps::{GuardMessage, QuiescePolicy};
+use super::wire::{GuardConfig, GuardRequest};
+use crate::live::hypervisor::{Hypervisor, VmRunState};
 use crate::live::janitor;
 
 /// Timeout of the whole rescue. The VM's next backup tries again.
@@ -24,8 +24,8 @@ const TRIES: u32 = 3;
 pub(super) struct Rescue {
     hypervisor: Arc<dyn Hypervisor>,
     machine: MachineId,
-    place: Place,
-    hold: Hold,
+    place: GuardLockTarget,
+    hold: QuiescePolicy,
     is_held: bool,
     has_job: bool,
     /// No connection to the job is open any more.
@@ -33,14 +33,14 @@ pub(super) struct Rescue {
 }
 
 impl Rescue {
-    pub(super) fn new(hypervisor: Arc<dyn Hypervisor>, orders: &Orders) -> Self {
+    pub(super) fn new(hypervisor: Arc<dyn Hypervisor>, orders: &GuardConfig) -> Self {
         Self {
             hypervisor,
             machine: orders.machine,
             place: orders.place(),
             hold: match orders.order.at_begin {
                 // The VM was already paused, so leave it paused.
-                State::Paused(_) => Hold::Nothing,
+                VmRunState::Paused(_) => QuiescePolicy::Nothing,
                 _ => orders.order.hold,
             },
             is_held: false,
@@ -49,19 +49,19 @@ impl Rescue {
         }
     }
 
-    pub(super) fn asked(&mut self, ask: Ask) {
+    pub(super) fn asked(&mut self, ask: GuardRequest) {
         match ask {
-            Ask::Hold => self.is_held = self.hold != Hold::Nothing,
-            Ask::Begin => self.has_job = true,
-            Ask::Release => {}
-            Ask::HungUp | Ask::End => self.has_hung_up = true,
+            GuardRequest::Hold => self.is_held = self.hold != QuiescePolicy::Nothing,
+            GuardRequest::Begin => self.has_job = true,
+            GuardRequest::Release => {}
+            GuardRequest::HungUp | GuardRequest::End => self.has_hung_up = true,
         }
     }
 
-    pub(super) fn told(&mut self, told: &Told) {
+    pub(super) fn told(&mut self, told: &GuardMessage) {
         match told {
-            Told::GoesOn | Told::Released(_) => self.is_held = false,
-            Told::Ended { .. } => self.has_job = false,
+            GuardMessage::GoesOn | GuardMessage::Released(_) => self.is_held = false,
+            GuardMessage::Ended { .. } => self.has_job = false,
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! The guard's state machine. Pure: it takes timed events and returns actions.
 //!
-//! Two states advance in parallel: the guest's freeze or pause (`Grip`), and the backup job (`Work`). The invariants:
+//! Two states advance in parallel: the guest's freeze or pause (`QuiescePhase`), and the backup job (`BackupJobPhase`). The invariants:
 //!
 //! 1. A thaw follows every freeze attempt, because even a failed freeze can take effect late. The thaw repeats until it succeeds or the VM is off.
 //!    No freeze is tried on a guest that another program has frozen, so that freeze stays.
@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::live::consistency::{Held, How};
-use crate::live::hypervisor::State;
-use crate::live::room::{self, Bounds, End};
-pub use crate::port::guest::Hold;
+use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
+use crate::live::hypervisor::VmRunState;
+use crate::live::scratch_space::{self, BackupJobLimits, EarlyEndReason};
+pub use crate::port::guest::QuiescePolicy;
 
 /// Longest freeze or pause of a guest. Windows thaws by itself after this time.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
@@ -42,18 +42,18 @@ const UNSURE: Duration = Duration::from_secs(10);
 
 /// The fixed parameters of a guard's state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
-    pub hold: Hold,
+pub struct GuardParameters {
+    pub hold: QuiescePolicy,
     /// Whether the backup continues after a failed hook. `None` if there are no hooks.
     pub hook_may_fail: Option<bool>,
     /// The VM's state before the guard acted.
-    pub at_begin: State,
-    pub bounds: Bounds,
+    pub at_begin: VmRunState,
+    pub bounds: BackupJobLimits,
 }
 
 /// The owner of a VM's current job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whose {
+pub enum JobOwner {
     Nobodys,
     Ours,
     Others,
@@ -61,7 +61,7 @@ pub enum Whose {
 
 /// Why a freeze or pause failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotHeld {
+pub struct QuiesceFailure {
     pub why: String,
     /// The request timed out, so it may still take effect.
     pub is_doubtful: bool,
@@ -85,15 +85,15 @@ pub enum Event {
     /// A hook has finished.
     Hooked(Result<(), String>),
     /// The result of the freeze or pause, with the number of file systems.
-    Held(Result<u32, NotHeld>),
+    Held(Result<u32, QuiesceFailure>),
     /// The result of the thaw or resume, with the number of file systems.
     Let(Result<u32, String>),
     /// The reported result of starting the job. A job may exist despite an error.
     Begun(Result<(), String>),
     /// The result of a poll.
     Looked {
-        state: State,
-        job: Whose,
+        state: VmRunState,
+        job: JobOwner,
         /// Free scratch space in bytes, as last measured.
         free: u64,
         /// Age of that measurement.
@@ -125,14 +125,14 @@ pub enum Action {
     /// Asks the job to end. The next poll shows whether it has.
     Abort,
     /// Sends a message to the worker.
-    Tell(Told),
+    Tell(GuardMessage),
     /// Exits, because all cleanup is done.
     Leave,
 }
 
 /// A message from the guard to the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
+pub enum GuardMessage {
     /// The result of the freeze or pause. The backup may begin even after an error.
     Held(Result<(), String>),
     /// A required hook failed, so the backup must stop.
@@ -141,19 +141,19 @@ pub enum Told {
     /// The guest was released, and the `after` hook is running.
     GoesOn,
     /// The guest was released and the `after` hook has finished. The outcome determines the point's consistency.
-    Released(Held),
+    Released(QuiesceOutcome),
     /// The worker must close its connections to the job now.
-    HangUp(End),
+    HangUp(EarlyEndReason),
     Ended {
         /// Why it ended early, if it did.
-        why: Option<End>,
+        why: Option<EarlyEndReason>,
         /// Whether the VM was resumed successfully; `None` if it had not paused.
         resumed: Option<bool>,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Grip {
+enum QuiescePhase {
     Unasked,
     /// The `before` hook is running.
     Hooking,
@@ -175,7 +175,7 @@ enum Grip {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Work {
+enum BackupJobPhase {
     Unasked,
     Beginning,
     Running {
@@ -194,10 +194,10 @@ enum Work {
 
 /// The state of a guard.
 #[derive(Debug)]
-pub struct Steps {
-    order: Order,
-    grip: Grip,
-    work: Work,
+pub struct GuardStateMachine {
+    order: GuardParameters,
+    grip: QuiescePhase,
+    work: BackupJobPhase,
     /// What the worker has asked for.
     hold_asked: bool,
     begin_asked: bool,
@@ -209,10 +209,10 @@ pub struct Steps {
     look_at: Option<Duration>,
     /// The poll in flight began before the job or the VM changed, so its result may be stale.
     is_look_old: bool,
-    why: Option<End>,
+    why: Option<EarlyEndReason>,
     resumes: u32,
     resumed: Option<bool>,
-    held: Option<Result<u32, NotHeld>>,
+    held: Option<Result<u32, QuiesceFailure>>,
     let_go: Option<Result<u32, String>>,
     hooks: Option<Result<(), String>>,
     /// The guest was still frozen or paused when the job had begun.
@@ -223,12 +223,12 @@ pub struct Steps {
     has_left: bool,
 }
 
-impl Steps {
-    pub fn new(order: Order) -> Self {
+impl GuardStateMachine {
+    pub fn new(order: GuardParameters) -> Self {
         Self {
             order,
-            grip: Grip::Unasked,
-            work: Work::Unasked,
+            grip: QuiescePhase::Unasked,
+            work: BackupJobPhase::Unasked,
             hold_asked: false,
             begin_asked: false,
             release_asked: false,
@@ -268,31 +268,31 @@ impl Steps {
                 self.has_hung_up = true;
             }
             Event::Hooked(done) => self.hooked(done, now, actions),
-            Event::Held(done) if self.grip == Grip::Taking => {
+            Event::Held(done) if self.grip == QuiescePhase::Taking => {
                 let told = done.as_ref().map(|_| ()).map_err(|not| not.why.clone());
-                actions.push(Action::Tell(Told::Held(told)));
-                self.grip = Grip::Held { since: now };
+                actions.push(Action::Tell(GuardMessage::Held(told)));
+                self.grip = QuiescePhase::Held { since: now };
                 // Release at once after a failed freeze or pause.
                 self.release_asked |= done.is_err();
                 self.held = Some(done);
             }
             Event::Let(done) => {
-                if let Grip::Letting { tries } = self.grip {
+                if let QuiescePhase::Letting { tries } = self.grip {
                     self.was_let(done, tries, now, actions);
                 }
             }
-            Event::Begun(done) if self.work == Work::Beginning => {
-                self.has_begun_held = done.is_ok() && matches!(self.grip, Grip::Held { .. });
+            Event::Begun(done) if self.work == BackupJobPhase::Beginning => {
+                self.has_begun_held = done.is_ok() && matches!(self.grip, QuiescePhase::Held { .. });
                 self.look_anew(now + LOOK);
                 self.work = match &done {
-                    Ok(()) => Work::Running { since: now },
+                    Ok(()) => BackupJobPhase::Running { since: now },
                     // The job may have begun despite the error. Polls will show that.
                     Err(_) => {
                         self.unsure_until = now + UNSURE;
-                        Work::Ending { aborted: None }
+                        BackupJobPhase::Ending { aborted: None }
                     }
                 };
-                actions.push(Action::Tell(Told::Begun(done)));
+                actions.push(Action::Tell(GuardMessage::Begun(done)));
             }
             Event::Looked {
                 state,
@@ -301,8 +301,8 @@ impl Steps {
                 silent,
             } => self.looked(state, job, (free, silent), now, actions),
             // The next poll shows whether the VM runs. It may have paused again, or another program may have resumed it first.
-            Event::Resumed(_) if self.work == Work::Resuming => {
-                self.work = Work::Ending { aborted: Some(now) };
+            Event::Resumed(_) if self.work == BackupJobPhase::Resuming => {
+                self.work = BackupJobPhase::Ending { aborted: Some(now) };
                 self.look_anew(now + LOOK);
             }
             Event::Held(_) | Event::Begun(_) | Event::Resumed(_) | Event::Time => {}
@@ -319,19 +319,19 @@ impl Steps {
 
     fn hooked(&mut self, done: Result<(), String>, now: Duration, actions: &mut Vec<Action>) {
         match self.grip {
-            Grip::Hooking => {
+            QuiescePhase::Hooking => {
                 let failed = done.as_ref().err().cloned();
                 self.hooks = Some(done);
                 match failed {
                     Some(why) if self.order.hook_may_fail == Some(false) => {
-                        actions.push(Action::Tell(Told::Hookless(why)));
+                        actions.push(Action::Tell(GuardMessage::Hookless(why)));
                         self.unhook(actions);
                     }
                     _ if self.is_over => self.unhook(actions),
                     _ => self.hold(now, actions),
                 }
             }
-            Grip::Unhooking => {
+            QuiescePhase::Unhooking => {
                 if matches!(self.hooks, Some(Ok(()))) {
                     self.hooks = Some(done);
                 }
@@ -344,17 +344,17 @@ impl Steps {
     /// Starts the freeze or pause. An already paused VM needs neither.
     fn hold(&mut self, now: Duration, actions: &mut Vec<Action>) {
         if self.holds_nothing() {
-            actions.push(Action::Tell(Told::Held(Ok(()))));
-            self.grip = Grip::Held { since: now };
+            actions.push(Action::Tell(GuardMessage::Held(Ok(()))));
+            self.grip = QuiescePhase::Held { since: now };
         } else {
             actions.push(Action::Hold);
-            self.grip = Grip::Taking;
+            self.grip = QuiescePhase::Taking;
         }
     }
 
     fn holds_nothing(&self) -> bool {
         let was_asked = !matches!(&self.held, Some(Err(not)) if !not.was_asked);
-        self.order.hold == Hold::Nothing || matches!(self.order.at_begin, State::Paused(_)) || !was_asked
+        self.order.hold == QuiescePolicy::Nothing || matches!(self.order.at_begin, VmRunState::Paused(_)) || !was_asked
     }
 
     fn was_let(&mut self, done: Result<u32, String>, tries: u32, now: Duration, actions: &mut Vec<Action>) {
@@ -371,7 +371,7 @@ impl Steps {
             self.unhook(actions);
         } else {
             let pause = (LOOK * tries).min(LET_PAUSE_MAX);
-            self.grip = Grip::Stuck {
+            self.grip = QuiescePhase::Stuck {
                 until: now + pause,
                 tries,
             };
@@ -381,24 +381,24 @@ impl Steps {
     /// Runs the `after` hook for a released guest, if the `before` hook ran.
     fn unhook(&mut self, actions: &mut Vec<Action>) {
         if self.hooks.is_some() {
-            actions.extend([Action::Tell(Told::GoesOn), Action::HookAfter]);
-            self.grip = Grip::Unhooking;
+            actions.extend([Action::Tell(GuardMessage::GoesOn), Action::HookAfter]);
+            self.grip = QuiescePhase::Unhooking;
         } else {
             self.release(actions);
         }
     }
 
     fn release(&mut self, actions: &mut Vec<Action>) {
-        self.grip = Grip::Free;
+        self.grip = QuiescePhase::Free;
         let how = match (self.order.hold, &self.held) {
-            (Hold::Nothing, _) => How::Free,
-            (Hold::Freeze, Some(held)) => How::Frozen {
+            (QuiescePolicy::Nothing, _) => QuiesceMethod::Free,
+            (QuiescePolicy::Freeze, Some(held)) => QuiesceMethod::Frozen {
                 freeze: held.clone().map_err(|not| not.why),
                 thaw: self.let_go.clone().unwrap_or(Ok(0)),
             },
-            (Hold::Freeze | Hold::Suspend, _) => How::Suspended,
+            (QuiescePolicy::Freeze | QuiescePolicy::Suspend, _) => QuiesceMethod::Suspended,
         };
-        actions.push(Action::Tell(Told::Released(Held {
+        actions.push(Action::Tell(GuardMessage::Released(QuiesceOutcome {
             how,
             is_early: !self.has_begun_held,
             hooks: self.hooks.clone(),
@@ -407,13 +407,13 @@ impl Steps {
 
     fn looked(
         &mut self,
-        state: State,
-        job: Whose,
+        state: VmRunState,
+        job: JobOwner,
         (free, silent): (u64, Duration),
         now: Duration,
         actions: &mut Vec<Action>,
     ) {
-        self.is_off = state == State::Off;
+        self.is_off = state == VmRunState::Off;
         if std::mem::take(&mut self.is_look_old) {
             // ◆ The stale poll may predate the job. A job that is mistaken for a foreign one would run without a guard.
             self.look_at = Some(now);
@@ -421,37 +421,39 @@ impl Steps {
         }
         self.look_at = Some(now + LOOK);
         match self.work {
-            Work::Running { since } => {
-                let look = room::Look {
+            BackupJobPhase::Running { since } => {
+                let look = scratch_space::BackupJobSample {
                     free,
                     silent,
                     running: now.saturating_sub(since),
                     state,
                 };
-                self.why = room::watch(&look, &self.order.bounds);
-                if job != Whose::Ours {
-                    self.why.get_or_insert(End::Aborted);
+                self.why = scratch_space::watch(&look, &self.order.bounds);
+                if job != JobOwner::Ours {
+                    self.why.get_or_insert(EarlyEndReason::Aborted);
                 }
             }
-            Work::Ending { aborted } if job == Whose::Ours => {
+            BackupJobPhase::Ending { aborted } if job == JobOwner::Ours => {
                 let is_told = |aborted: &Duration| now < *aborted + ABORT_AGAIN;
                 let aborted = aborted.filter(is_told).unwrap_or_else(|| {
                     actions.push(Action::Abort);
                     now
                 });
-                self.work = Work::Ending { aborted: Some(aborted) };
+                self.work = BackupJobPhase::Ending { aborted: Some(aborted) };
                 if now < aborted + SOON {
                     self.look_at = Some(now + LOOK_AT_END);
                 }
             }
-            Work::Ending { .. } if self.resumes < RESUMES_MAX && room::resumes(&self.order.at_begin, &state) => {
+            BackupJobPhase::Ending { .. }
+                if self.resumes < RESUMES_MAX && scratch_space::resumes(&self.order.at_begin, &state) =>
+            {
                 self.resumes += 1;
                 actions.push(Action::Resume);
-                self.work = Work::Resuming;
+                self.work = BackupJobPhase::Resuming;
             }
-            Work::Ending { .. } if now >= self.unsure_until => {
+            BackupJobPhase::Ending { .. } if now >= self.unsure_until => {
                 if self.resumes > 0 && !self.is_off {
-                    self.resumed = Some(!room::resumes(&self.order.at_begin, &state));
+                    self.resumed = Some(!scratch_space::resumes(&self.order.at_begin, &state));
                 }
                 self.end(actions);
             }
@@ -460,8 +462,8 @@ impl Steps {
     }
 
     fn end(&mut self, actions: &mut Vec<Action>) {
-        self.work = Work::Over;
-        actions.push(Action::Tell(Told::Ended {
+        self.work = BackupJobPhase::Over;
+        actions.push(Action::Tell(GuardMessage::Ended {
             why: self.why.clone(),
             resumed: self.resumed,
         }));
@@ -473,27 +475,32 @@ impl Steps {
     }
 
     fn settle_grip(&mut self, now: Duration, actions: &mut Vec<Action>) -> bool {
-        let has_ended = matches!(self.work, Work::HangingUp { .. } | Work::Ending { .. } | Work::Over);
+        let has_ended = matches!(
+            self.work,
+            BackupJobPhase::HangingUp { .. } | BackupJobPhase::Ending { .. } | BackupJobPhase::Over
+        );
         match self.grip {
-            Grip::Unasked if self.is_over => self.grip = Grip::Free,
-            Grip::Unasked if self.hold_asked => match self.order.hook_may_fail {
+            QuiescePhase::Unasked if self.is_over => self.grip = QuiescePhase::Free,
+            QuiescePhase::Unasked if self.hold_asked => match self.order.hook_may_fail {
                 Some(_) => {
                     actions.push(Action::HookBefore);
-                    self.grip = Grip::Hooking;
+                    self.grip = QuiescePhase::Hooking;
                 }
                 None => self.hold(now, actions),
             },
-            Grip::Held { since } if self.release_asked || self.is_over || has_ended || now >= since + HOLD_MAX => {
+            QuiescePhase::Held { since }
+                if self.release_asked || self.is_over || has_ended || now >= since + HOLD_MAX =>
+            {
                 if self.holds_nothing() {
                     self.unhook(actions);
                 } else {
                     actions.push(Action::Let);
-                    self.grip = Grip::Letting { tries: 1 };
+                    self.grip = QuiescePhase::Letting { tries: 1 };
                 }
             }
-            Grip::Stuck { until, tries } if now >= until => {
+            QuiescePhase::Stuck { until, tries } if now >= until => {
                 actions.push(Action::Let);
-                self.grip = Grip::Letting { tries: tries + 1 };
+                self.grip = QuiescePhase::Letting { tries: tries + 1 };
             }
             _ => return false,
         }
@@ -502,22 +509,24 @@ impl Steps {
 
     fn settle_work(&mut self, now: Duration, actions: &mut Vec<Action>) -> bool {
         // Also poll a guest whose release fails, because the VM may be off.
-        let is_watched =
-            matches!(self.work, Work::Running { .. } | Work::Ending { .. }) || matches!(self.grip, Grip::Stuck { .. });
+        let is_watched = matches!(
+            self.work,
+            BackupJobPhase::Running { .. } | BackupJobPhase::Ending { .. }
+        ) || matches!(self.grip, QuiescePhase::Stuck { .. });
         match self.work {
-            Work::Unasked if self.is_over => self.end(actions),
-            Work::Unasked if self.begin_asked => {
+            BackupJobPhase::Unasked if self.is_over => self.end(actions),
+            BackupJobPhase::Unasked if self.begin_asked => {
                 actions.push(Action::Begin);
-                self.work = Work::Beginning;
+                self.work = BackupJobPhase::Beginning;
             }
-            Work::Running { .. } if self.is_over || self.why.is_some() => {
+            BackupJobPhase::Running { .. } if self.is_over || self.why.is_some() => {
                 if let Some(why) = self.why.clone().filter(|_| !self.has_hung_up) {
-                    actions.push(Action::Tell(Told::HangUp(why)));
+                    actions.push(Action::Tell(GuardMessage::HangUp(why)));
                 }
-                self.work = Work::HangingUp { since: now };
+                self.work = BackupJobPhase::HangingUp { since: now };
             }
-            Work::HangingUp { since } if self.has_hung_up || now >= since + HANG_UP_MAX => {
-                self.work = Work::Ending { aborted: None };
+            BackupJobPhase::HangingUp { since } if self.has_hung_up || now >= since + HANG_UP_MAX => {
+                self.work = BackupJobPhase::Ending { aborted: None };
                 self.look_at = self.look_at.map(|_| now);
             }
             _ if is_watched && self.look_at.is_some_and(|due| now >= due) => {
@@ -530,7 +539,7 @@ impl Steps {
     }
 
     fn leave(&mut self, actions: &mut Vec<Action>) -> bool {
-        let is_done = self.is_over && self.grip == Grip::Free && self.work == Work::Over;
+        let is_done = self.is_over && self.grip == QuiescePhase::Free && self.work == BackupJobPhase::Over;
         if !is_done || self.has_left {
             return false;
         }

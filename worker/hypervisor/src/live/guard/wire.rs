@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::MachineId;
 
-use super::lock::Place;
-use super::steps::{Event, Order};
+use super::lock::GuardLockTarget;
+use super::steps::{Event, GuardParameters};
 pub use crate::detached::lines::{read, write};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HookOrder {
+pub(crate) struct GuardHook {
     pub name: String,
     /// Timeout of each run.
     pub limit: Duration,
@@ -21,12 +21,12 @@ pub(crate) struct HookOrder {
 
 /// The first message to a guard, with its whole configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Orders {
+pub struct GuardConfig {
     pub machine: MachineId,
-    pub order: Order,
+    pub order: GuardParameters,
     /// The mount points to freeze; none: all.
     pub mounts: Vec<String>,
-    pub(crate) hook: Option<HookOrder>,
+    pub(crate) hook: Option<GuardHook>,
     /// Freeze timeout. `None` chooses it by the guest's operating system.
     pub(crate) freeze_max: Option<Duration>,
     /// The backup XML that starts the job.
@@ -39,15 +39,15 @@ pub struct Orders {
     pub qmp: Option<PathBuf>,
 }
 
-impl Orders {
-    pub(super) fn place(&self) -> Place {
-        Place::of(Path::new(&self.socket), self.qmp.as_deref())
+impl GuardConfig {
+    pub(super) fn place(&self) -> GuardLockTarget {
+        GuardLockTarget::of(Path::new(&self.socket), self.qmp.as_deref())
     }
 }
 
 /// A request from the worker to the guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum GuardRequest {
     Hold,
     Begin,
     Release,
@@ -57,14 +57,14 @@ pub enum Ask {
     End,
 }
 
-impl From<Ask> for Event {
-    fn from(ask: Ask) -> Self {
+impl From<GuardRequest> for Event {
+    fn from(ask: GuardRequest) -> Self {
         match ask {
-            Ask::Hold => Self::Hold,
-            Ask::Begin => Self::Begin,
-            Ask::Release => Self::Release,
-            Ask::HungUp => Self::HungUp,
-            Ask::End => Self::End,
+            GuardRequest::Hold => Self::Hold,
+            GuardRequest::Begin => Self::Begin,
+            GuardRequest::Release => Self::Release,
+            GuardRequest::HungUp => Self::HungUp,
+            GuardRequest::End => Self::End,
         }
     }
 }
@@ -73,20 +73,20 @@ impl From<Ask> for Event {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::live::consistency::{Held, How};
-    use crate::live::guard::steps::{Hold, Told};
-    use crate::live::hypervisor::{Pause, State};
-    use crate::live::room::{Bounds, End};
+    use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
+    use crate::live::guard::steps::{GuardMessage, QuiescePolicy};
+    use crate::live::hypervisor::{PauseReason, VmRunState};
+    use crate::live::scratch_space::{BackupJobLimits, EarlyEndReason};
 
     #[tokio::test]
     async fn whatever_is_said_arrives_as_it_was() {
-        let orders = Orders {
+        let orders = GuardConfig {
             machine: MachineId([7; 16]),
-            order: Order {
-                hold: Hold::Freeze,
+            order: GuardParameters {
+                hold: QuiescePolicy::Freeze,
                 hook_may_fail: Some(true),
-                at_begin: State::Paused(Pause::Other(String::from("user\nwanted it"))),
-                bounds: Bounds {
+                at_begin: VmRunState::Paused(PauseReason::Other(String::from("user\nwanted it"))),
+                bounds: BackupJobLimits {
                     free_min: u64::MAX,
                     job_max: Duration::from_millis(1500),
                 },
@@ -100,33 +100,36 @@ mod tests {
             qmp: Some(PathBuf::from("/d/qmp")),
         };
         let told = [
-            Told::Held(Err(String::from("no"))),
-            Told::Released(Held {
-                how: How::Frozen {
+            GuardMessage::Held(Err(String::from("no"))),
+            GuardMessage::Released(QuiesceOutcome {
+                how: QuiesceMethod::Frozen {
                     freeze: Ok(2),
                     thaw: Err(String::from("late")),
                 },
                 is_early: true,
                 hooks: Some(Ok(())),
             }),
-            Told::HangUp(End::ScratchShort { free: 5 }),
-            Told::Ended {
+            GuardMessage::HangUp(EarlyEndReason::ScratchShort { free: 5 }),
+            GuardMessage::Ended {
                 why: None,
                 resumed: Some(true),
             },
         ];
         let mut line = Vec::new();
         write(&mut line, &orders).await.unwrap();
-        write(&mut line, &Ask::HungUp).await.unwrap();
+        write(&mut line, &GuardRequest::HungUp).await.unwrap();
         for told in &told {
             write(&mut line, told).await.unwrap();
         }
         let mut from = line.as_slice();
-        assert_eq!(read::<Orders>(&mut from).await.unwrap().as_ref(), Some(&orders));
-        assert_eq!(read::<Ask>(&mut from).await.unwrap(), Some(Ask::HungUp));
+        assert_eq!(read::<GuardConfig>(&mut from).await.unwrap().as_ref(), Some(&orders));
+        assert_eq!(
+            read::<GuardRequest>(&mut from).await.unwrap(),
+            Some(GuardRequest::HungUp)
+        );
         for told in &told {
-            assert_eq!(read::<Told>(&mut from).await.unwrap().as_ref(), Some(told));
+            assert_eq!(read::<GuardMessage>(&mut from).await.unwrap().as_ref(), Some(told));
         }
-        assert_eq!(read::<Told>(&mut from).await.unwrap(), None);
+        assert_eq!(read::<GuardMessage>(&mut from).await.unwrap(), None);
     }
 }

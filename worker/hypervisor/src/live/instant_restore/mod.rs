@@ -1,11 +1,11 @@
 //! Instant recovery. Each disk is an empty overlay backed by an NBD export of the recovery point. While the guest runs, QEMU streams the data
 //! into the overlay, until it no longer depends on Tresor.
 //!
-//! `plan` chooses the next step from the current state, and [`Moving`] executes it. `overlay` writes the images, and `definition` names their
-//! backing stores for libvirt. `before` determines who owns existing images.
+//! `plan` chooses the next step from the current state, and [`InstantRestore`] executes it. `overlay` writes the images, and `definition` names their
+//! backing stores for libvirt. `existing_images` determines who owns existing images.
 
-mod before;
 mod definition;
+mod existing_images;
 mod overlay;
 mod plan;
 
@@ -25,18 +25,18 @@ use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{MachineId, PointId, hex};
 
 use super::LiveError;
-use super::hypervisor::{Hypervisor, HypervisorError, Pulled, State};
+use super::hypervisor::{Hypervisor, HypervisorError, StreamProgress, VmRunState};
 use super::name;
 use super::xml::Element;
 use crate::blocking::blocking;
 use crate::error::WorkerError;
 use crate::qemu;
-use crate::restore::Placed;
+use crate::restore::PlacedDisk;
 use crate::sink::make_file;
-use crate::source::{Below, DiskFormat, SourceError, is_filled};
-use before::{Found, User};
+use crate::source::{BackingState, DiskFormat, SourceError, is_filled};
+use existing_images::{ExistingImage, ImageOwner};
 pub use plan::Step;
-use plan::{Image, Seen};
+use plan::{OverlayState, RestoreObservation};
 
 /// Poll intervals for libvirt and for the image files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ struct Overlay {
 
 /// The persistent state of an instant recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Notes {
+struct InstantRestoreState {
     machine: MachineId,
     name: String,
     socket: PathBuf,
@@ -88,11 +88,11 @@ struct Notes {
 }
 
 /// Drives a VM that runs on a recovery point until its disks are self-contained.
-pub struct Moving {
+pub struct InstantRestore {
     hypervisor: Arc<dyn Hypervisor>,
     file: PathBuf,
-    notes: Notes,
-    seen: Vec<Image>,
+    notes: InstantRestoreState,
+    seen: Vec<OverlayState>,
     /// The highest streaming progress seen for each image, in bytes. A restarted job quickly skips the data that the image already has.
     moved: Vec<u64>,
     /// When the machine was resumed after I/O errors, first and last.
@@ -125,11 +125,11 @@ async fn look_at<T: Send + 'static>(
     })
 }
 
-async fn stands_on(disk: &str, path: &Path) -> Result<Option<Below>, LiveError> {
+async fn stands_on(disk: &str, path: &Path) -> Result<Option<BackingState>, LiveError> {
     look_at((disk, path), overlay::stands_on).await
 }
 
-impl Moving {
+impl InstantRestore {
     /// Loads the state that an earlier attempt saved, if any.
     pub async fn load(file: &Path, hypervisor: Arc<dyn Hypervisor>) -> Result<Option<Self>, WorkerError> {
         let path = file.to_owned();
@@ -147,7 +147,7 @@ impl Moving {
         is_same.then_some(self)
     }
 
-    fn new(file: &Path, hypervisor: Arc<dyn Hypervisor>, notes: Notes) -> Self {
+    fn new(file: &Path, hypervisor: Arc<dyn Hypervisor>, notes: InstantRestoreState) -> Self {
         Self {
             hypervisor,
             file: file.to_owned(),
@@ -166,7 +166,7 @@ impl Moving {
         file: &Path,
         hypervisor: Arc<dyn Hypervisor>,
         (name, by_hand): (&str, Option<MachineId>),
-        disks: &[Placed<'_>],
+        disks: &[PlacedDisk<'_>],
         socket: &Path,
     ) -> Result<Self, WorkerError> {
         let served = socket.to_str().ok_or_else(|| LiveError::LongPath(socket.to_owned()))?;
@@ -175,10 +175,10 @@ impl Moving {
             let (disk, path) = (&placed.disk.name, &placed.target.path);
             let below = overlay::below(served, disk);
             let there = match stands_on(disk, path).await {
-                Ok(None) => Found::Nothing,
-                Ok(Some(Below::Named(there))) if there == below => Found::Standing,
-                Ok(Some(Below::Nothing | Below::Torn)) => Found::Alone,
-                Ok(Some(Below::Named(_))) | Err(_) => Found::Other,
+                Ok(None) => ExistingImage::Nothing,
+                Ok(Some(BackingState::Named(there))) if there == below => ExistingImage::Standing,
+                Ok(Some(BackingState::Nothing | BackingState::Torn)) => ExistingImage::Alone,
+                Ok(Some(BackingState::Named(_))) | Err(_) => ExistingImage::Other,
             };
             images.push(Overlay {
                 disk: disk.clone(),
@@ -186,22 +186,22 @@ impl Moving {
                 size: placed.disk.root.size,
                 below,
                 is_whole: false,
-                was_there: there != Found::Nothing,
+                was_there: there != ExistingImage::Nothing,
             });
             found.push(there);
         }
         let user = match by_hand {
-            None => before::user(hypervisor.as_ref(), name, &images, &found).await?,
-            Some(machine) => before::user_by_hand(machine, &found),
+            None => existing_images::user(hypervisor.as_ref(), name, &images, &found).await?,
+            Some(machine) => existing_images::user_by_hand(machine, &found),
         };
-        if let Some(at) = before::taken(user, &found) {
+        if let Some(at) = existing_images::taken(user, &found) {
             return Err(LiveError::HasDisks(images[at].path.clone()).into());
         }
         let started = match user {
-            User::Same(machine) => Some(machine),
-            User::Nobody | User::Other => None,
+            ImageOwner::Same(machine) => Some(machine),
+            ImageOwner::Nobody | ImageOwner::Other => None,
         };
-        let notes = Notes {
+        let notes = InstantRestoreState {
             machine: started.or(by_hand).unwrap_or_else(MachineId::random),
             name: name.to_owned(),
             socket: socket.to_owned(),
@@ -267,14 +267,14 @@ impl Moving {
             return Ok(false);
         }
         if let Some(machine) =
-            before::machine_with(self.hypervisor.as_ref(), self.notes.machine, &self.notes.images).await?
+            existing_images::machine_with(self.hypervisor.as_ref(), self.notes.machine, &self.notes.images).await?
         {
             self.prepared(machine)?;
             return Ok(false);
         }
         for image in &self.notes.images {
             let below = stands_on(&image.disk, &image.path).await?;
-            if !image.was_there && below == Some(Below::Named(image.below.clone())) {
+            if !image.was_there && below == Some(BackingState::Named(image.below.clone())) {
                 crate::files::remove(&image.path)?;
             }
         }
@@ -290,7 +290,7 @@ impl Moving {
     }
 
     /// Creates the missing overlays.
-    pub async fn make_images(&self, reader: &Arc<VaultReader>, disks: &[Placed<'_>]) -> Result<(), WorkerError> {
+    pub async fn make_images(&self, reader: &Arc<VaultReader>, disks: &[PlacedDisk<'_>]) -> Result<(), WorkerError> {
         for (image, placed) in self.notes.images.iter().zip(disks) {
             if stands_on(&image.disk, &image.path).await?.is_some() {
                 continue;
@@ -350,13 +350,13 @@ impl Moving {
         let state = self.hypervisor.state(machine).await.map_err(LiveError::from)?;
         if self.notes.is_flushing {
             // An earlier attempt may have ended between the flush's pause and resume.
-            if matches!(state, State::Paused(_)) {
+            if matches!(state, VmRunState::Paused(_)) {
                 self.hypervisor.resume(machine).await.map_err(LiveError::from)?;
             }
             self.notes.is_flushing = false;
             self.save()?;
         }
-        if state == State::Off {
+        if state == VmRunState::Off {
             if self.notes.has_new_server {
                 // The VM's next QEMU connects to the current server.
                 self.notes.has_new_server = false;
@@ -370,7 +370,7 @@ impl Moving {
         }
         let mut images = Vec::with_capacity(self.notes.images.len());
         for (at, image) in self.notes.images.iter().enumerate() {
-            let (seen, moved) = self.look(image, state != State::Off).await?;
+            let (seen, moved) = self.look(image, state != VmRunState::Off).await?;
             images.push(seen);
             self.moved[at] = moved.max(self.moved[at]);
         }
@@ -380,7 +380,7 @@ impl Moving {
         }
         self.seen = images.clone();
         self.resumed = self.resumed.filter(|(_, last)| last.elapsed() < RESUMED);
-        let seen = Seen {
+        let seen = RestoreObservation {
             images,
             is_prepared: self.notes.is_prepared,
             is_defined,
@@ -399,10 +399,10 @@ impl Moving {
             tokio::time::sleep(GLANCE).await;
             for (image, seen) in self.notes.images.iter().zip(&self.seen) {
                 let below = match seen {
-                    Image::Standing { .. } | Image::Moved => stands_on(&image.disk, &image.path).await,
+                    OverlayState::Standing { .. } | OverlayState::Moved => stands_on(&image.disk, &image.path).await,
                     _ => Ok(None),
                 };
-                if matches!(below, Ok(Some(Below::Nothing | Below::Torn))) {
+                if matches!(below, Ok(Some(BackingState::Nothing | BackingState::Torn))) {
                     return;
                 }
             }
@@ -410,37 +410,39 @@ impl Moving {
     }
 
     /// The state of an image, and its streamed bytes as far as they are known.
-    async fn look(&self, image: &Overlay, is_on: bool) -> Result<(Image, u64), LiveError> {
+    async fn look(&self, image: &Overlay, is_on: bool) -> Result<(OverlayState, u64), LiveError> {
         if image.is_whole {
-            return Ok((Image::Whole, image.size));
+            return Ok((OverlayState::Whole, image.size));
         }
         Ok(match stands_on(&image.disk, &image.path).await? {
-            None if is_removed(&image.path, self.notes.device) => (Image::Gone, 0),
-            Some(Below::Nothing) => (Image::Whole, image.size),
-            Some(Below::Torn) => (Image::Loose, 0),
-            Some(Below::Named(below)) if below == image.below => {
+            None if is_removed(&image.path, self.notes.device) => (OverlayState::Gone, 0),
+            Some(BackingState::Nothing) => (OverlayState::Whole, image.size),
+            Some(BackingState::Torn) => (OverlayState::Loose, 0),
+            Some(BackingState::Named(below)) if below == image.below => {
                 let path = image.path.to_string_lossy();
                 let pulled = match is_on {
                     true => self.hypervisor.pulled(self.notes.machine, &path).await,
                     false => Ok(None),
                 };
                 match pulled {
-                    Ok(Some(Pulled::All)) => (Image::Moved, image.size),
-                    Ok(Some(Pulled::Bytes(moved))) => (Image::Standing { is_moving: true }, moved.min(image.size)),
+                    Ok(Some(StreamProgress::All)) => (OverlayState::Moved, image.size),
+                    Ok(Some(StreamProgress::Bytes(moved))) => {
+                        (OverlayState::Standing { is_moving: true }, moved.min(image.size))
+                    }
                     // The next streaming request reports the reason for a refusal.
-                    Ok(None) | Err(HypervisorError::Refused { .. }) => (Image::Standing { is_moving: false }, 0),
+                    Ok(None) | Err(HypervisorError::Refused { .. }) => (OverlayState::Standing { is_moving: false }, 0),
                     // The hypervisor did not answer. The next poll asks again.
-                    Err(_) => (Image::Standing { is_moving: true }, 0),
+                    Err(_) => (OverlayState::Standing { is_moving: true }, 0),
                 }
             }
             // The file system is not mounted, or an operator has rebased the image on purpose.
-            None | Some(Below::Named(_)) => (Image::Standing { is_moving: true }, 0),
+            None | Some(BackingState::Named(_)) => (OverlayState::Standing { is_moving: true }, 0),
         })
     }
 
     /// Records which images no longer need the point.
-    async fn note_whole(&mut self, seen: &[Image]) -> Result<(), WorkerError> {
-        let is_new = |image: &Overlay, seen: &Image| *seen == Image::Whole && !image.is_whole;
+    async fn note_whole(&mut self, seen: &[OverlayState]) -> Result<(), WorkerError> {
+        let is_new = |image: &Overlay, seen: &OverlayState| *seen == OverlayState::Whole && !image.is_whole;
         if !self
             .notes
             .images
@@ -450,7 +452,10 @@ impl Moving {
         {
             return Ok(());
         }
-        if seen.iter().all(|seen| matches!(seen, Image::Whole | Image::Gone)) {
+        if seen
+            .iter()
+            .all(|seen| matches!(seen, OverlayState::Whole | OverlayState::Gone))
+        {
             // Do this before saving the state, so that the next poll retries after an error.
             self.let_go().await?;
         }
@@ -518,7 +523,7 @@ impl Moving {
             );
         }
         for (image, seen) in self.notes.images.iter().zip(&self.seen) {
-            if *seen != (Image::Standing { is_moving: false }) {
+            if *seen != (OverlayState::Standing { is_moving: false }) {
                 continue;
             }
             let path = image.path.to_string_lossy();
@@ -560,7 +565,7 @@ impl Moving {
         self.flush(LiveError::Unwritten).await?;
         for (image, seen) in self.notes.images.iter().zip(&self.seen) {
             // If QEMU has not flushed everything, the next poll finds the image unchanged.
-            if *seen == Image::Moved && look_at((&image.disk, &image.path), is_filled).await? {
+            if *seen == OverlayState::Moved && look_at((&image.disk, &image.path), is_filled).await? {
                 let path = image.path.to_string_lossy();
                 let let_go = self.hypervisor.let_go(self.notes.machine, &path).await;
                 let_go.map_err(LiveError::from)?;
@@ -590,7 +595,7 @@ impl Moving {
     async fn put_back(&self) -> Result<(), WorkerError> {
         let images = self.notes.images.iter().zip(&self.seen);
         let loose: Vec<&Overlay> = images
-            .filter(|(_, seen)| **seen == Image::Loose)
+            .filter(|(_, seen)| **seen == OverlayState::Loose)
             .map(|(image, _)| image)
             .collect();
         if !self.notes.is_by_hand {
@@ -630,7 +635,7 @@ impl Moving {
 /// Without it, they would mistake complete disks for foreign ones.
 pub(crate) fn has_machine(room: &Path) -> bool {
     let notes = std::fs::read(room.join(NOTES)).ok();
-    let notes = notes.and_then(|notes| serde_json::from_slice::<Notes>(&notes).ok());
+    let notes = notes.and_then(|notes| serde_json::from_slice::<InstantRestoreState>(&notes).ok());
     notes.is_some_and(|notes| notes.is_prepared)
 }
 
@@ -639,7 +644,7 @@ pub fn is_needed(room: &Path) -> bool {
     let Ok(notes) = std::fs::read(room.join(NOTES)) else {
         return true;
     };
-    let Ok(notes) = serde_json::from_slice::<Notes>(&notes) else {
+    let Ok(notes) = serde_json::from_slice::<InstantRestoreState>(&notes) else {
         return true;
     };
     let is_gone =

@@ -14,7 +14,7 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
 
-use crate::source::{Below, EXTENSION_FILLED, SourceError, look_below};
+use crate::source::{BackingState, EXTENSION_FILLED, SourceError, look_below};
 
 /// QEMU's default cluster size.
 const CLUSTER: u64 = 64 << 10;
@@ -170,7 +170,7 @@ pub(super) fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -
 }
 
 /// The backing state of an image; `None` if the file does not exist.
-pub(super) fn stands_on(image: &Path) -> Result<Option<Below>, SourceError> {
+pub(super) fn stands_on(image: &Path) -> Result<Option<BackingState>, SourceError> {
     match look_below(image) {
         Err(SourceError::Missing(_)) => Ok(None),
         found => found.map(Some),
@@ -224,7 +224,7 @@ mod tests {
             }
             write(&File::create(&image).unwrap(), size, base.to_str().unwrap(), &holes).unwrap();
             let named = base.to_str().unwrap().to_owned();
-            assert_eq!(stands_on(&image).unwrap(), Some(Below::Named(named)));
+            assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Named(named)));
             let (image, want) = (image.to_str().unwrap(), want.to_str().unwrap());
             let checked = qemu_img(&["check", image]);
             assert!(checked.contains("No errors"), "{checked}");
@@ -239,13 +239,13 @@ mod tests {
         assert_eq!(stands_on(&image).unwrap(), None);
         let (served, mib) = (below("/run/a,b/s", "vda"), 1 << 20);
         write(&File::create(&image).unwrap(), 2 * mib, &served, &[mib..2 * mib]).unwrap();
-        let stands = Some(Below::Named(served.clone()));
+        let stands = Some(BackingState::Named(served.clone()));
         assert_eq!(stands_on(&image).unwrap(), stands);
         assert!(!is_filled(&image).unwrap(), "it lacks a half");
         let path = image.to_str().unwrap();
         let let_go = ["rebase", "-u", "-f", "qcow2", "-b", "", path];
         qemu_img(&let_go);
-        assert_eq!(stands_on(&image).unwrap(), Some(Below::Torn));
+        assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Torn));
         let refused = crate::source::examine(&image, DiskFormat::Qcow2, false, false).unwrap_err();
         assert!(refused.to_string().contains("before all data were moved"), "{refused}");
         crate::qemu::stand_on(&image, &served).await.unwrap();
@@ -253,7 +253,10 @@ mod tests {
 
         // It is complete as soon as the other half is there, also when it grows later.
         qemu_img(&let_go);
-        for (order, found) in [("write 0 960k", Below::Torn), ("write -z 960k 64k", Below::Nothing)] {
+        for (order, found) in [
+            ("write 0 960k", BackingState::Torn),
+            ("write -z 960k 64k", BackingState::Nothing),
+        ] {
             let written = Command::new("qemu-io")
                 .args(["-f", "qcow2", "-c", order, path])
                 .output();
@@ -265,7 +268,7 @@ mod tests {
         assert!(is_filled(&image).unwrap(), "it can let go now");
         qemu_img(&let_go);
         qemu_img(&["resize", "-q", "-f", "qcow2", path, "1G"]);
-        assert_eq!(stands_on(&image).unwrap(), Some(Below::Nothing));
+        assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Nothing));
     }
 
     /// Whoever copies an image by its content has another one, which needs nothing of ours.
@@ -278,7 +281,7 @@ mod tests {
         qemu_img(&["rebase", "-u", "-f", "qcow2", "-b", "", from]);
         qemu_img(&["convert", "-f", "qcow2", "-O", "qcow2", from, to]);
         let found = [image, copy].map(|path| stands_on(&path).unwrap().unwrap());
-        assert_eq!(found, [Below::Torn, Below::Nothing]);
+        assert_eq!(found, [BackingState::Torn, BackingState::Nothing]);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::live::hypervisor::{Pause, State};
+use crate::live::hypervisor::{PauseReason, VmRunState};
 
 /// How long to keep resuming a VM after its server was replaced, before restarting the VM. QEMU tries to reconnect every 16 seconds.
 const CONNECTING: Duration = Duration::from_secs(120);
@@ -19,7 +19,7 @@ const STARTING: &str = "starting up";
 
 /// The state of one of the VM's images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Image {
+pub(super) enum OverlayState {
     /// The file was deleted.
     Gone,
     /// Backed by the point.
@@ -37,14 +37,14 @@ pub(super) enum Image {
 
 /// The observed state of an instant recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Seen {
-    pub(super) images: Vec<Image>,
+pub(super) struct RestoreObservation {
+    pub(super) images: Vec<OverlayState>,
     /// The images were created, and the VM was defined.
     pub(super) is_prepared: bool,
     /// libvirt still lists the VM.
     pub(super) is_defined: bool,
     pub(super) has_started: bool,
-    pub(super) state: State,
+    pub(super) state: VmRunState,
     /// How long the VM has kept pausing on I/O errors, if it was resumed recently.
     pub(super) failing: Option<Duration>,
     /// The point's server was replaced since the VM started. Not every QEMU reconnects.
@@ -83,60 +83,62 @@ impl Step {
     }
 }
 
-pub(super) fn next(seen: &Seen) -> Step {
-    let is_any = |wanted: fn(&Image) -> bool| seen.images.iter().any(wanted);
+pub(super) fn next(seen: &RestoreObservation) -> Step {
+    let is_any = |wanted: fn(&OverlayState) -> bool| seen.images.iter().any(wanted);
     if !seen.is_prepared {
         return Step::Prepare;
     }
     if seen
         .images
         .iter()
-        .all(|image| matches!(image, Image::Gone | Image::Whole))
+        .all(|image| matches!(image, OverlayState::Gone | OverlayState::Whole))
     {
         return Step::Done;
     }
-    let is_loose = is_any(|image| *image == Image::Loose);
+    let is_loose = is_any(|image| *image == OverlayState::Loose);
     match &seen.state {
-        State::Off if is_loose => Step::Stand,
-        State::Off if !seen.is_defined => Step::Removed,
-        State::Off if !seen.has_started => Step::Start,
+        VmRunState::Off if is_loose => Step::Stand,
+        VmRunState::Off if !seen.is_defined => Step::Removed,
+        VmRunState::Off if !seen.has_started => Step::Start,
         // The VM was stopped from outside, so Tresor does not start it.
-        State::Off | State::Other(_) => Step::Wait,
-        State::Paused(Pause::IoError) => match seen.failing {
+        VmRunState::Off | VmRunState::Other(_) => Step::Wait,
+        VmRunState::Paused(PauseReason::IoError) => match seen.failing {
             None => Step::Resume,
             Some(_) if !seen.has_new_server => Step::Halted,
             Some(time) if time < CONNECTING => Step::Resume,
             Some(_) => Step::Restart,
         },
-        State::Running if is_loose => Step::Flush,
-        State::Running if is_any(|image| *image == Image::Moved) => Step::LetGo,
-        State::Running | State::Paused(_) if is_any(|image| *image == Image::Standing { is_moving: false }) => {
+        VmRunState::Running if is_loose => Step::Flush,
+        VmRunState::Running if is_any(|image| *image == OverlayState::Moved) => Step::LetGo,
+        VmRunState::Running | VmRunState::Paused(_)
+            if is_any(|image| *image == OverlayState::Standing { is_moving: false }) =>
+        {
             Step::Pull
         }
-        State::Running | State::Paused(_) => Step::Wait,
+        VmRunState::Running | VmRunState::Paused(_) => Step::Wait,
     }
 }
 
 /// Whether libvirt is still starting the VM. If that start fails, the VM is off again and Tresor still has to start it.
-pub(super) fn is_starting(state: &State) -> bool {
-    matches!(state, State::Paused(Pause::Other(why)) if why == STARTING)
+pub(super) fn is_starting(state: &VmRunState) -> bool {
+    matches!(state, VmRunState::Paused(PauseReason::Other(why)) if why == STARTING)
 }
 
 /// Whether one and the same image was unflushed at both polls. Disks that finish one after another do not count together.
-pub(super) fn stays_unwritten(before: &[Image], now: &[Image]) -> bool {
+pub(super) fn stays_unwritten(before: &[OverlayState], now: &[OverlayState]) -> bool {
     let mut images = before.iter().zip(now);
-    images.any(|(before, now)| before == now && matches!(now, Image::Loose | Image::Moved))
+    images.any(|(before, now)| before == now && matches!(now, OverlayState::Loose | OverlayState::Moved))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const STANDING: Image = Image::Standing { is_moving: false };
-    const MOVING: Image = Image::Standing { is_moving: true };
+    const STANDING: OverlayState = OverlayState::Standing { is_moving: false };
+    const MOVING: OverlayState = OverlayState::Standing { is_moving: true };
 
-    fn seen(state: State, images: &[Image]) -> Seen {
-        Seen {
+    fn seen(state: VmRunState, images: &[OverlayState]) -> RestoreObservation {
+        RestoreObservation {
             images: images.to_vec(),
             is_prepared: true,
             is_defined: true,
@@ -149,47 +151,53 @@ mod tests {
 
     #[test]
     fn a_machine_comes_into_being_in_this_order() {
-        let fresh = Seen {
+        let fresh = RestoreObservation {
             is_prepared: false,
             is_defined: false,
             has_started: false,
-            ..seen(State::Off, &[Image::Gone, Image::Gone])
+            ..seen(VmRunState::Off, &[OverlayState::Gone, OverlayState::Gone])
         };
         assert_eq!(next(&fresh), Step::Prepare);
-        let prepared = Seen {
+        let prepared = RestoreObservation {
             has_started: false,
-            ..seen(State::Off, &[STANDING, STANDING])
+            ..seen(VmRunState::Off, &[STANDING, STANDING])
         };
         assert_eq!(next(&prepared), Step::Start);
         for (images, step) in [
             ([STANDING, STANDING], Step::Pull),
             ([MOVING, STANDING], Step::Pull),
             ([MOVING, MOVING], Step::Wait),
-            ([Image::Moved, STANDING], Step::LetGo),
-            ([Image::Loose, Image::Moved], Step::Flush),
-            ([Image::Whole, MOVING], Step::Wait),
-            ([Image::Whole, Image::Whole], Step::Done),
+            ([OverlayState::Moved, STANDING], Step::LetGo),
+            ([OverlayState::Loose, OverlayState::Moved], Step::Flush),
+            ([OverlayState::Whole, MOVING], Step::Wait),
+            ([OverlayState::Whole, OverlayState::Whole], Step::Done),
         ] {
-            assert_eq!(next(&seen(State::Running, &images)), step, "{images:?}");
+            assert_eq!(next(&seen(VmRunState::Running, &images)), step, "{images:?}");
         }
     }
 
     #[test]
     fn an_image_that_qemu_had_in_memory_is_put_on_the_point_again() {
-        let died = seen(State::Off, &[Image::Loose, Image::Whole]);
+        let died = seen(VmRunState::Off, &[OverlayState::Loose, OverlayState::Whole]);
         assert_eq!(next(&died), Step::Stand);
-        assert_eq!(next(&seen(State::Off, &[STANDING, Image::Whole])), Step::Wait);
+        assert_eq!(
+            next(&seen(VmRunState::Off, &[STANDING, OverlayState::Whole])),
+            Step::Wait
+        );
     }
 
     #[test]
     fn a_machine_that_stands_still_does_not_go_on_only_because_its_data_were_moved() {
-        let paused = State::Paused(Pause::Other(String::from("user")));
-        assert_eq!(next(&seen(paused, &[Image::Moved, Image::Whole])), Step::Wait);
+        let paused = VmRunState::Paused(PauseReason::Other(String::from("user")));
+        assert_eq!(
+            next(&seen(paused, &[OverlayState::Moved, OverlayState::Whole])),
+            Step::Wait
+        );
     }
 
     #[test]
     fn an_image_stays_unwritten_only_if_it_was_so_before() {
-        use Image::{Loose, Moved, Whole};
+        use OverlayState::{Loose, Moved, Whole};
         assert!(!stays_unwritten(&[], &[Loose, MOVING]), "nobody has looked before");
         assert!(
             !stays_unwritten(&[Loose, MOVING], &[Whole, Loose]),
@@ -201,7 +209,7 @@ mod tests {
 
     #[test]
     fn only_a_machine_that_stands_still_is_restarted_and_only_for_a_new_server() {
-        let mut paused = seen(State::Paused(Pause::IoError), &[MOVING]);
+        let mut paused = seen(VmRunState::Paused(PauseReason::IoError), &[MOVING]);
         assert_eq!(next(&paused), Step::Resume);
         paused.failing = Some(Duration::ZERO);
         assert_eq!(next(&paused), Step::Halted, "its own disk may be full");
@@ -209,22 +217,22 @@ mod tests {
         assert_eq!(next(&paused), Step::Resume, "QEMU connects within seconds");
         paused.failing = Some(CONNECTING);
         assert_eq!(next(&paused), Step::Restart);
-        paused.state = State::Running;
+        paused.state = VmRunState::Running;
         assert_eq!(next(&paused), Step::Wait);
-        paused.state = State::Paused(Pause::Other(String::from("user")));
+        paused.state = VmRunState::Paused(PauseReason::Other(String::from("user")));
         paused.images = vec![STANDING];
         assert_eq!(next(&paused), Step::Pull, "data are moved meanwhile");
     }
 
     #[test]
     fn what_a_person_removes_is_not_made_again() {
-        let removed = Seen {
+        let removed = RestoreObservation {
             is_defined: false,
-            ..seen(State::Off, &[STANDING])
+            ..seen(VmRunState::Off, &[STANDING])
         };
         assert_eq!(next(&removed), Step::Removed);
-        let gone = Seen {
-            images: vec![Image::Gone],
+        let gone = RestoreObservation {
+            images: vec![OverlayState::Gone],
             ..removed
         };
         assert_eq!(next(&gone), Step::Done);

@@ -15,7 +15,7 @@ use tresor_storage::recipe::Root;
 use tresor_vocabulary::ids::JobId;
 
 use super::*;
-use crate::live::bare::Bare;
+use crate::live::bare::BareQemu;
 use crate::processes::Processes;
 use crate::restore::place_disks;
 
@@ -23,9 +23,9 @@ const MIB: u64 = 1 << 20;
 const SIZE: u64 = 8 * MIB;
 
 /// A machine that a person has started, with one image. `room` is the folder of the process that serves the point, and `device` the file system of the image.
-fn moving(room: &Path, image: &Path, device: u64) -> Moving {
-    let machine = Bare::new(&room.join("qmp"));
-    let notes = Notes {
+fn moving(room: &Path, image: &Path, device: u64) -> InstantRestore {
+    let machine = BareQemu::new(&room.join("qmp"));
+    let notes = InstantRestoreState {
         machine: machine.machine(),
         name: String::from("web"),
         socket: room.join("point"),
@@ -44,7 +44,7 @@ fn moving(room: &Path, image: &Path, device: u64) -> Moving {
         is_flushing: false,
         has_new_server: false,
     };
-    let moving = Moving::new(&room.join(NOTES), Arc::new(machine), notes);
+    let moving = InstantRestore::new(&room.join(NOTES), Arc::new(machine), notes);
     moving.save().unwrap();
     moving
 }
@@ -96,7 +96,7 @@ async fn tell(listener: UnixListener, image: PathBuf, status: &'static str, move
 }
 
 /// Starts such a QEMU, with an image that stands on the point.
-fn play(folder: &Path, status: &'static str, moved: &Arc<AtomicU64>) -> (JoinHandle<()>, Moving) {
+fn play(folder: &Path, status: &'static str, moved: &Arc<AtomicU64>) -> (JoinHandle<()>, InstantRestore) {
     let image = folder.join("vda.qcow2");
     let below = overlay::below("/run/point", "vda");
     overlay::write(&File::create(&image).unwrap(), SIZE, &below, &[]).unwrap();
@@ -164,7 +164,7 @@ fn make_whole(image: &Path) {
 }
 
 /// Plans a machine that a person starts, with two disks in a folder.
-async fn plan_by_hand(folder: &Path) -> Result<Moving, WorkerError> {
+async fn plan_by_hand(folder: &Path) -> Result<InstantRestore, WorkerError> {
     let disk = |name: &str| ManifestDisk {
         name: name.to_owned(),
         root: Root {
@@ -179,10 +179,10 @@ async fn plan_by_hand(folder: &Path) -> Result<Moving, WorkerError> {
     };
     let disks = ["vda", "vdb"].map(disk);
     let placed = place_disks(disks.iter().collect(), folder, Some(DiskFormat::Qcow2));
-    let machine = Bare::new(&folder.join("qmp"));
+    let machine = BareQemu::new(&folder.join("qmp"));
     let named = ("web", Some(machine.machine()));
     let socket = folder.join("point");
-    Moving::plan(&folder.join(NOTES), Arc::new(machine), named, &placed, &socket).await
+    InstantRestore::plan(&folder.join(NOTES), Arc::new(machine), named, &placed, &socket).await
 }
 
 #[tokio::test]
@@ -252,8 +252,8 @@ async fn an_attempt_that_came_to_its_end_is_known_until_its_job_has_ended() {
     assert!(!is_needed(&room));
     let left = crate::processes::left(folder.path()).await.unwrap();
     assert_eq!(left, BTreeSet::from([JobId(7)]));
-    let hypervisor = Arc::new(Bare::new(&room.join("qmp")));
-    let next = Moving::load(&room.join(NOTES), hypervisor).await.unwrap();
+    let hypervisor = Arc::new(BareQemu::new(&room.join("qmp")));
+    let next = InstantRestore::load(&room.join(NOTES), hypervisor).await.unwrap();
     assert!(next.unwrap().is_complete());
 }
 

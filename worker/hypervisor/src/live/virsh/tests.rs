@@ -41,11 +41,17 @@ fn web() -> MachineId {
 #[test]
 fn states_and_jobs_are_read_as_virsh_prints_them() {
     for (text, known) in [
-        ("running (booted)\n\n", State::Running),
-        ("paused (I/O error)\n", State::Paused(Pause::IoError)),
-        ("paused (user)\n", State::Paused(Pause::Other(String::from("user")))),
-        ("shut off (destroyed)\n", State::Off),
-        ("in shutdown (user)\n", State::Other(String::from("in shutdown (user)"))),
+        ("running (booted)\n\n", VmRunState::Running),
+        ("paused (I/O error)\n", VmRunState::Paused(PauseReason::IoError)),
+        (
+            "paused (user)\n",
+            VmRunState::Paused(PauseReason::Other(String::from("user"))),
+        ),
+        ("shut off (destroyed)\n", VmRunState::Off),
+        (
+            "in shutdown (user)\n",
+            VmRunState::Other(String::from("in shutdown (user)")),
+        ),
     ] {
         assert_eq!(state(text), known);
     }
@@ -90,7 +96,7 @@ async fn a_machine_that_is_not_here_is_told_from_a_call_that_failed() {
         other.virsh.job(web()).await,
         Err(HypervisorError::Gone { .. })
     ));
-    assert_eq!(other.virsh.state(web()).await.unwrap(), State::Off);
+    assert_eq!(other.virsh.state(web()).await.unwrap(), VmRunState::Off);
     let here = Played::new(&format!(
         "case $1 in list) echo {WEB} ;; *) echo 'error: first' >&2; echo 'error: cannot acquire state change lock' >&2; exit 1 ;; esac"
     ));
@@ -185,7 +191,10 @@ touch "$said.gone"; echo '{{"return":{{}}}}' ;;
 esac"#
     ));
     played.virsh.pull(web(), image).await.unwrap();
-    assert_eq!(played.virsh.pulled(web(), image).await.unwrap(), Some(Pulled::All));
+    assert_eq!(
+        played.virsh.pulled(web(), image).await.unwrap(),
+        Some(StreamProgress::All)
+    );
     played.virsh.let_go(web(), image).await.unwrap();
     let said = played.said();
     let is_said = |word: &str| said.iter().position(|said| said.contains(word)).unwrap();
@@ -255,8 +264,8 @@ async fn one_disk_without_a_size_hides_no_machine_and_discovery_taints_none() {
     let disks = "<disk type='vhostuser'><source path='/run/spdk'/><target dev='vda'/></disk>
 <disk type='file'><source file='/b'/><target dev='vdb'/></disk><disk type='file'><source file='/c'/><target dev='vdc'/></disk>";
     for (state, known) in [
-        ("running (booted)", State::Running),
-        ("shut off (shutdown)", State::Off),
+        ("running (booted)", VmRunState::Running),
+        ("shut off (shutdown)", VmRunState::Off),
     ] {
         let played = Played::new(&format!(
             r#"case $1 in

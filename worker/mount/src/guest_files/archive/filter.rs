@@ -24,7 +24,7 @@ const NOTE: &str = "files that are missing.txt";
 
 /// How the receiver of an archive learns that files are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Telling {
+pub(in super::super) enum OmissionReport {
     /// An error follows the complete archive.
     Error,
     /// An extra member of the archive reports it, because a browser discards a download that ends with an error.
@@ -32,7 +32,7 @@ pub(in super::super) enum Telling {
 }
 
 /// The state of the streaming filter.
-pub(in super::super) struct Sieve {
+pub(in super::super) struct ArchiveFilter {
     archive: Archive,
     /// The next member's headers, as received so far.
     held: BytesMut,
@@ -67,7 +67,7 @@ impl Archive {
     }
 }
 
-impl Sieve {
+impl ArchiveFilter {
     pub(in super::super) fn new() -> Self {
         Self {
             archive: Archive::new(),
@@ -137,7 +137,7 @@ impl Sieve {
     }
 
     /// The archive's trailer, and the error that follows it. `failure` is the producer's error. `now` is Unix time in seconds.
-    fn finish(&self, failure: Option<FilesError>, telling: Telling, now: i64) -> (Vec<u8>, Option<FilesError>) {
+    fn finish(&self, failure: Option<FilesError>, telling: OmissionReport, now: i64) -> (Vec<u8>, Option<FilesError>) {
         if !self.is_complete {
             let early = || FilesError::Incomplete(String::from("the archive ends early"));
             return (Vec::new(), Some(failure.unwrap_or_else(early)));
@@ -152,7 +152,7 @@ impl Sieve {
         let mut end = Vec::new();
         let is_told = matches!(trouble, Some(FilesError::OnlyWindows(_) | FilesError::Incomplete(_)));
         let trouble = match trouble {
-            Some(trouble) if is_told && telling == Telling::Note => {
+            Some(trouble) if is_told && telling == OmissionReport::Note => {
                 end = file(NOTE, &format!("This archive is not complete: {trouble}\n"), now);
                 None
             }
@@ -183,9 +183,9 @@ fn file(name: &str, text: &str, modified: i64) -> Vec<u8> {
     file
 }
 
-struct Coming {
+struct FilterStream {
     pieces: Archived,
-    sieve: Sieve,
+    sieve: ArchiveFilter,
     /// Set once the input has ended, with the error to return, if any.
     end: Option<Option<FilesError>>,
 }
@@ -193,16 +193,16 @@ struct Coming {
 /// The archive without the files that only Windows can read.
 ///
 /// `telling` also covers files that could not be opened. A truncated archive always ends with an error.
-pub(in super::super) fn sieved(pieces: Archived, telling: Telling) -> Archived {
-    let coming = Coming {
+pub(in super::super) fn sieved(pieces: Archived, telling: OmissionReport) -> Archived {
+    let coming = FilterStream {
         pieces,
-        sieve: Sieve::new(),
+        sieve: ArchiveFilter::new(),
         end: None,
     };
     stream::try_unfold(coming, move |coming| next(coming, telling)).boxed()
 }
 
-async fn next(mut coming: Coming, telling: Telling) -> Result<Option<(Bytes, Coming)>, FilesError> {
+async fn next(mut coming: FilterStream, telling: OmissionReport) -> Result<Option<(Bytes, FilterStream)>, FilesError> {
     loop {
         if let Some(end) = coming.end.take() {
             return end.map_or(Ok(None), Err);
@@ -234,7 +234,7 @@ mod tests {
     const CLOUD: &[u8] = b"unsupported reparse tag 0x9000001a";
 
     /// What is left of an archive that comes in pieces of so many bytes, and the error that follows it.
-    async fn left(archive: &[u8], at_once: usize, telling: Telling) -> (Vec<u8>, Option<FilesError>) {
+    async fn left(archive: &[u8], at_once: usize, telling: OmissionReport) -> (Vec<u8>, Option<FilesError>) {
         let pieces: Vec<_> = archive
             .chunks(at_once)
             .map(|piece| Ok(Bytes::copy_from_slice(piece)))
@@ -277,7 +277,7 @@ mod tests {
     async fn an_archive_has_all_other_files_and_ends_with_the_names_of_those_that_only_windows_reads() {
         let (all, others) = of_windows();
         for at_once in [1, 511, 512, 100_000] {
-            let (left, error) = left(&all, at_once, Telling::Error).await;
+            let (left, error) = left(&all, at_once, OmissionReport::Error).await;
             assert_eq!(left, others, "{at_once}");
             let error = error.unwrap();
             assert!(
@@ -285,14 +285,14 @@ mod tests {
                 "{error}"
             );
         }
-        assert_eq!(left(&others, 700, Telling::Error).await.0, others);
-        assert!(left(&others, 700, Telling::Error).await.1.is_none());
+        assert_eq!(left(&others, 700, OmissionReport::Error).await.0, others);
+        assert!(left(&others, 700, OmissionReport::Error).await.1.is_none());
     }
 
     #[tokio::test]
     async fn an_archive_for_a_browser_names_the_missing_files_in_one_more_file() {
         let (all, others) = of_windows();
-        let (left, error) = left(&all, 700, Telling::Note).await;
+        let (left, error) = left(&all, 700, OmissionReport::Note).await;
         assert!(error.is_none(), "{error:?}");
         let is_before = others.len() - END.len();
         assert_eq!(left[..is_before], others[..is_before]);
@@ -305,7 +305,7 @@ mod tests {
     #[tokio::test]
     async fn an_archive_that_breaks_off_is_never_taken_for_a_complete_one() {
         let (all, _) = of_windows();
-        for telling in [Telling::Error, Telling::Note] {
+        for telling in [OmissionReport::Error, OmissionReport::Note] {
             let (_, error) = left(&all[..3000], 700, telling).await;
             assert!(matches!(error, Some(FilesError::Incomplete(_))), "{error:?}");
         }
@@ -313,15 +313,15 @@ mod tests {
 
     #[test]
     fn whatever_else_is_missing_is_told_too() {
-        let mut sieve = Sieve::new();
+        let mut sieve = ArchiveFilter::new();
         sieve.feed(&of_windows().0).unwrap();
         let denied = || FilesError::Incomplete(String::from("zoe/x: Permission denied"));
-        let (_, error) = sieve.finish(Some(denied()), Telling::Error, 0);
+        let (_, error) = sieve.finish(Some(denied()), OmissionReport::Error, 0);
         let error = error.unwrap().to_string();
         assert!(error.contains("zoe/x") && error.contains("zoe/cloud.txt"), "{error}");
-        let (end, error) = sieve.finish(Some(denied()), Telling::Note, 0);
+        let (end, error) = sieve.finish(Some(denied()), OmissionReport::Note, 0);
         assert!(error.is_none() && end.len() > END.len());
-        let (_, error) = sieve.finish(Some(FilesError::Silent), Telling::Note, 0);
+        let (_, error) = sieve.finish(Some(FilesError::Silent), OmissionReport::Note, 0);
         assert!(matches!(error, Some(FilesError::Silent)), "{error:?}");
     }
 }

@@ -14,7 +14,7 @@ use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
-use super::{AGAIN, Keeper, KeeperError, OPENING, OPENING_AT_ONCE, Open, UPKEEP, stays_after};
+use super::{AGAIN, Keeper, KeeperError, OPENING, OPENING_AT_ONCE, OpenSlotDatabase, UPKEEP, stays_after};
 use crate::blocking::blocking;
 use crate::index::{self, SlotsState};
 use crate::job_error::JobError;
@@ -44,7 +44,7 @@ impl Keeper {
     ) -> Result<Result<(), KeeperError>, KeeperError> {
         let listed = self.context.vaults.claimed(life).await.map_err(KeeperError::Vaults)?;
         let claimed: BTreeMap<VaultId, LeaseVault> = listed.vaults.into_iter().map(|vault| (vault.id, vault)).collect();
-        let is_gone = |id: &VaultId, open: &Open| {
+        let is_gone = |id: &VaultId, open: &OpenSlotDatabase| {
             let claim = claimed.get(id).and_then(|vault| vault.claim);
             claim.is_none_or(|claim| claim.cluster != open.stamp.cluster || claim.number != open.stamp.claim)
         };
@@ -203,7 +203,7 @@ impl Keeper {
         self.unnoted.remove(&id);
         self.open.insert(
             id,
-            Open {
+            OpenSlotDatabase {
                 owned,
                 vault,
                 damage: Arc::clone(&lease.damage),
@@ -318,7 +318,7 @@ impl Keeper {
         }
     }
 
-    pub(super) async fn close(&self, id: VaultId, open: Open) {
+    pub(super) async fn close(&self, id: VaultId, open: OpenSlotDatabase) {
         self.context.owner.close(id);
         self.context.lists.forget(id);
         if let Some(rebuild) = open.rebuild {
@@ -333,7 +333,7 @@ impl Keeper {
     }
 }
 
-impl Open {
+impl OpenSlotDatabase {
     /// Records that packs may be missing from now on. Returns whether that succeeded.
     async fn lacks_from_here_on(&self) -> bool {
         if self.owned.is_damaged() {

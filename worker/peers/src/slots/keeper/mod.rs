@@ -36,13 +36,13 @@ use tresor_vocabulary::ids::{VaultId, WorkerId};
 
 pub(crate) use self::source::VaultSource;
 use super::checkpoints::{self, Checkpoints};
-use super::kept::Kept;
+use super::last_incarnation::LastIncarnation;
 use super::lists::Lists;
 use super::map::{Grant, SlotMap};
 use super::owner::{OwnedVault, Owner};
 use super::peers::Peers;
-use super::rebuild::Work;
-use super::view::{View, Views};
+use super::rebuild::SlotRebuildTask;
+use super::view::{SlotMapView, SlotMapWatch};
 use crate::job_error::JobError;
 use crate::port::{CallError, Life};
 use crate::vaults::SlotVault;
@@ -67,7 +67,7 @@ pub(crate) struct KeeperContext {
     pub(crate) owner: Owner,
     pub(crate) peers: Arc<Peers>,
     pub lists: Arc<Lists>,
-    pub kept: Arc<Kept>,
+    pub kept: Arc<LastIncarnation>,
     pub vaults: Arc<dyn VaultSource>,
 }
 
@@ -90,7 +90,7 @@ pub(crate) enum KeeperError {
 }
 
 /// A vault with an open database.
-struct Open {
+struct OpenSlotDatabase {
     owned: Arc<OwnedVault>,
     vault: SlotVault,
     /// The damage that verify jobs found, as of the last query to the log. The worker queries again when the log knows more.
@@ -131,7 +131,7 @@ pub(crate) struct Keeper {
     reopen: Option<Instant>,
     /// The delay after the next failure to open them.
     reopen_wait: Duration,
-    open: BTreeMap<VaultId, Open>,
+    open: BTreeMap<VaultId, OpenSlotDatabase>,
     /// Vaults with recreated databases, and the map version at that time. They answer nothing under that map's grants.
     anew: BTreeMap<VaultId, u64>,
     /// Vaults whose databases were damaged while open: when that last happened, and the least time until the next recreation.
@@ -168,7 +168,7 @@ impl Keeper {
         }
     }
 
-    pub(crate) async fn run(mut self, mut views: Views, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, mut views: SlotMapWatch, stop: CancellationToken) {
         let mut again: Option<Instant> = None;
         let mut upkeep = Instant::now() + UPKEEP;
         let mut checkpoints = Instant::now() + checkpoints::EVERY;
@@ -217,7 +217,7 @@ impl Keeper {
         }
     }
 
-    async fn follow(&mut self, view: &View) -> Result<(), KeeperError> {
+    async fn follow(&mut self, view: &SlotMapView) -> Result<(), KeeperError> {
         if self.reopen.is_some_and(|at| Instant::now() >= at) {
             (self.reopen, self.vaults_seen) = (None, None);
         }
@@ -298,8 +298,8 @@ impl Keeper {
     }
 
     /// Open databases from which slots may be answered.
-    fn answering(&self) -> impl Iterator<Item = (VaultId, &Open)> {
-        let answers = |(id, open): &(&VaultId, &Open)| !open.is_shut && !self.anew.contains_key(*id);
+    fn answering(&self) -> impl Iterator<Item = (VaultId, &OpenSlotDatabase)> {
+        let answers = |(id, open): &(&VaultId, &OpenSlotDatabase)| !open.is_shut && !self.anew.contains_key(*id);
         self.open.iter().filter(answers).map(|(id, open)| (*id, open))
     }
 
@@ -358,7 +358,7 @@ impl Keeper {
             if incomplete.is_empty() {
                 continue;
             }
-            let work = Work {
+            let work = SlotRebuildTask {
                 vault_id: *id,
                 vault: open.vault.clone(),
                 owned: Arc::clone(&open.owned),
@@ -388,7 +388,7 @@ impl Keeper {
     }
 
     /// Starts writing the due checkpoints in the background.
-    fn write_checkpoints(&mut self, view: &View) {
+    fn write_checkpoints(&mut self, view: &SlotMapView) {
         let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
             return;
         };
@@ -415,7 +415,7 @@ impl Keeper {
     }
 
     /// Drops the entries of slots that now belong to other workers.
-    async fn upkeep(&mut self, view: &View) -> Result<(), KeeperError> {
+    async fn upkeep(&mut self, view: &SlotMapView) -> Result<(), KeeperError> {
         let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
             return Ok(());
         };

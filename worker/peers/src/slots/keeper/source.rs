@@ -4,7 +4,7 @@ use async_trait::async_trait;
 
 use crate::job_error::JobError;
 use crate::port::{CallError, IndexVaults, LeaseVault, Life};
-use crate::slots::Works;
+use crate::slots::SharedResources;
 use crate::vaults::SlotVault;
 
 /// Supplies the vaults whose index this worker serves.
@@ -19,7 +19,7 @@ pub(crate) trait VaultSource: Send + Sync + 'static {
 }
 
 #[async_trait]
-impl VaultSource for Works {
+impl VaultSource for SharedResources {
     async fn claimed(&self, life: Life) -> Result<IndexVaults, CallError> {
         self.coordinator.index_vaults(life).await
     }

@@ -21,8 +21,8 @@ use tresor_storage::index::entry::Entry;
 use tresor_storage::index::rebuild::PackList;
 use tresor_storage::keys::{Key, Keyring};
 use tresor_storage::manifest::Manifest;
-use tresor_storage::sweep::{List, Standing, put_list};
-use tresor_storage::throttle::{Pace, Throttle};
+use tresor_storage::sweep::{List, PackStatus, put_list};
+use tresor_storage::throttle::{Throttle, ThrottleChain};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_storage::verify::Marks;
@@ -42,12 +42,12 @@ use crate::port::{CallError, IndexVaults, LeaseVault, Life};
 use crate::restore::{self, RestoreRequest};
 use crate::sink::{self, SinkSpec};
 use crate::slots::keeper::{Keeper, KeeperContext, VaultSource};
-use crate::slots::kept::Kept;
+use crate::slots::last_incarnation::LastIncarnation;
 use crate::slots::lists::Lists;
 use crate::slots::owner::Owner;
 use crate::slots::peers::Peers;
 use crate::slots::router::Routed;
-use crate::slots::view::{View, Views};
+use crate::slots::view::{SlotMapView, SlotMapWatch};
 use crate::source::{self, SourceSpec};
 use crate::vaults::SlotVault;
 
@@ -129,7 +129,7 @@ impl VaultSource for OneVault {
         }
         let (same, limit) = (Arc::clone(&self.vault), Arc::clone(&self.limit));
         let limited = move || {
-            let backend = Paced::new(Arc::clone(&same.backend), Pace::new(Arc::clone(&limit), []));
+            let backend = Paced::new(Arc::clone(&same.backend), ThrottleChain::new(Arc::clone(&limit), []));
             let keyring = same.keyring.clone();
             Arc::new(Vault::new(same.id, same.profile, Arc::new(backend), keyring))
         };
@@ -156,8 +156,8 @@ impl VaultSource for OneVault {
 pub(super) struct Member {
     pub(super) owner: Owner,
     pub(super) peers: Arc<Peers>,
-    views: watch::Sender<View>,
-    kept: Arc<Kept>,
+    views: watch::Sender<SlotMapView>,
+    kept: Arc<LastIncarnation>,
     stop: CancellationToken,
     keeper: JoinHandle<()>,
 }
@@ -272,8 +272,8 @@ impl Fleet {
         let is_up = Arc::new(AtomicBool::new(true));
         self.net.members.lock().unwrap().insert(worker, (owner.clone(), is_up));
         let peers = Arc::new(Peers::new(WorkerId(worker), owner.clone(), Box::new(self.net.clone())));
-        let (views, receiver) = watch::channel(View::default());
-        let kept = Arc::new(Kept::open(&folder));
+        let (views, receiver) = watch::channel(SlotMapView::default());
+        let kept = Arc::new(LastIncarnation::open(&folder));
         let keeper = Keeper::new(KeeperContext {
             me: WorkerId(worker),
             folder,
@@ -292,7 +292,7 @@ impl Fleet {
             }),
         });
         let stop = CancellationToken::new();
-        let keeper = tokio::spawn(keeper.run(Views::new(receiver), stop.clone()));
+        let keeper = tokio::spawn(keeper.run(SlotMapWatch::new(receiver), stop.clone()));
         self.log.state().lives.insert(worker, Life::random());
         let member = Member {
             owner,
@@ -388,7 +388,7 @@ impl Fleet {
             session: SessionId(begin + 1),
         });
         for (pack, _) in PackList::list(&self.vault).await.unwrap().iter() {
-            list.add(pack, Standing::Struck { at: 0 });
+            list.add(pack, PackStatus::Struck { at: 0 });
         }
         put_list(&self.vault, &list).await.unwrap();
         let mut state = self.log.state();
@@ -445,7 +445,7 @@ impl Fleet {
     pub(super) fn tell(&self, worker: u64) {
         let life = self.life(worker);
         let map = Arc::new(self.log.map());
-        self.members[&worker].views.send_replace(View {
+        self.members[&worker].views.send_replace(SlotMapView {
             life: Some(life),
             map,
             vaults: self.vaults.load(Ordering::Relaxed),
@@ -491,7 +491,7 @@ impl Fleet {
     /// The index as a session on `worker` sees it.
     pub(super) fn routed(&self, worker: u64) -> Routed {
         let member = &self.members[&worker];
-        let views = Views::new(member.views.subscribe());
+        let views = SlotMapWatch::new(member.views.subscribe());
         Routed::new(self.vault.id, CLUSTER, Arc::clone(&member.peers), views)
     }
 

@@ -14,7 +14,7 @@ use fleet::Fleet;
 use log::CLUSTER;
 use tresor_storage::ids::Location;
 use tresor_storage::ids::{ChunkId, PackId, PartId, Writer};
-use tresor_storage::index::{Answer, ChunkIndex as _, IndexError, IndexSession};
+use tresor_storage::index::{ChunkIndex as _, IndexError, IndexSession, LookupResult};
 use tresor_storage::throttle::Rates;
 use tresor_storage::vault::VaultReader;
 use tresor_testkit::wait::{Wait, observation, observe};
@@ -23,7 +23,7 @@ use tresor_vocabulary::ids::SessionId;
 
 use super::peer::{PeerError, SlotPeer as _};
 use super::router::Routed;
-use super::wire::{Asked, Changed};
+use super::wire::{ChangeOutcome, GrantedChunkId};
 use crate::backup::Shares as _;
 
 /// Longer than any backup here, and shorter than an insert is sent again.
@@ -215,9 +215,9 @@ async fn an_owner_answers_only_under_the_grant_that_is_named() {
     let ask = |epoch| {
         member
             .owner
-            .lookup(fleet.vault.id, session, vec![Asked { id, epoch }], 0)
+            .lookup(fleet.vault.id, session, vec![GrantedChunkId { id, epoch }], 0)
     };
-    assert_eq!(ask(1).await.unwrap(), [Some(Answer::New)]);
+    assert_eq!(ask(1).await.unwrap(), [Some(LookupResult::New)]);
     assert_eq!(ask(2).await.unwrap(), [None]);
     fleet.regrant(1, true);
     fleet.publish();
@@ -253,7 +253,7 @@ async fn a_session_that_was_over_when_the_map_was_read_is_refused() {
         place: 0,
     };
     let owner = &fleet.members[&1].owner;
-    let asked = Asked {
+    let asked = GrantedChunkId {
         id: ChunkId([9; 32]),
         epoch: 3,
     };
@@ -291,7 +291,7 @@ async fn a_session_inserts_only_what_lies_in_its_own_packs() {
         frame_length: 1,
         place: 0,
     };
-    let asked = Asked {
+    let asked = GrantedChunkId {
         id: ChunkId([9; 32]),
         epoch: 1,
     };
@@ -299,7 +299,7 @@ async fn a_session_inserts_only_what_lies_in_its_own_packs() {
     let other = owner.insert(fleet.vault.id, session, vec![(asked, at(999))], 0).await;
     assert!(matches!(other, Err(PeerError::Refused(_))), "{other:?}");
     let own = owner.insert(fleet.vault.id, session, vec![(asked, at(1000))], 0).await;
-    assert_eq!(own.unwrap(), [Changed::Taken]);
+    assert_eq!(own.unwrap(), [ChangeOutcome::Taken]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -354,7 +354,7 @@ async fn an_index_that_is_damaged_while_it_is_used_answers_nothing_before_its_sl
     };
     let ids = fleet.ids(2).await;
     let routed = fleet.routed(1);
-    let are_known = |answers: Vec<Answer>| answers.iter().all(|answer| matches!(answer, Answer::Known(_)));
+    let are_known = |answers: Vec<LookupResult>| answers.iter().all(|answer| matches!(answer, LookupResult::Known(_)));
     assert!(are_known(routed.lookup(session, &ids).await.unwrap()));
 
     let owner = &fleet.members[&2].owner;
@@ -364,7 +364,7 @@ async fn an_index_that_is_damaged_while_it_is_used_answers_nothing_before_its_sl
         wait.tick("renewed").await;
     }
     // ◆ Nobody was told of the new grants. Under the former ones nobody is answered from what is there now.
-    let asked = Asked { id: ids[0], epoch: 1 };
+    let asked = GrantedChunkId { id: ids[0], epoch: 1 };
     let answers = owner.lookup(fleet.vault.id, session, vec![asked], 0).await.unwrap();
     assert_eq!(answers, [None]);
     fleet.whole().await;
@@ -417,14 +417,14 @@ async fn an_owner_that_restarts_answers_nothing_under_the_epoch_of_its_former_li
     };
     let ids = fleet.ids(2).await;
     let routed = fleet.routed(1);
-    let are_known = |answers: Vec<Answer>| answers.iter().all(|answer| matches!(answer, Answer::Known(_)));
+    let are_known = |answers: Vec<LookupResult>| answers.iter().all(|answer| matches!(answer, LookupResult::Known(_)));
     assert!(are_known(routed.lookup(session, &ids).await.unwrap()));
 
     fleet.stop(2).await;
     fleet.start(2);
     fleet.publish();
     fleet.hears(2).await;
-    let asked = Asked { id: ids[0], epoch: 1 };
+    let asked = GrantedChunkId { id: ids[0], epoch: 1 };
     let owner = &fleet.members[&2].owner;
     let answers = owner.lookup(fleet.vault.id, session, vec![asked], 0).await.unwrap();
     assert_eq!(answers, [None]);

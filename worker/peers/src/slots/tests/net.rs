@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use bytes::Bytes;
 use tresor_storage::ids::{ClusterId, Location, PackId};
-use tresor_storage::index::{Answer, IndexSession};
+use tresor_storage::index::{IndexSession, LookupResult};
 use tresor_vocabulary::ids::VaultId;
 
 use crate::slot_map::SlotOwner;
 use crate::slots::owner::Owner;
 use crate::slots::peer::{PeerError, SlotPeer};
 use crate::slots::peers::Dial;
-use crate::slots::wire::{Asked, Changed};
+use crate::slots::wire::{ChangeOutcome, GrantedChunkId};
 
 /// Another worker as seen over a network that can be cut.
 struct Via {
@@ -39,9 +39,9 @@ impl SlotPeer for Via {
         &self,
         vault: VaultId,
         session: IndexSession,
-        asked: Vec<Asked>,
+        asked: Vec<GrantedChunkId>,
         holder: u64,
-    ) -> Result<Vec<Option<Answer>>, PeerError> {
+    ) -> Result<Vec<Option<LookupResult>>, PeerError> {
         self.reach()?.lookup(vault, session, asked, holder).await
     }
 
@@ -49,9 +49,9 @@ impl SlotPeer for Via {
         &self,
         vault: VaultId,
         session: IndexSession,
-        entries: Vec<(Asked, Location)>,
+        entries: Vec<(GrantedChunkId, Location)>,
         whole_at: u64,
-    ) -> Result<Vec<Changed>, PeerError> {
+    ) -> Result<Vec<ChangeOutcome>, PeerError> {
         self.reach()?.insert(vault, session, entries, whole_at).await
     }
 
@@ -59,8 +59,8 @@ impl SlotPeer for Via {
         &self,
         vault: VaultId,
         cluster: ClusterId,
-        asked: Vec<Asked>,
-    ) -> Result<Vec<Option<Answer>>, PeerError> {
+        asked: Vec<GrantedChunkId>,
+    ) -> Result<Vec<Option<LookupResult>>, PeerError> {
         self.reach()?.locate(vault, cluster, asked).await
     }
 
@@ -68,8 +68,8 @@ impl SlotPeer for Via {
         &self,
         vault: VaultId,
         cluster: ClusterId,
-        entries: Vec<(Asked, Location)>,
-    ) -> Result<Vec<Changed>, PeerError> {
+        entries: Vec<(GrantedChunkId, Location)>,
+    ) -> Result<Vec<ChangeOutcome>, PeerError> {
         self.reach()?.mark_lost(vault, cluster, entries).await
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use tresor_storage::backend::{Backend, BackendError, Listed, Memory};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, Memory};
 
 /// A store that counts what was read of it.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Backend for Counted {
         self.inner.length(name).await
     }
 
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
+    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         self.lists.fetch_add(1, Ordering::Relaxed);
         if prefix == "packs/" {
             self.pack_lists.fetch_add(1, Ordering::Relaxed);

@@ -22,7 +22,7 @@ use crate::slots::lists::Lists;
 use crate::slots::owner::Owner;
 use crate::slots::peers::Peers;
 use crate::slots::router::Routed;
-use crate::slots::view::{View, Views};
+use crate::slots::view::{SlotMapView, SlotMapWatch};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_can_keep_nothing_of_a_vault_is_not_waited_for_and_finds_all_of_it_later() {
@@ -217,14 +217,14 @@ async fn a_worker_that_had_no_slots_for_a_while_asks_for_the_vaults_again() {
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_never_answers_holds_up_one_pack_and_then_hardly_any() {
     let map = message(vec![owner(2, "w2:1")], vec![run(0, 4096, 0, 5)]);
-    let view = View {
+    let view = SlotMapView {
         map: Arc::new(SlotMap::read(map).unwrap()),
-        ..View::default()
+        ..SlotMapView::default()
     };
     let (_views, receiver) = watch::channel(view);
     let own = Owner::new(Arc::new(Lists::default()));
     let peers = Arc::new(Peers::new(WorkerId(1), own, Box::new(Net::default())));
-    let routed = Routed::new(VaultId([1; 16]), CLUSTER, peers, Views::new(receiver));
+    let routed = Routed::new(VaultId([1; 16]), CLUSTER, peers, SlotMapWatch::new(receiver));
     let session = IndexSession {
         cluster: CLUSTER,
         session: SessionId(9),

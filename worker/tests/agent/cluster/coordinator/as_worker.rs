@@ -6,18 +6,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::{ReportStoreRequest, RestorePlan, UnfinishedDisk};
-use tresor_storage::catalogue::Hidden;
+use tresor_storage::catalogue::SoftDeletion;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, SessionId, WorkerId};
 use tresor_worker::agent::Failure;
-use tresor_worker::agent::port::machine::{Next, Reached, SeenMachine};
-use tresor_worker::agent::port::store::{Copied, OwedRow};
+use tresor_worker::agent::port::machine::{BarrierArrival, BarrierCommand, DiscoveredVm};
+use tresor_worker::agent::port::store::{CopyJobResult, LeaseBacklogRow};
 use tresor_worker::agent::port::sweep::ItemShare;
 use tresor_worker::agent::port::{
-    AdoptedPoint, Beat, CallError, CatalogueContent, Completion, Coordinator, Facts, IndexVaults, LeaseId,
-    LeaseProgress, Life, LoggedPoint, Offer, OthersLease, Registered, StoreRoom, WatchStream, WatchUpdate, Work,
+    AdoptedPoint, CallError, CatalogueContent, Completion, Coordinator, Facts, HeartbeatReply, IndexVaults, LeaseId,
+    LeaseProgress, Life, LoggedPoint, Offer, PeerLease, Registered, StoreSpace, WatchStream, WatchUpdate, Work,
 };
-use tresor_worker::limits::{ShareSaid, SharesGiven, WHOLE};
+use tresor_worker::limits::{ShareGrants, ShareReport, WHOLE};
 
 use super::{AsWorker, Terms, fenced, unanswered};
 
@@ -124,11 +124,11 @@ impl Coordinator for AsWorker {
         &self,
         life: Life,
         leases: Vec<LeaseProgress>,
-        shares: BTreeMap<String, ShareSaid>,
-        _: Vec<StoreRoom>,
+        shares: BTreeMap<String, ShareReport>,
+        _: Vec<StoreSpace>,
         _: Vec<(JobId, PointId)>,
         unfinished: Vec<UnfinishedDisk>,
-    ) -> Result<Beat, CallError> {
+    ) -> Result<HeartbeatReply, CallError> {
         let heard = self.fake.hear("beat")?;
         self.check_life(life)?;
         let mut state = self.fake.state();
@@ -143,13 +143,13 @@ impl Coordinator for AsWorker {
             let works = has_job || shares.get(of).is_some_and(|said| said.uses > 0);
             if works { WHOLE } else { 0 }
         };
-        let mut answer = Beat {
-            limits: SharesGiven {
+        let mut answer = HeartbeatReply {
+            limits: ShareGrants {
                 shares: told.rates.keys().map(|of| (of.clone(), share(of))).collect(),
                 is_pending: false,
             },
             drained: state.drained.contains(&self.name),
-            ..Beat::default()
+            ..HeartbeatReply::default()
         };
         for progress in leases {
             let id = progress.id;
@@ -190,7 +190,7 @@ impl Coordinator for AsWorker {
             let removed_at = point.hidden_at.clone()?;
             Some((
                 point.point,
-                Hidden {
+                SoftDeletion {
                     item: point.item,
                     removed_at,
                 },
@@ -288,7 +288,7 @@ impl Coordinator for AsWorker {
         Self::answer(heard, Ok(()))
     }
 
-    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<OwedRow>, CallError> {
+    async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<LeaseBacklogRow>, CallError> {
         let heard = self.fake.hear("owed")?;
         let store = self.store_of(lease)?;
         let state = self.fake.state();
@@ -300,7 +300,7 @@ impl Coordinator for AsWorker {
         Self::answer(heard, Ok(rows))
     }
 
-    async fn report_copied(&self, lease: LeaseId, copied: &Copied) -> Result<(), CallError> {
+    async fn report_copied(&self, lease: LeaseId, copied: &CopyJobResult) -> Result<(), CallError> {
         let heard = self.fake.hear("report_copied")?;
         self.fake.take_copied(self.store_of(lease)?, copied);
         Self::answer(heard, Ok(()))
@@ -335,7 +335,7 @@ impl Coordinator for AsWorker {
         )))
     }
 
-    async fn lease_of(&self, life: Life, _: LeaseId, _: WorkerId) -> Result<OthersLease, CallError> {
+    async fn lease_of(&self, life: Life, _: LeaseId, _: WorkerId) -> Result<PeerLease, CallError> {
         self.check_life(life)?;
         Err(fenced("nobody reads for another here"))
     }
@@ -351,20 +351,25 @@ impl Coordinator for AsWorker {
     }
 
     /// Every checkpoint is needed.
-    async fn report_machines(&self, life: Life, _: &[SeenMachine]) -> Result<Vec<(MachineId, ItemId)>, CallError> {
+    async fn report_machines(&self, life: Life, _: &[DiscoveredVm]) -> Result<Vec<(MachineId, ItemId)>, CallError> {
         self.check_life(life)?;
         Ok(Vec::new())
     }
 
     /// No worker has others to wait for here.
-    async fn gather(&self, life: Life, _: LeaseId, reached: Reached) -> Result<Option<Next>, CallError> {
+    async fn gather(
+        &self,
+        life: Life,
+        _: LeaseId,
+        reached: BarrierArrival,
+    ) -> Result<Option<BarrierCommand>, CallError> {
         self.check_life(life)?;
         Ok(Some(match reached {
-            Reached::Ready => Next::Hold,
-            Reached::Held => Next::Begin,
-            Reached::Begun => Next::Release,
-            Reached::Released => Next::Together,
-            Reached::Loose => Next::Alone,
+            BarrierArrival::Ready => BarrierCommand::Hold,
+            BarrierArrival::Held => BarrierCommand::Begin,
+            BarrierArrival::Begun => BarrierCommand::Release,
+            BarrierArrival::Released => BarrierCommand::Together,
+            BarrierArrival::Loose => BarrierCommand::Alone,
         }))
     }
 }

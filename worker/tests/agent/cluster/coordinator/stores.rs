@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tresor_proto::damage::Damage;
-use tresor_storage::backend::Placed;
+use tresor_storage::backend::AttemptPlacement;
 use tresor_vocabulary::ids::PointId;
-use tresor_worker::agent::port::store::{Copied, OwedRow, Reached, StoreStanding, StoreTask, StoreWork, VaultStore};
+use tresor_worker::agent::port::store::{
+    CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, StoreTask, StoreWork, VaultStore,
+};
 use tresor_worker::agent::port::{LoggedPoint, Work};
 
 use super::Fake;
@@ -14,17 +16,17 @@ use super::Fake;
 /// Rows of what counts, and how far each store is with them.
 #[derive(Debug, Default)]
 pub(super) struct Owed {
-    rows: Vec<OwedRow>,
-    reached: BTreeMap<u16, Copied>,
+    rows: Vec<LeaseBacklogRow>,
+    reached: BTreeMap<u16, CopyJobResult>,
     doubts: Vec<(u16, String, Damage)>,
     /// Points that were given up, and whose manifests only other stores than the main one may still have.
     pub(super) dropped: Vec<LoggedPoint>,
 }
 
 impl Owed {
-    pub(super) fn enter(&mut self, index: u64, points: Vec<LoggedPoint>, placed: Option<Placed>) {
+    pub(super) fn enter(&mut self, index: u64, points: Vec<LoggedPoint>, placed: Option<AttemptPlacement>) {
         let Some(placed) = placed else { return };
-        self.rows.push(OwedRow {
+        self.rows.push(LeaseBacklogRow {
             index,
             points,
             placed,
@@ -35,16 +37,16 @@ impl Owed {
     /// A list of packs counts.
     pub(super) fn enter_list(&mut self, index: u64) {
         self.rows.retain(|row| !row.is_list);
-        self.rows.push(OwedRow {
+        self.rows.push(LeaseBacklogRow {
             index,
             points: Vec::new(),
-            placed: Placed::default(),
+            placed: AttemptPlacement::default(),
             is_list: true,
         });
     }
 
-    pub(super) fn to(&self, store: u16, after: u64) -> Vec<OwedRow> {
-        let lacks = |row: &&OwedRow| row.index > after && !row.placed.whole_in.contains(&store);
+    pub(super) fn to(&self, store: u16, after: u64) -> Vec<LeaseBacklogRow> {
+        let lacks = |row: &&LeaseBacklogRow| row.index > after && !row.placed.whole_in.contains(&store);
         self.rows.iter().filter(lacks).cloned().collect()
     }
 
@@ -55,7 +57,7 @@ impl Owed {
 
 impl Fake {
     /// Adds a store. The first one that the vault has becomes number 0.
-    pub(crate) fn add_store(&self, url: &str, standing: StoreStanding, is_direct: bool) -> u16 {
+    pub(crate) fn add_store(&self, url: &str, standing: LeaseStoreState, is_direct: bool) -> u16 {
         let store = |number, url: &str, standing, is_direct| VaultStore {
             number,
             url: url.to_owned(),
@@ -75,20 +77,20 @@ impl Fake {
             if vault.stores.is_empty() {
                 vault
                     .stores
-                    .push(store(0, &vault.url.clone(), StoreStanding::Counts, true));
+                    .push(store(0, &vault.url.clone(), LeaseStoreState::Counts, true));
             }
             number = vault.stores.len() as u16;
             vault.stores.push(store(number, url, standing, is_direct));
         });
         let index = self.next_index();
-        let reached = Reached {
+        let reached = ReplicaProgress {
             done: index,
             level: index,
-            ..Reached::default()
+            ..ReplicaProgress::default()
         };
-        let copied = Copied {
+        let copied = CopyJobResult {
             reached,
-            ..Copied::default()
+            ..CopyJobResult::default()
         };
         self.state().owed.reached.insert(number, copied);
         number
@@ -111,7 +113,7 @@ impl Fake {
     }
 
     /// What was said last of a store.
-    pub(crate) fn copied(&self, store: u16) -> Copied {
+    pub(crate) fn copied(&self, store: u16) -> CopyJobResult {
         self.state().owed.reached[&store].clone()
     }
 
@@ -127,10 +129,10 @@ impl Fake {
         row.unwrap().placed.whole_in.iter().copied().collect()
     }
 
-    pub(super) fn take_copied(&self, store: u16, copied: &Copied) {
+    pub(super) fn take_copied(&self, store: u16, copied: &CopyJobResult) {
         self.state().owed.reached.insert(store, copied.clone());
         if copied.is_compared {
-            self.change_store(store, |store| store.standing = StoreStanding::Counts);
+            self.change_store(store, |store| store.standing = LeaseStoreState::Counts);
         }
         self.change_store(store, |store| store.last = copied.last.or(store.last));
     }

@@ -146,7 +146,7 @@ async fn a_test_says_what_the_other_side_answered() {
 
 #[tokio::test]
 async fn a_channel_fails_until_a_test_is_taken() {
-    use crate::state::channels::{Cause, Message, SendOutcome, Telling};
+    use crate::state::channels::{Cause, Message, NotificationBatch, SendOutcome};
     use crate::state::command::Command;
     let mut cluster = Cluster::start();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -166,7 +166,7 @@ async fn a_channel_fails_until_a_test_is_taken() {
         more: 1,
         counts: Vec::new(),
     };
-    cluster.node.does(Command::Tell(Telling {
+    cluster.node.does(Command::Tell(NotificationBatch {
         seen: 0,
         told: Vec::new(),
         messages: vec![(String::from("ops"), message)],

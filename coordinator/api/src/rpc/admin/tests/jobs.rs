@@ -1,6 +1,6 @@
 use super::items::spec;
 use super::*;
-use crate::lead::presence::{JobProgress, SaidLease};
+use crate::lead::presence::{JobProgress, ReportedLease};
 use crate::state::State;
 use crate::state::command::{Command, Failure, Work};
 use crate::state::reply::Reply;
@@ -491,7 +491,7 @@ async fn the_log_of_a_job_says_what_was_reported_of_each_attempt_or_why_nothing_
     assert_eq!(none.zone, "Asia/Tokyo", "people read its times by these clocks");
     // The first attempt is lost with its worker, which had said how far it was.
     let (first, _) = cluster.node.leases(id, cluster.worker);
-    let said = SaidLease {
+    let said = ReportedLease {
         job: id,
         epoch: first,
         progress: JobProgress {

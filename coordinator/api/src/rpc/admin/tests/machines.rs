@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::lead::inventory::{Doing, SETTLED_MS, Seen};
+use crate::lead::inventory::{PowerState, ReportedVm, SETTLED_MS};
 use crate::state::command::{Command, PolicySpec, Work};
 use crate::state::entry::ENTRY_FORM;
 use crate::state::work::MachineRestoreJob;
@@ -16,9 +16,9 @@ const DB: MachineId = MachineId([0x52; 16]);
 impl Cluster {
     /// Has a worker see these machines, and no others.
     fn sees(&self, worker: WorkerId, machines: &[(MachineId, &str)]) {
-        let seen = |name: &str| Seen {
+        let seen = |name: &str| ReportedVm {
             name: name.to_owned(),
-            doing: Doing::Running,
+            doing: PowerState::Running,
             bytes: 1 << 30,
             disks: 2,
             metadata: BTreeMap::new(),

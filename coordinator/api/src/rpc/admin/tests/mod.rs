@@ -26,7 +26,7 @@ use tresor_vocabulary::ids::{MemberId, WorkerId};
 
 use super::AdminService;
 use crate::clocks::Clock;
-use crate::lead::capabilities::Skills;
+use crate::lead::capabilities::Capabilities;
 use crate::lead::presence::Presence;
 use crate::node::testing::TestNode;
 use crate::rpc::caller::Caller;
@@ -63,7 +63,7 @@ impl Cluster {
         node.makes_vault(MAIN, "main", worker);
         let mut presence = Presence::default();
         presence.hear(worker, LIFE, 0, 0);
-        presence.note_skills(worker, LIFE, Skills::ALL);
+        presence.note_skills(worker, LIFE, Capabilities::ALL);
         let presence = Arc::new(Mutex::new(presence));
         let services = Services::new(
             node.handle.clone(),
@@ -85,7 +85,7 @@ impl Cluster {
         let now = u64::try_from(self.node.clock().since(crate::testing::START)).unwrap();
         let mut presence = self.presence.lock().unwrap();
         presence.hear(worker, LIFE, 0, now);
-        presence.note_skills(worker, LIFE, Skills::ALL);
+        presence.note_skills(worker, LIFE, Capabilities::ALL);
     }
 }
 

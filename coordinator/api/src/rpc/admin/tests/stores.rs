@@ -6,8 +6,8 @@ use super::*;
 use crate::rpc::admin::stores::check_deletion;
 use crate::state::State;
 use crate::state::command::{
-    Command, CommittedPoint, Completion, Copied, Lifecycle, Outcome, PartPut, Placed, StoreChange, StoreFinding,
-    StoreTask, Work,
+    Command, CommittedPoint, Completion, CopyProgress, Lifecycle, ObjectPlacement, Outcome, PartUpload, StoreChange,
+    StoreFinding, StoreTask, Work,
 };
 use crate::state::work::{StoreJob, VerifyJob};
 use crate::testing::examined;
@@ -511,11 +511,11 @@ impl Cluster {
             let points = points.to_vec();
             self.node.does(Command::LeaveOut { job, epoch, points });
         }
-        let copied = Copied {
+        let copied = CopyProgress {
             done,
             level: done,
             is_compared: true,
-            ..Copied::default()
+            ..CopyProgress::default()
         };
         let counts = Counts::default();
         self.node.does(Command::Complete(Completion {
@@ -541,14 +541,14 @@ impl Cluster {
             findings_seen: 0,
             counts: Counts::default(),
         };
-        let part = PartPut {
+        let part = PartUpload {
             part: 1,
             packs: 1,
             segments: 1,
         };
         let outcome = Outcome::Placed {
             outcome: Box::new(Outcome::Backup(made)),
-            placed: Placed {
+            placed: ObjectPlacement {
                 whole_in: whole_in.to_vec(),
                 parts: vec![part],
                 relies: Vec::new(),

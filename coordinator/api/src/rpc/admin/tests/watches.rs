@@ -4,7 +4,7 @@ use futures::StreamExt;
 use tresor_testkit::wait::limit;
 
 use super::*;
-use crate::lead::presence::{JobProgress, SaidLease};
+use crate::lead::presence::{JobProgress, ReportedLease};
 use crate::state::command::Command;
 use tresor_vocabulary::ids::{JobId, MemberId};
 
@@ -36,7 +36,7 @@ async fn a_watch_shows_a_job_until_it_has_ended() {
         ..JobProgress::default()
     };
     cluster.node.read(|state| {
-        let said = [SaidLease {
+        let said = [ReportedLease {
             job: id,
             epoch,
             progress,

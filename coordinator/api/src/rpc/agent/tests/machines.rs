@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::lead::group_barrier::Moments;
-use crate::state::command::{MachineAt, MachineSpec, MachineTarget};
+use crate::lead::group_barrier::GroupBarriers;
+use crate::state::command::{MachineSpec, MachineTarget, VmLocator};
 use crate::state::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
 use crate::testing::{START, item_id, item_spec};
 use tresor_vocabulary::ids::MachineId;
@@ -64,7 +64,7 @@ impl Story {
         self.node.does(Command::ProtectMachine {
             item,
             spec,
-            machine: MachineSpec::new(MachineAt::Libvirt(machine)),
+            machine: MachineSpec::new(VmLocator::Libvirt(machine)),
             also: false,
         });
         item
@@ -204,7 +204,7 @@ async fn workers_of_a_group_wait_for_each_other_at_each_step() {
     // Jobs are made now by the machine's clock, too.
     let behind = jiff::Timestamp::now().as_millisecond() - START.0;
     story.node.advance(behind.max(0));
-    story.service.services.presence.lock().unwrap().moments = Moments::of_new_leader(0);
+    story.service.services.presence.lock().unwrap().moments = GroupBarriers::of_new_leader(0);
     let mut leases = Vec::new();
     for (name, machine, worker) in [("web", WEB, story.w1), ("db", DB, story.w2)] {
         let item = story.adds_machine(name, machine);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::testing::TestNode;
-use crate::state::command::WorkerFacts;
+use crate::state::command::WorkerCapabilities;
 use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::state::work::BackupJob;
 use crate::testing::{registers, serves};
@@ -11,7 +11,7 @@ use tresor_vocabulary::ids::MemberId;
 /// How long a new map may take.
 const SOON: Duration = Duration::from_secs(1);
 
-type Updates = super::super::contents::Pieces<v1::WatchUpdate>;
+type Updates = super::super::contents::MessageStream<v1::WatchUpdate>;
 
 impl Story {
     async fn watch(&self, worker: WorkerId, life: [u8; 16]) -> Result<Updates, Status> {
@@ -212,7 +212,7 @@ async fn who_does_not_reach_a_vaults_store_is_told_so_and_gets_no_key() {
     story.node.does(Command::Register {
         worker: s1,
         life: LIFE,
-        facts: WorkerFacts {
+        facts: WorkerCapabilities {
             stores: vec![String::from("s3://elsewhere")],
             ..facts
         },

@@ -17,8 +17,8 @@ struct Coordinator {
 struct Cluster {
     coordinators: Vec<Coordinator>,
     /// The right time.
-    now: Now,
-    answers: BTreeMap<u64, Result<Answer, NodeError>>,
+    now: ClockReading,
+    answers: BTreeMap<u64, Result<DriverResponse, NodeError>>,
     asked: u64,
 }
 
@@ -49,7 +49,7 @@ impl Cluster {
         });
         let mut cluster = Self {
             coordinators: coordinators.collect(),
-            now: Now { ms: 0, wall: START },
+            now: ClockReading { ms: 0, wall: START },
             answers: BTreeMap::new(),
             asked: 0,
         };
@@ -145,8 +145,8 @@ impl Cluster {
         }
     }
 
-    fn time(&self, place: usize) -> Now {
-        Now {
+    fn time(&self, place: usize) -> ClockReading {
+        ClockReading {
             ms: self.now.ms,
             wall: self.now.wall.plus(self.coordinators[place].off),
         }
@@ -177,7 +177,7 @@ impl Cluster {
         let are_there = !messages.is_empty();
         for (from, message) in messages {
             let to = usize::try_from(message.to.0).unwrap() - 1;
-            let sender = Sender {
+            let sender = SenderInfo {
                 clock_ms: self.coordinators[from].off - self.coordinators[to].off,
                 form: self.coordinators[from].form,
             };
@@ -195,7 +195,7 @@ impl Acts for Cluster {
         self.asked += 1;
         let leader = self.leader().unwrap();
         let now = self.time(leader);
-        let change = Ask::Change {
+        let change = DriverRequest::Change {
             actor,
             key: None,
             command,
@@ -205,7 +205,7 @@ impl Acts for Cluster {
         for _ in 0..20 {
             self.turn();
             match self.answers.remove(&self.asked) {
-                Some(Ok(Answer::Applied(applied))) => return applied.reply,
+                Some(Ok(DriverResponse::Applied(applied))) => return applied.reply,
                 Some(other) => panic!("{other:?}"),
                 None => {}
             }

@@ -3,7 +3,7 @@
 use super::{Footer, HeaderError, Read, SECTOR, be32, be64};
 use crate::extent::Extent;
 use crate::source::hyperv::read_all;
-use crate::source::hyperv::span::{FirstBit, Mixed, Place, Span, push};
+use crate::source::hyperv::span::{FirstBit, PartialBlock, Span, SpanLocation, push};
 
 /// Bytes of an entry. An entry is the file sector of a block's bitmap, which the block's data follows.
 const ENTRY: u64 = 4;
@@ -49,8 +49,8 @@ impl Blocks {
             let whole = Extent::new((first + number) * self.block, self.block);
             let extent = whole.clip(within);
             let place = match be32(&entries, (number * ENTRY) as usize)? {
-                NOT_THERE if self.has_parent => Place::Below,
-                NOT_THERE => Place::Zeros,
+                NOT_THERE if self.has_parent => SpanLocation::Below,
+                NOT_THERE => SpanLocation::Zeros,
                 sector => self.place(u64::from(sector) * SECTOR, extent.offset - whole.offset)?,
             };
             push(&mut spans, Span { extent, place });
@@ -70,7 +70,7 @@ impl Blocks {
     }
 
     /// Locates a block's data from `start` on. `bitmap` is the file offset of the block's bitmap.
-    fn place(&self, bitmap: u64, start: u64) -> Result<Place, HeaderError> {
+    fn place(&self, bitmap: u64, start: u64) -> Result<SpanLocation, HeaderError> {
         let bits = self.bitmap();
         if bitmap < SECTOR || !self.table.clip(Extent::new(bitmap, bits + self.block)).is_empty() {
             return Err(HeaderError::Malformed(
@@ -79,7 +79,7 @@ impl Blocks {
         }
         let data = bitmap + bits + start;
         Ok(match self.has_parent {
-            true => Place::Mixed(Mixed {
+            true => SpanLocation::Mixed(PartialBlock {
                 data,
                 start,
                 bitmap,
@@ -87,7 +87,7 @@ impl Blocks {
                 first_bit: FirstBit::Highest,
             }),
             // Unwritten sectors are zeros in the file, too.
-            false => Place::File(data),
+            false => SpanLocation::File(data),
         })
     }
 }

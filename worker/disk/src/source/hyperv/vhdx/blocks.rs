@@ -5,7 +5,7 @@ use super::metadata::Metadata;
 use super::{Extent, HeaderError, Read};
 use crate::source::header::le64;
 use crate::source::hyperv::read_all;
-use crate::source::hyperv::span::{FirstBit, Mixed, Place, Span, push};
+use crate::source::hyperv::span::{FirstBit, PartialBlock, Span, SpanLocation, push};
 
 /// Entry size in bytes.
 const ENTRY: u64 = 8;
@@ -86,10 +86,10 @@ impl Blocks {
             let start = extent.offset - whole.offset;
             // The states of 2.5.1.1. Undefined, unmapped (3, or 5 in the first version of the format) and missing blocks read as zeros.
             let place = match entry & 7 {
-                0 if self.has_parent => Place::Below,
-                0..=3 | 5 => Place::Zeros,
-                6 => Place::File(self.data(entry, whole)? + start),
-                7 if self.has_parent => Place::Mixed(Mixed {
+                0 if self.has_parent => SpanLocation::Below,
+                0..=3 | 5 => SpanLocation::Zeros,
+                6 => SpanLocation::File(self.data(entry, whole)? + start),
+                7 if self.has_parent => SpanLocation::Mixed(PartialBlock {
                     data: self.data(entry, whole)? + start,
                     start,
                     bitmap: self.bitmap(block, read)?,

@@ -2,25 +2,25 @@
 
 use super::*;
 use crate::live::consistency::claim;
-use crate::live::hypervisor::Pause;
+use crate::live::hypervisor::PauseReason;
 use proptest::prelude::*;
 use tresor_vocabulary::consistency::Consistency;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn order(hook_may_fail: Option<bool>) -> Order {
-    Order {
-        hold: Hold::Freeze,
+fn order(hook_may_fail: Option<bool>) -> GuardParameters {
+    GuardParameters {
+        hold: QuiescePolicy::Freeze,
         hook_may_fail,
-        at_begin: State::Running,
-        bounds: Bounds {
+        at_begin: VmRunState::Running,
+        bounds: BackupJobLimits {
             free_min: 100,
             job_max: Duration::from_secs(3600),
         },
     }
 }
 
-fn looked(job: Whose, state: State, free: u64) -> Event {
+fn looked(job: JobOwner, state: VmRunState, free: u64) -> Event {
     Event::Looked {
         state,
         job,
@@ -32,52 +32,52 @@ fn looked(job: Whose, state: State, free: u64) -> Event {
 /// What a point may claim that a guard has told of.
 fn claimed(actions: &[Action]) -> Option<Consistency> {
     actions.iter().find_map(|action| match action {
-        Action::Tell(Told::Released(held)) => Some(claim(held).0),
+        Action::Tell(GuardMessage::Released(held)) => Some(claim(held).0),
         _ => None,
     })
 }
 
 #[test]
 fn a_good_backup_holds_the_guest_only_around_its_beginning() {
-    let mut steps = Steps::new(order(Some(true)));
+    let mut steps = GuardStateMachine::new(order(Some(true)));
     let at = |second: u32| second * SECOND;
     assert_eq!(steps.next(Event::Hold, at(0)), [Action::HookBefore]);
     assert_eq!(steps.next(Event::Hooked(Ok(())), at(0)), [Action::Hold]);
     assert_eq!(
         steps.next(Event::Held(Ok(2)), at(1)),
-        [Action::Tell(Told::Held(Ok(())))]
+        [Action::Tell(GuardMessage::Held(Ok(())))]
     );
     assert_eq!(steps.next(Event::Begin, at(1)), [Action::Begin]);
     assert_eq!(
         steps.next(Event::Begun(Ok(())), at(1)),
-        [Action::Tell(Told::Begun(Ok(())))]
+        [Action::Tell(GuardMessage::Begun(Ok(())))]
     );
     assert_eq!(steps.next(Event::Release, at(1)), [Action::Let]);
     assert_eq!(
         steps.next(Event::Let(Ok(2)), at(1)),
-        [Action::Tell(Told::GoesOn), Action::HookAfter]
+        [Action::Tell(GuardMessage::GoesOn), Action::HookAfter]
     );
     let released = steps.next(Event::Hooked(Ok(())), at(1));
     assert_eq!(claimed(&released), Some(Consistency::Application));
     assert_eq!(steps.next(Event::Time, at(3)), [Action::Look]);
-    assert_eq!(steps.next(looked(Whose::Ours, State::Running, 500), at(3)), []);
+    assert_eq!(steps.next(looked(JobOwner::Ours, VmRunState::Running, 500), at(3)), []);
     assert_eq!(steps.next(Event::End, at(3)), [Action::Look]);
     assert_eq!(
-        steps.next(looked(Whose::Ours, State::Running, 500), at(3)),
+        steps.next(looked(JobOwner::Ours, VmRunState::Running, 500), at(3)),
         [Action::Abort]
     );
     assert_eq!(steps.next(Event::Time, at(4)), [Action::Look]);
-    let ended = Told::Ended {
+    let ended = GuardMessage::Ended {
         why: None,
         resumed: None,
     };
-    let last = steps.next(looked(Whose::Nobodys, State::Running, 500), at(4));
+    let last = steps.next(looked(JobOwner::Nobodys, VmRunState::Running, 500), at(4));
     assert_eq!(last, [Action::Tell(ended), Action::Leave]);
 }
 
 #[test]
 fn a_guest_is_let_go_before_a_slow_beginning_has_ended_and_the_point_says_so() {
-    let mut steps = Steps::new(order(None));
+    let mut steps = GuardStateMachine::new(order(None));
     steps.next(Event::Hold, Duration::ZERO);
     steps.next(Event::Held(Ok(2)), Duration::ZERO);
     assert_eq!(steps.next(Event::Begin, Duration::ZERO), [Action::Begin]);
@@ -89,25 +89,28 @@ fn a_guest_is_let_go_before_a_slow_beginning_has_ended_and_the_point_says_so() {
 
 #[test]
 fn a_machine_that_paused_because_of_us_is_resumed_after_the_job_has_gone() {
-    let mut steps = Steps::new(order(None));
-    let paused = || State::Paused(Pause::IoError);
+    let mut steps = GuardStateMachine::new(order(None));
+    let paused = || VmRunState::Paused(PauseReason::IoError);
     steps.next(Event::Begin, Duration::ZERO);
     steps.next(Event::Begun(Ok(())), Duration::ZERO);
     steps.next(Event::Time, SECOND);
-    let told = steps.next(looked(Whose::Ours, paused(), 500), SECOND);
-    assert_eq!(told, [Action::Tell(Told::HangUp(End::Paused))]);
+    let told = steps.next(looked(JobOwner::Ours, paused(), 500), SECOND);
+    assert_eq!(told, [Action::Tell(GuardMessage::HangUp(EarlyEndReason::Paused))]);
     assert_eq!(steps.next(Event::HungUp, SECOND), [Action::Look]);
-    assert_eq!(steps.next(looked(Whose::Ours, paused(), 500), SECOND), [Action::Abort]);
+    assert_eq!(
+        steps.next(looked(JobOwner::Ours, paused(), 500), SECOND),
+        [Action::Abort]
+    );
     assert_eq!(steps.next(Event::Time, 2 * SECOND), [Action::Look]);
     assert_eq!(
-        steps.next(looked(Whose::Nobodys, paused(), 500), 2 * SECOND),
+        steps.next(looked(JobOwner::Nobodys, paused(), 500), 2 * SECOND),
         [Action::Resume]
     );
     steps.next(Event::Resumed(Ok(())), 2 * SECOND);
     steps.next(Event::Time, 3 * SECOND);
-    let ended = steps.next(looked(Whose::Nobodys, State::Running, 500), 3 * SECOND);
-    let resumed = Told::Ended {
-        why: Some(End::Paused),
+    let ended = steps.next(looked(JobOwner::Nobodys, VmRunState::Running, 500), 3 * SECOND);
+    let resumed = GuardMessage::Ended {
+        why: Some(EarlyEndReason::Paused),
         resumed: Some(true),
     };
     assert_eq!(ended, [Action::Tell(resumed)]);
@@ -115,9 +118,9 @@ fn a_machine_that_paused_because_of_us_is_resumed_after_the_job_has_gone() {
 
 #[test]
 fn a_guest_that_nobody_could_ask_is_free_at_once() {
-    let mut steps = Steps::new(order(None));
+    let mut steps = GuardStateMachine::new(order(None));
     steps.next(Event::Hold, Duration::ZERO);
-    let not_held = NotHeld {
+    let not_held = QuiesceFailure {
         why: String::from("the guest agent is not connected"),
         is_doubtful: false,
         was_asked: false,
@@ -130,15 +133,15 @@ fn a_guest_that_nobody_could_ask_is_free_at_once() {
 
 #[test]
 fn a_look_from_before_the_job_began_says_nothing_of_it() {
-    let mut steps = Steps::new(order(None));
+    let mut steps = GuardStateMachine::new(order(None));
     let failed = || String::from("the guest agent is not connected");
     steps.next(Event::Hold, Duration::ZERO);
-    let not_held = NotHeld {
+    let not_held = QuiesceFailure {
         why: failed(),
         is_doubtful: false,
         was_asked: true,
     };
-    let told = Action::Tell(Told::Held(Err(failed())));
+    let told = Action::Tell(GuardMessage::Held(Err(failed())));
     assert_eq!(
         steps.next(Event::Held(Err(not_held)), Duration::ZERO),
         [told, Action::Let]
@@ -147,33 +150,36 @@ fn a_look_from_before_the_job_began_says_nothing_of_it() {
     // A guest that does not answer may be off.
     assert_eq!(steps.next(Event::Let(Err(failed())), Duration::ZERO), [Action::Look]);
     steps.next(Event::Begun(Ok(())), Duration::ZERO);
-    let old = looked(Whose::Nobodys, State::Running, 500);
+    let old = looked(JobOwner::Nobodys, VmRunState::Running, 500);
     assert_eq!(steps.next(old, Duration::ZERO), [Action::Look]);
-    assert_eq!(steps.next(looked(Whose::Ours, State::Running, 500), Duration::ZERO), []);
+    assert_eq!(
+        steps.next(looked(JobOwner::Ours, VmRunState::Running, 500), Duration::ZERO),
+        []
+    );
 }
 
 #[test]
 fn a_machine_that_somebody_else_has_resumed_goes_on() {
-    let mut steps = Steps::new(order(None));
-    let paused = || State::Paused(Pause::IoError);
+    let mut steps = GuardStateMachine::new(order(None));
+    let paused = || VmRunState::Paused(PauseReason::IoError);
     steps.next(Event::Begin, Duration::ZERO);
     steps.next(Event::Begun(Ok(())), Duration::ZERO);
     steps.next(Event::End, SECOND);
-    let resumed = steps.next(looked(Whose::Nobodys, paused(), 500), SECOND);
+    let resumed = steps.next(looked(JobOwner::Nobodys, paused(), 500), SECOND);
     assert_eq!(resumed, [Action::Resume]);
     steps.next(Event::Resumed(Err(String::from("it is already running"))), SECOND);
     steps.next(Event::Time, 2 * SECOND);
-    let ended = Told::Ended {
+    let ended = GuardMessage::Ended {
         why: None,
         resumed: Some(true),
     };
-    let last = steps.next(looked(Whose::Nobodys, State::Running, 500), 2 * SECOND);
+    let last = steps.next(looked(JobOwner::Nobodys, VmRunState::Running, 500), 2 * SECOND);
     assert_eq!(last, [Action::Tell(ended), Action::Leave]);
 }
 
 #[test]
 fn the_job_of_somebody_else_is_left_alone() {
-    let mut steps = Steps::new(order(None));
+    let mut steps = GuardStateMachine::new(order(None));
     steps.next(Event::Begin, Duration::ZERO);
     steps.next(
         Event::Begun(Err(String::from("another job is running"))),
@@ -186,7 +192,7 @@ fn the_job_of_somebody_else_is_left_alone() {
         let looks = actions.contains(&Action::Look);
         if looks
             && steps
-                .next(looked(Whose::Others, State::Running, 500), second * SECOND)
+                .next(looked(JobOwner::Others, VmRunState::Running, 500), second * SECOND)
                 .contains(&Action::Leave)
         {
             return;
@@ -197,7 +203,7 @@ fn the_job_of_somebody_else_is_left_alone() {
 
 /// A machine with a worker that reads it, as far as a guard can touch them.
 struct World {
-    steps: Steps,
+    steps: GuardStateMachine,
     now: Duration,
     /// Events on their way to the guard.
     coming: Vec<Event>,
@@ -215,7 +221,7 @@ struct World {
 impl World {
     fn new(hook_may_fail: Option<bool>) -> Self {
         Self {
-            steps: Steps::new(order(hook_may_fail)),
+            steps: GuardStateMachine::new(order(hook_may_fail)),
             now: Duration::ZERO,
             coming: Vec::new(),
             asks: vec![Event::Release, Event::Begin, Event::Hold],
@@ -254,7 +260,7 @@ impl World {
             Action::Hold => {
                 // A freeze that nobody answered in time has come all the same.
                 self.is_frozen = luck != 1;
-                let not_held = |is_doubtful, was_asked| NotHeld {
+                let not_held = |is_doubtful, was_asked| QuiesceFailure {
                     why: failed(),
                     is_doubtful,
                     was_asked,
@@ -274,10 +280,14 @@ impl World {
             }
             Action::Look => {
                 let state = match self.is_paused {
-                    true => State::Paused(Pause::IoError),
-                    false => State::Running,
+                    true => VmRunState::Paused(PauseReason::IoError),
+                    false => VmRunState::Running,
                 };
-                let job = if self.has_job { Whose::Ours } else { Whose::Nobodys };
+                let job = if self.has_job {
+                    JobOwner::Ours
+                } else {
+                    JobOwner::Nobodys
+                };
                 looked(job, state, self.free)
             }
             Action::Resume => {
@@ -295,8 +305,8 @@ impl World {
             }
             Action::Tell(told) => {
                 match told {
-                    Told::Begun(Ok(())) => self.is_connected = !self.steps.is_over,
-                    Told::HangUp(_) => self.told_to_hang_up = Some(self.now),
+                    GuardMessage::Begun(Ok(())) => self.is_connected = !self.steps.is_over,
+                    GuardMessage::HangUp(_) => self.told_to_hang_up = Some(self.now),
                     _ => {}
                 }
                 return None;

@@ -1,0 +1,79 @@
+//! Reads a vault's state for a cluster that takes it over, and that has no access to the former holder's log.
+
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
+use tresor_storage::catalogue::Catalogue;
+use tresor_storage::sweep::List;
+use tresor_storage::vault::{Vault, names};
+use tresor_storage::{Error, ErrorContext as _, Result};
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::adoption::{self, ManifestProbe};
+use crate::control::catalogue::is_damage;
+use crate::control::lists::read_or_before;
+use crate::control::manifests;
+use crate::port::LoggedPoint;
+
+/// Manifests read at once: they are small, and the store bounds what is in flight.
+const READS: usize = 24;
+
+/// The pack list that the newest catalogue names. Fails if both this list and the previous one are damaged.
+///
+/// ◆ The former holder may have begun to delete by this list, and its deletes may arrive late. So the new cluster uses the same list.
+pub async fn list_of_former(vault: &Vault, catalogue: &Catalogue) -> Result<Option<List>> {
+    match catalogue.list.filter(|_| holds(Rule::Adopt)) {
+        Some(list) => read_or_before(vault, list).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The vault's points, and its unreadable or deleted manifests. `list` is the former holder's.
+///
+/// ◆ A manifest is valid only if the list's marks saw its point, or its session had not ended when that run began.
+/// Other points were discarded, and their data may be gone.
+pub fn points_of_former<'a>(
+    vault: &'a Vault,
+    catalogue: &'a Catalogue,
+    list: Option<&'a List>,
+) -> impl Stream<Item = Result<ManifestProbe>> + Send + 'a {
+    let counts = move |found: &ManifestProbe| match found {
+        ManifestProbe::Point(point, writer) => list.is_none_or(|list| list.counts(point.point, *writer)),
+        ManifestProbe::Unreadable | ManifestProbe::Gone => true,
+    };
+    let manifests = vault.backend.list(names::POINTS).map_err(Error::from);
+    let manifests = manifests.try_filter(|object| future::ready(names::parse_point(&object.name).is_some()));
+    let reads = manifests.map(move |object| async move {
+        match object {
+            Ok(object) => adoption::read(vault, catalogue, object.name).await,
+            Err(error) => Err(error).doing(|| String::from("list the points")),
+        }
+    });
+    let read = reads.buffer_unordered(READS);
+    read.try_filter(move |found| future::ready(counts(found)))
+}
+
+/// The points in the log that the former holder has since discarded. Their data may be gone. `list` is the former holder's.
+///
+/// A log can be older than the vault: it was restored from a backup, or its cluster held the vault earlier.
+/// ◆ A point of the list whose manifest is missing is lost, not discarded, and the operator must see that.
+pub async fn given_up_by_former(vault: &Vault, list: &List, logged: Vec<LoggedPoint>) -> Result<Vec<PointId>> {
+    let doubtful = logged.into_iter().filter(|logged| !list.points.contains(&logged.point));
+    let doubtful: Vec<LoggedPoint> = doubtful.collect();
+    let reads = doubtful.into_iter().map(|logged| async move {
+        let point = logged.point;
+        let counts = match manifests::read(vault, &names::point(logged.item, point)).await {
+            Ok((manifest, _)) => list.counts(point, manifest.writer),
+            Err(error) if error.is_missing() => false,
+            // The point's validity is unknown, so keep it.
+            Err(error) if is_damage(&error) => true,
+            Err(error) => return Err(error),
+        };
+        Ok((!counts).then_some(point))
+    });
+    let mut reads = Box::pin(stream::iter(reads).buffer_unordered(READS));
+    let mut given_up = Vec::new();
+    while let Some(read) = reads.try_next().await? {
+        given_up.extend(read);
+    }
+    Ok(given_up)
+}

@@ -1,0 +1,184 @@
+//! Probes this host at a coordinator's request.
+//!
+//! - Disks, before an item is protected. A backup refuses a file that looks like an image if its name gives no format.
+//!   The user should learn that at once.
+//! - The target of a restore, for a dry run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tresor_proto::v1;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::JobId;
+
+use super::failure::Failure;
+use super::hints::failure_of;
+use super::job_error::JobError;
+use super::paths::source_spec;
+use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
+use super::vaults::Vaults;
+use super::wire;
+use super::work::{place_of, refuse_saved};
+use crate::blocking::blocking;
+use crate::control::manifests::read_logged;
+use crate::live::losses;
+use crate::live::{LiveConfig, LiveError, define, instant_restore};
+use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
+use crate::source;
+
+/// Timeout for probing disks. A disk may be on an unreachable server, and a user is waiting.
+const LOOK_MAX: Duration = Duration::from_secs(2);
+/// Timeout for the dry run of a restore.
+const PLAN_MAX: Duration = Duration::from_secs(20);
+
+/// The resources that a probe needs.
+pub(super) struct HostProber {
+    coordinator: Arc<dyn Coordinator>,
+    life: Life,
+    vaults: Arc<Vaults>,
+    machines: Option<LiveConfig>,
+}
+
+impl HostProber {
+    pub(super) fn new(
+        (coordinator, life): (&Arc<dyn Coordinator>, Life),
+        vaults: &Arc<Vaults>,
+        machines: Option<&LiveConfig>,
+    ) -> Self {
+        Self {
+            coordinator: Arc::clone(coordinator),
+            life,
+            vaults: Arc::clone(vaults),
+            machines: machines.cloned(),
+        }
+    }
+
+    pub(super) async fn run(self, look: v1::Look) {
+        let (id, starts_now) = (look.id, look.start_now);
+        let (asks, plan) = match (look.restore, look.vault) {
+            (Some(restore), Some(vault)) => match self.plan_in_time(restore, vault, starts_now).await {
+                Ok(plan) => (None, Some(plan)),
+                Err(failure) => (Some(failure), None),
+            },
+            _ => {
+                let disks = look.disks;
+                let looked = tokio::time::timeout(LOOK_MAX, blocking(move || disks.iter().find_map(question)));
+                (looked.await.ok().flatten(), None)
+            }
+        };
+        let reported = self.coordinator.report_look(self.life, id, asks.as_ref(), plan);
+        if let Err(error) = reported.await {
+            tracing::debug!(%error, "could not report the result of a look");
+        }
+    }
+
+    async fn plan_in_time(
+        &self,
+        restore: v1::RestoreWork,
+        vault: v1::LeaseVault,
+        starts_now: bool,
+    ) -> Result<v1::RestorePlan, Failure> {
+        let malformed = |why: String| Failure::new(Kind::Invalid, why, "");
+        let work = wire::restore_work(restore).map_err(malformed)?;
+        let vault = wire::lease_vault(vault).map_err(malformed)?;
+        match tokio::time::timeout(PLAN_MAX, Box::pin(self.plan(&work, &vault, starts_now))).await {
+            Ok(planned) => planned.map_err(|error| failure_of(&error, (&vault.name, &vault.url), None)),
+            Err(_) => Err(Failure::new(
+                Kind::Retry,
+                format!("vault {} or the target did not answer in time", vault.name),
+                "",
+            )),
+        }
+    }
+
+    async fn plan(
+        &self,
+        work: &RestoreWork,
+        vault: &LeaseVault,
+        starts_now: bool,
+    ) -> Result<v1::RestorePlan, JobError> {
+        // No job has id 0, so only the store's limits apply.
+        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let manifest = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
+        let (to, format) = place_of(work)?;
+        let names: Vec<String> = Some(work.disk.clone())
+            .filter(|name| !name.is_empty())
+            .into_iter()
+            .collect();
+        let placed = place_disks(choose_disks(&manifest, &names)?, &to, format);
+        let existing = Existing::of(work.overwrite, work.in_place);
+        let reader = opened.reader(None);
+        let mut plan = outlook(&reader, &manifest, &placed, &to, existing, merge_gap(&opened.url)).await?;
+        let taken = placed.iter().find(|placed| placed.exists);
+        let taken = taken.map(|placed| LiveError::HasDisks(placed.target.path.clone()));
+        let in_the_way = instant_restore::place(&to, format, work.point).err().or(taken);
+        if let Some(error) = in_the_way.filter(|_| starts_now) {
+            // The job checks this first, so this reason replaces any other.
+            plan.refused.clear();
+            refuse(&mut plan, &error.into(), vault);
+        }
+        if let Err(error) = refuse_saved(self.machines.as_ref(), &placed).await {
+            refuse(&mut plan, &error, vault);
+        }
+        let lost = losses(&reader, &manifest, (&placed, existing), work.machine.is_some());
+        plan.warnings.extend(lost.await);
+        let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
+        if config.is_none() && starts_now {
+            plan.warnings.push(String::from(
+                "the host has no libvirt, so you start QEMU, with options that the restore prints",
+            ));
+        } else if let Some(machine) = &work.machine {
+            let looked = async {
+                let config = config.ok_or(LiveError::Off)?.libvirt()?;
+                let replaces = existing != Existing::Refuse;
+                Ok::<_, JobError>(define::look(&config, &reader, &manifest, machine, replaces).await?)
+            };
+            match looked.await {
+                Ok(warnings) => plan.warnings.extend(warnings),
+                Err(error) => refuse(&mut plan, &error, vault),
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// Records why the restore would be refused, unless a reason is already recorded.
+fn refuse(plan: &mut v1::RestorePlan, error: &JobError, vault: &LeaseVault) {
+    if plan.refused.is_empty() {
+        let failure = failure_of(error, (&vault.name, &vault.url), None);
+        (plan.refused, plan.hint) = (failure.message, failure.hint);
+    }
+}
+
+/// Returns a problem with the disk that the user must resolve.
+fn question(disk: &WorkDisk) -> Option<Failure> {
+    let spec = source_spec(&disk.path, &disk.format, false, false).ok()?;
+    let error = source::look(&spec).err()?;
+    let message = format!("disk {}: {error}", disk.name);
+    Some(Failure::new(Kind::Invalid, message, error.hint().unwrap_or_default()))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_looks_like_an_image_and_is_not_called_one_is_asked_about() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = |name: &str, format: &str| WorkDisk {
+            name: String::from("vda"),
+            path: folder.path().join(name).display().to_string(),
+            format: format.to_owned(),
+        };
+        for name in ["web.snap1", "web.qcow2"] {
+            std::fs::write(folder.path().join(name), b"QFI\xfb\0\0\0\x03").unwrap();
+        }
+        let asked = question(&disk("web.snap1", "")).unwrap();
+        assert!(asked.message.contains("begins like a qcow2 image"), "{asked:?}");
+        assert!(asked.hint.contains("--source-format qcow2"), "{asked:?}");
+        for (name, format) in [("web.snap1", "raw"), ("web.qcow2", ""), ("nothing.img", ""), ("", "")] {
+            assert_eq!(question(&disk(name, format)), None, "{name} {format}");
+        }
+    }
+}
