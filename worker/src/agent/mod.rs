@@ -4,7 +4,7 @@
 //! runner   registers a life ▸ waits for leases ▸ beats for those it has ▸ stops what lost its lease
 //!   job    one attempt: a lease ▸ work/{backup, restore, verify, claim, catalogue} ▸ its report, until that is heard
 //!     control   the pipelines' port over the lease: the commit is the report
-//!     together  the same for several machines, whose points count in one report
+//!     group_backup  the same for several machines, whose points count in one report
 //! ```
 //! The coordinator's log gives each lease an epoch, and accepts reports only with the newest one. So an attempt that lost its lease may
 //! still write objects, but none of them commits. [`join`] makes a process a worker. Then read [`port`] (calls to the coordinator),

@@ -2,7 +2,7 @@
 //!
 //! It guarantees the following:
 //! 1. A lease is renewed from its arrival until its attempt was reported. The first renewal goes out at once.
-//! 2. Attempts and reports together never exceed the number of permits, and no job has two of them.
+//! 2. Attempts that need a permit, and their reports, never exceed the permits. No job has two attempts.
 //! 3. An attempt that needs its lease stops when the lease expires by our own clock. Every attempt stops if the coordinator says that its
 //!    lease has ended or its job is cancelled.
 //! 4. If a coordinator is unreachable, refuses calls or sends invalid replies, only new work has to wait. The loop ends only on shutdown.

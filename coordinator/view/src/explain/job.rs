@@ -180,7 +180,8 @@ fn runs(seen: ClusterView<'_>, id: JobId, job: &Job) -> Vec<String> {
 }
 
 fn failed(job: &Job) -> Vec<String> {
-    let Some(failure) = job.attempts.last().and_then(|attempt| attempt.failure.as_ref()) else {
+    let of_attempt = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
+    let Some(failure) = job.failure.as_ref().or(of_attempt) else {
         return vec![String::from("It failed.")];
     };
     let mut because = vec![format!("It failed: {}.", shown(&failure.message).trim_end_matches('.'))];
