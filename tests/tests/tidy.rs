@@ -127,7 +127,8 @@ fn crates_depend_only_along_the_arrows() {
     let outer_arrows: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("tresor-vocabulary", [].as_slice()),
         ("tresor-proto", &["tresor-vocabulary"]),
-        ("tresor-storage", &["tresor-vocabulary"]),
+        // Its integration tests turn on its own feature `testing`.
+        ("tresor-storage", &["tresor-storage", "tresor-vocabulary"]),
         ("tresor-coordinator", &["tresor-proto", "tresor-vocabulary"]),
         (
             "tresor-worker",
@@ -149,6 +150,8 @@ fn crates_depend_only_along_the_arrows() {
         arrows.insert(inner, allowed);
         arrows.get_mut(outer(inner)).unwrap().push(inner);
     }
+    // The fuzz targets use its store in memory.
+    arrows.get_mut("tresor-tests").unwrap().push("tresor-coordinator-raft");
     let dependencies = dependencies();
     let ours: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
     assert_eq!(

@@ -1,5 +1,6 @@
 //! The overview of an example fleet. With `TRESOR_UPDATE_DOCS=1`, Chromium saves it as the picture of the README.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use super::*;
@@ -135,7 +136,7 @@ fn a_fleet_shows_its_verdict_its_jobs_and_its_last_restore() {
             page.replace("/style.css", &format!("{console}/assets/style.css")),
         )
         .unwrap();
-        let saved = Command::new("chromium")
+        let saved = Command::new("chromium-headless-shell")
             .args([
                 "--headless",
                 "--disable-background-networking",
@@ -143,7 +144,7 @@ fn a_fleet_shows_its_verdict_its_jobs_and_its_last_restore() {
                 "--hide-scrollbars",
                 "--window-size=1280,960",
             ])
-            .args(rustix::process::geteuid().is_root().then_some("--no-sandbox"))
+            .args((scratch.path().metadata().unwrap().uid() == 0).then_some("--no-sandbox"))
             .arg(format!("--user-data-dir={}", scratch.path().display()))
             .arg(format!("--screenshot={console}/../docs/images/console-overview.png"))
             .arg(html)
