@@ -13,11 +13,13 @@ use tresor_vocabulary::login_throttle::{ClientNetwork, Failures, note};
 /// The third failure blocks an address.
 const FREE: u64 = 2;
 const WEIGHT_MS: u64 = 60_000;
+/// Concurrent attempts all pass the check before any is counted. So a burst must cost its full time.
+const WAIT_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
 
 #[derive(Debug, Default)]
 pub(crate) struct SignInThrottle {
     start: OnceLock<Instant>,
-    wrong: Mutex<Failures<FREE, WEIGHT_MS>>,
+    wrong: Mutex<Failures<FREE, WEIGHT_MS, WAIT_MAX_MS>>,
     /// Valid tokens. When such a token's session expires, that is no failure.
     right: Mutex<BTreeMap<TokenId, u64>>,
 }
@@ -78,6 +80,17 @@ mod tests {
         assert!(tries.may(guesser, guess, later), "a session that ends is no guess");
         tries.heard(guesser, guess, false, later);
         assert!(!tries.may(guesser, guess, later));
+    }
+
+    #[test]
+    fn a_burst_of_guesses_costs_a_minute_each() {
+        let (throttle, start) = (SignInThrottle::default(), Instant::now());
+        let (address, guess) = (IpAddr::from([192, 0, 2, 1]), TokenId([1; 16]));
+        for _ in 0..100 {
+            throttle.heard(address, guess, false, start);
+        }
+        let may_after = |minutes: u64| throttle.may(address, guess, start + Duration::from_secs(60 * minutes));
+        assert!(!may_after(97) && may_after(98));
     }
 
     #[test]

@@ -33,22 +33,22 @@ pub fn note<K: Ord + Copy>(table: &mut BTreeMap<K, u64>, key: K, time: u64) {
 
 /// A leaky bucket per network. `FREE` failures cost nothing, and each failure drains in `WEIGHT_MS`.
 #[derive(Debug, Clone, Default)]
-pub struct Failures<const FREE: u64, const WEIGHT_MS: u64> {
+pub struct Failures<const FREE: u64, const WEIGHT_MS: u64, const WAIT_MAX_MS: u64> {
     /// When the bucket of each network is empty. A client with many addresses can evict others, but gains no more than those addresses.
     pub drained_at: BTreeMap<ClientNetwork, u64>,
 }
 
-impl<const FREE: u64, const WEIGHT_MS: u64> Failures<FREE, WEIGHT_MS> {
+impl<const FREE: u64, const WEIGHT_MS: u64, const WAIT_MAX_MS: u64> Failures<FREE, WEIGHT_MS, WAIT_MAX_MS> {
     /// How long a network must wait before its next token is checked.
     pub fn wait(&self, network: ClientNetwork, now: u64) -> Option<u64> {
         let until = self.drained_at.get(&network)?.saturating_sub(FREE * WEIGHT_MS);
         until.checked_sub(now).filter(|wait| *wait > 0)
     }
 
-    /// Counts a failure. No wait gets longer than the free failures take to drain.
+    /// Counts a failure. No wait gets longer than `WAIT_MAX_MS`.
     pub fn failed(&mut self, network: ClientNetwork, now: u64) {
         let before = self.drained_at.get(&network).map_or(now, |until| now.max(*until));
-        let until = (before + WEIGHT_MS).min(now + 2 * FREE * WEIGHT_MS);
+        let until = (before + WEIGHT_MS).min(now + FREE * WEIGHT_MS + WAIT_MAX_MS);
         note(&mut self.drained_at, network, until);
     }
 }

@@ -33,6 +33,7 @@ impl Archive {
         let path = format!("{}/{}", self.folder, name.trim_start_matches('/'));
         let path = &path[..path.len().min(NAME_MAX)];
         let mut header = tar::Header::new_ustar();
+        header.set_entry_type(tar::EntryType::Regular);
         header.set_mode(0o600);
         header.set_uid(0);
         header.set_gid(0);

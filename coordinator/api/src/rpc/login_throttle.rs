@@ -17,7 +17,7 @@ const GOOD_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LoginThrottle {
-    failures: Failures<FREE, WEIGHT_MS>,
+    failures: Failures<FREE, WEIGHT_MS, { FREE * WEIGHT_MS }>,
     /// When a token last worked from a network.
     good: BTreeMap<(ClientNetwork, TokenId), u64>,
 }

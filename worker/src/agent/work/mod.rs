@@ -92,7 +92,20 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(Message::Catalogue(work)) => (catalogue::PROFILE, runner(|job| catalogue::run(job, work.index))),
         Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, &work.name, &work.revision))),
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
-        Work::Plain(_) => (UNKNOWN, runner(|_| async { Err(JobError::Unable(UNKNOWN.word)) })),
+        // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.
+        Work::Plain(
+            Message::Backup(_)
+            | Message::Machines(_)
+            | Message::Restore(_)
+            | Message::RestoreMachine(_)
+            | Message::StartMachine(_)
+            | Message::Verify(_)
+            | Message::Claim(_)
+            | Message::Sweep(_)
+            | Message::Store(_)
+            | Message::Serve(_)
+            | Message::Files(_),
+        ) => (UNKNOWN, runner(|_| async { Err(JobError::Unable(UNKNOWN.word)) })),
     }
 }
 

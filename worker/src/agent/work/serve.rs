@@ -201,7 +201,8 @@ impl<'a> PointServer<'a> {
             }
             return Ok(client);
         }
-        let apart = job.apart.as_ref().ok_or(JobError::Unable(PROFILE.word))?;
+        let word = JobProfile::of(&job.lease.work).word;
+        let apart = job.apart.as_ref().ok_or(JobError::Unable(word))?;
         let access = self.check().await?;
         let process = self.process();
         job.processes.begin(process)?;

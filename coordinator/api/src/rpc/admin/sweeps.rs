@@ -38,7 +38,12 @@ impl Services {
             "pause" => (None, Some(true)),
             "resume" => (None, Some(false)),
             "" if min_age.is_some() => (None, None),
-            _ => return Err(Refused::invalid("action", "must be now, try, due, pause or resume")),
+            _ => {
+                return Err(Refused::invalid(
+                    "action",
+                    "must be now, try, due, verify, pause or resume",
+                ));
+            }
         };
         let key = &message.idempotency_key;
         let made = if let Some(kind) = begins {
