@@ -44,7 +44,7 @@ pub enum Unfit {
     /// The worker only serves index slots.
     #[error("runs no jobs")]
     NoJobs,
-    /// The worker lacks a feature that this cluster uses: [`Skills`](super::capabilities::Capabilities).
+    /// The worker lacks a feature that this cluster uses: [`Capabilities`](super::capabilities::Capabilities).
     #[error("runs an older version, which does not know all that this cluster does")]
     Old,
     #[error("does not reach {0}")]

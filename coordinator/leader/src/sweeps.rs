@@ -2,7 +2,7 @@
 //!
 //! A run begins a day after the last one if there may be garbage, and sooner if the store is nearly full. Without deletions, a monthly
 //! run merges the small packs of daily backups, so that restores stay fast. The log says which parts are due, and the leader queues
-//! a job for each. `state/sweeps.rs` has the steps.
+//! a job for each. `coordinator/state/src/sweeps.rs` has the steps.
 //!
 //! ◆ A cluster's first run waits until all coordinators and workers support pack lists ([`unready`]). An index without that support
 //! returns packs that are about to be deleted. From then on, workers without it get neither leases nor index slots.

@@ -107,7 +107,7 @@ pub struct Vault {
     pub catalogue: Option<(Time, SessionId)>,
     /// The log index of the newest change that belongs in a catalogue, such as points being added, removed, soft-deleted, held or renamed.
     pub changed: u64,
-    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::VerifyHistory) has the authoritative results.
+    /// The newest verify of the whole vault, at any level. [`VerifyHistory`](super::verify_results::VerifyHistory) has the authoritative results.
     pub verified: Option<VerifySummary>,
     /// The total bytes that finished jobs uploaded.
     pub bytes_stored: u64,

@@ -37,7 +37,7 @@ pub enum Unlock {
     Kit(Key),
     /// A passphrase after key stretching. It creates and opens that passphrase's slot without running Argon2id again.
     Stretched(StretchedPassphrase),
-    /// The secret of any slot, from [`Opened::secret`](super::OpenedKeys::secret). It reopens the slot without the passphrase or Argon2id.
+    /// The secret of any slot, from [`OpenedKeys::secret`](super::OpenedKeys::secret). It reopens the slot without the passphrase or Argon2id.
     Slot(Key),
 }
 

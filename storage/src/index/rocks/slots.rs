@@ -152,7 +152,7 @@ impl RocksIndex {
     }
 
     /// Resets slots under the grant `since`: removes their entries and pack rows. They are incomplete until
-    /// [`Filling::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
+    /// [`SlotRebuild::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
     ///
     /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn begin_slots(&self, slots: &SlotSet, since: u64) -> Result<(), IndexError> {
@@ -162,7 +162,7 @@ impl RocksIndex {
     }
 
     /// Records that slots may lack entries. They keep their entries and lost marks, but are incomplete until
-    /// [`Filling::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
+    /// [`SlotRebuild::complete`](super::SlotRebuild::complete). Durable when this returns; an error changes nothing.
     ///
     /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn doubt_slots(&self, slots: &SlotSet) -> Result<(), IndexError> {
