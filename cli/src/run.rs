@@ -48,7 +48,7 @@ pub fn run() -> ExitCode {
     });
     let (cli, word) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return refuse(&error),
+        Err(error) => return refuse(error),
     };
     let screen = Screen::new(cli.global.quiet, cli.global.json);
     let (result, vault) = match prepare(&cli, &screen) {
@@ -142,14 +142,17 @@ fn fail(error: &CliError, vault: &str, screen: &Screen) -> Answer {
 }
 
 /// Handles a command line that is wrong, or that asks for help or the version.
-fn refuse(error: &clap::Error) -> ExitCode {
+fn refuse(mut error: clap::Error) -> ExitCode {
+    let hint = equivalent(&error);
+    if hint.is_some() {
+        error.remove(ContextKind::SuggestedSubcommand);
+    }
     let asked = !error.use_stderr();
     // Ignore a closed pipe.
     let _ = error.print();
     if asked {
         return ExitCode::SUCCESS;
     }
-    let hint = equivalent(error);
     if let Some(hint) = hint {
         Screen::new(false, false).say(&format!("hint: {hint}"));
     }
@@ -176,7 +179,8 @@ fn equivalent(error: &clap::Error) -> Option<&'static str> {
     };
     Some(match typed.as_str() {
         "gc" => "`tresor vault sweep VAULT` runs garbage collection",
-        "prune" => {
+        "sync" => "`tresor vault store add VAULT URL` replicates a vault to another store",
+        "prune" | "forget" => {
             "policies prune by their retention (`tresor policy list`), and `tresor point remove POINT` removes one point; `tresor vault sweep VAULT` then runs garbage collection"
         }
         "snapshots" => "`tresor point list` lists the recovery points",

@@ -45,9 +45,12 @@ fn commands_of_other_backup_tools_point_to_ours() {
         ("snapshots", "tresor point list"),
         ("check", "tresor vault verify"),
         ("mount", "tresor files ls"),
+        ("forget", "tresor point remove"),
+        ("sync", "tresor vault store add"),
     ] {
         let refused = site.run(&[typed, "main"]);
         assert!(refused.code == 2 && refused.stderr.contains(ours), "{refused}");
+        assert!(!refused.stderr.contains("similar"), "{refused}");
         let refused = site.run(&["--json", typed]);
         assert!(refused.code == 2 && refused.stdout.contains(ours), "{refused}");
     }

@@ -26,6 +26,7 @@ mod counts;
 pub mod damage;
 mod failed;
 pub mod files_ticket;
+pub mod metrics;
 pub mod points;
 mod refused;
 pub mod tls;

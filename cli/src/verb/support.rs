@@ -530,7 +530,11 @@ async fn state_of(app: &App, cluster: &Cluster, args: &SupportBundleArgs, bundle
     let policies = cluster.policies(ListPoliciesRequest::default(), None).await?.rows;
     bundle.text("cluster/policies.txt", "policies", &format!("{policies:#?}\n"));
     let limits = cluster.list_limits(ListLimitsRequest {}).await?.limits;
-    bundle.text("cluster/limits.txt", "limits of use", &format!("{limits:#?}\n"));
+    bundle.text(
+        "cluster/limits.txt",
+        "bandwidth and concurrency limits",
+        &format!("{limits:#?}\n"),
+    );
     let mut items = std::collections::BTreeMap::<String, u64>::new();
     let counted = cluster.each_item(ListItemsRequest::default(), |item| {
         *items.entry(item.state).or_insert(0) += 1;

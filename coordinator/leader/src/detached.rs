@@ -22,7 +22,7 @@ pub enum DetachedJobStatus {
 /// The status of the job for which a process reads `point`. A log that lost its tail reuses job ids, so the point must match too.
 pub fn standing(state: &State, job: JobId, point: PointId) -> DetachedJobStatus {
     let row = state.jobs().get(&job);
-    let row = row.filter(|row| row.spec.work.is_apart() && row.spec.work.point() == Some(point));
+    let row = row.filter(|row| row.spec.work.is_detached() && row.spec.work.point() == Some(point));
     match row.map(|row| row.state) {
         Some(JobState::Queued { .. } | JobState::Leased) => DetachedJobStatus::GoesOn,
         Some(JobState::Done { .. } | JobState::Cancelled) => DetachedJobStatus::Ended,

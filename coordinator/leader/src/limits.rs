@@ -140,7 +140,7 @@ pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64>
 
 /// Running jobs that count towards a concurrency limit; for a host, those of all its workers. Detached jobs may take weeks and are exempt.
 pub fn running_at_once(state: &State, subject: &LimitSubject) -> u64 {
-    running_of(state, subject, |work| !work.is_apart()).values().sum()
+    running_of(state, subject, |work| !work.is_detached()).values().sum()
 }
 
 fn running_of(state: &State, subject: &LimitSubject, counts_work: impl Fn(&Work) -> bool) -> BTreeMap<WorkerId, u64> {

@@ -22,7 +22,7 @@ use crate::state::queue::{JobClass, JobLocation};
 use crate::state::rows::{Job, JobState, VaultState, Worker};
 use crate::state::stores::Stores;
 use crate::state::work::StoreJob;
-use crate::state::{APART_MAX, State};
+use crate::state::{DETACHED_MAX, State};
 
 /// Maximum concurrent jobs in one vault. It caps the load on the store, whatever the number of workers.
 pub const VAULT_JOBS_MAX: u64 = 256;
@@ -371,7 +371,7 @@ type Rank = ((Reverse<Urgency>, u64, u64), Time, JobId);
 /// Why a worker cannot begin a detached job now. A user waits for such a job, so it ignores permits and concurrency limits.
 fn unfit_apart(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
     match unfit_now(state, presence, id, worker, now_ms) {
-        None | Some(Unfit::Busy) if state.running_on(id).apart >= APART_MAX => Some(Unfit::Busy),
+        None | Some(Unfit::Busy) if state.running_on(id).apart >= DETACHED_MAX => Some(Unfit::Busy),
         Some(Unfit::Busy) => None,
         unfit => unfit,
     }
@@ -390,7 +390,7 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
         job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
     };
     for (kind, line) in state.waiting_at(&JobLocation::Worker(worker.name.clone())) {
-        if !kind.is_apart || presence.lacks_key(state, kind.vault) {
+        if !kind.is_detached || presence.lacks_key(state, kind.vault) {
             continue;
         }
         let mut due = line.take_while(|(not_before, _)| *not_before <= now);
@@ -439,7 +439,7 @@ pub fn choose(
         for (kind, line) in state.waiting_at(place) {
             let in_vault = state.running_in(kind.vault);
             let urgency = (kind.urgency, in_vault, state.running_under(kind.policy));
-            if kind.is_apart
+            if kind.is_detached
                 || is_held(kind)
                 || in_vault >= VAULT_JOBS_MAX
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
@@ -548,7 +548,7 @@ pub fn explain(
     let mut workers = Vec::new();
     for (worker_id, worker) in state.workers().iter().filter(|(_, worker)| !worker.removed) {
         let unfit = unfit_for_work(state, presence, *worker_id, worker, job).or_else(|| {
-            if job.spec.work.is_apart() {
+            if job.spec.work.is_detached() {
                 return unfit_apart(state, presence, *worker_id, worker, now_ms);
             }
             let goes_elsewhere = || should_go_elsewhere(state, presence, *worker_id, id, job, now, now_ms);

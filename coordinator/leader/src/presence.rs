@@ -227,7 +227,7 @@ impl Presence {
     }
 
     /// Records the features of this incarnation of a worker.
-    pub fn note_skills(&mut self, worker: WorkerId, life: [u8; 16], skills: Capabilities) {
+    pub fn note_capabilities(&mut self, worker: WorkerId, life: [u8; 16], skills: Capabilities) {
         self.skills.insert(worker, (life, skills));
     }
 

@@ -18,7 +18,7 @@ const APART_ATTEMPTS: u32 = 3;
 /// ◆ A VM may run on a detached job. So the job survives any number of worker restarts, and a store outage of any length.
 /// Only consecutive failures of the same kind count.
 fn attempts(job: &Job, kind: failure::Kind) -> u32 {
-    if !job.spec.work.is_apart() {
+    if !job.spec.work.is_detached() {
         return job.attempts_made;
     }
     let failures = job.attempts.iter().rev().filter_map(|attempt| attempt.failure.as_ref());

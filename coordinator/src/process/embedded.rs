@@ -59,7 +59,7 @@ pub async fn end_leftovers(handle: &Handle, awaited: &BTreeSet<JobId>) -> Result
         let left = state.open_jobs().filter(|id| !awaited.contains(id)).filter_map(|id| {
             let job = state.jobs().get(&id)?;
             let is_left = job.spec.work.restore().is_some()
-                || job.spec.work.is_apart()
+                || job.spec.work.is_detached()
                 || matches!(
                     job.spec.work,
                     Work::Verify(_) | Work::Keys(_) | Work::Sweep(_) | Work::Store(_)

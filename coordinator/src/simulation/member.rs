@@ -16,7 +16,7 @@ use crate::node::error::NodeError;
 use crate::node::handle::Membership as Change;
 use crate::raft::{Config, SnapshotId};
 use crate::state::command::{Command, Failure};
-use crate::state::entry::{Actor, ENTRY_FORM, IdempotencyKey, Time};
+use crate::state::entry::{Actor, IdempotencyKey, LOG_VERSION, Time};
 use crate::state::rows::{Job, Slot};
 use crate::store::faulty::{Faults, Faulty};
 use crate::store::memory::{Loss, Memory, MemoryView};
@@ -274,7 +274,7 @@ impl Member {
                     &bytes,
                     SenderInfo {
                         clock_ms,
-                        form: ENTRY_FORM,
+                        form: LOG_VERSION,
                     },
                 );
             }

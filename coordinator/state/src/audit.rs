@@ -57,7 +57,7 @@ impl AuditDescription {
             Command::DatePoints { points } => !points.is_empty(),
             // A note exists only for the audit trail, so it is recorded for every actor.
             Command::Note { .. } => true,
-            Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_apart(),
+            Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
             // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } => true,
             // Changes to a vault's stores are audited even if the cluster made them.

@@ -8,7 +8,7 @@ use super::error::EntryError;
 
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
-pub const ENTRY_FORM: u16 = 12;
+pub const LOG_VERSION: u16 = 12;
 
 /// The cluster's clock: milliseconds since 1970 in UTC, as the leader stamped them. Never goes back within a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -102,10 +102,10 @@ impl Entry {
         let damaged = |why: &str| EntryError::Damaged(why.to_owned());
         let (form, rest) = bytes.split_first_chunk().ok_or_else(|| damaged("too short"))?;
         let form = u16::from_le_bytes(*form);
-        if form == 0 || form > ENTRY_FORM {
+        if form == 0 || form > LOG_VERSION {
             return Err(EntryError::Form {
                 form,
-                known: ENTRY_FORM,
+                known: LOG_VERSION,
             });
         }
         let (entry, left) = postcard::take_from_bytes(rest).map_err(|e| damaged(&e.to_string()))?;

@@ -84,7 +84,7 @@ pub struct PointCounts {
 pub struct WorkerLoad {
     /// Those that take a permit.
     pub permits: u64,
-    /// Detached jobs ([`Work::is_apart`]).
+    /// Detached jobs ([`Work::is_detached`]).
     pub apart: u64,
 }
 
@@ -161,7 +161,7 @@ impl SecondaryIndexes {
         self.queue.note(change, id, job, needs);
         if let Some(point) = job.spec.work.point() {
             put_under(&mut self.readers_of, point, id, change);
-            if job.spec.work.is_apart() {
+            if job.spec.work.is_detached() {
                 self.note_pin(change, point);
             }
         }
@@ -471,7 +471,7 @@ impl State {
     pub fn running_on(&self, worker: WorkerId) -> WorkerLoad {
         let jobs = self.leases_of(worker).filter_map(|id| self.jobs.get(&id));
         jobs.fold(WorkerLoad::default(), |mut running, job| {
-            match job.spec.work.is_apart() {
+            match job.spec.work.is_detached() {
                 true => running.apart += 1,
                 false => running.permits += 1,
             }

@@ -88,7 +88,7 @@ impl State {
             if !state.is_final() && self.vaults.get(&vault).is_none_or(is_going) {
                 return Err(format!("job {id} is open, and its vault {vault} is gone or going"));
             }
-            let is_kept = !state.is_final() && job.spec.work.is_apart();
+            let is_kept = !state.is_final() && job.spec.work.is_detached();
             let kept = job.spec.work.point().filter(|_| is_kept);
             if let Some(point) = kept.filter(|point| !self.points.contains(point) && holds(Rule::Pin)) {
                 return Err(format!("job {id} is open, and its point {point} is gone"));

@@ -104,7 +104,7 @@ impl State {
     pub(super) fn cancel(&mut self, id: JobId) -> Result<Reply, Refusal> {
         let job = self.job(id)?;
         // ◆ A detached process survives between attempts, and a VM may run on it. So its worker decides whether to end it. A second cancel forces it.
-        let goes_on = job.spec.work.is_apart() && job.attempts_made > 0 && !job.cancel_requested;
+        let goes_on = job.spec.work.is_detached() && job.attempts_made > 0 && !job.cancel_requested;
         match job.state {
             JobState::Queued { .. } if goes_on => {
                 self.change_job(id, |job| job.cancel_requested = true);

@@ -18,7 +18,7 @@ use super::slots::check_bits;
 use super::stores::Stores;
 use super::texts::shortened;
 use super::work::{AttemptEnding, Completed};
-use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
+use super::{ATTEMPTS_KEPT, DETACHED_MAX, POINTS_MAX, State};
 use crate::work::{GroupBackupJob, StoreJob};
 
 /// The longest stored failure text, bytes. Every job in the history may have one for each of eight attempts.
@@ -55,8 +55,8 @@ impl State {
             return Err(Refusal::held(format!("worker {} runs no jobs", row.name)));
         }
         let running = self.running_on(worker);
-        let (taken, max) = match job.spec.work.is_apart() {
-            true => (running.apart, APART_MAX),
+        let (taken, max) = match job.spec.work.is_detached() {
+            true => (running.apart, DETACHED_MAX),
             false => (running.permits, u64::from(row.facts.permits)),
         };
         if taken >= max {
@@ -66,7 +66,7 @@ impl State {
         if let Some(host) = job.spec.work.host()
             && host != row.name
         {
-            let does = if job.spec.work.is_apart() { "runs" } else { "writes" };
+            let does = if job.spec.work.is_detached() { "runs" } else { "writes" };
             return Err(Refusal::held(format!("job {id} {does} on {host}, not on {}", row.name)));
         }
         if job.spec.work == Work::Delete && self.running_in(job.spec.vault) > 0 {
@@ -203,7 +203,7 @@ impl State {
             return;
         };
         // Only its worker can report that a detached job has ended.
-        let is_wanted = !job.cancel_requested || job.spec.work.is_apart();
+        let is_wanted = !job.cancel_requested || job.spec.work.is_detached();
         let cancelled = !is_wanted || failure.is_some_and(|failure| failure.kind == failure::Kind::Cancelled);
         let mut work = job.spec.work.clone();
         let all = work.items().to_vec();

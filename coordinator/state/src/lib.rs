@@ -149,7 +149,7 @@ pub const OPEN_JOBS_MAX: u64 = 2 * ITEMS_MAX;
 pub const ENDED_JOBS_MAX: usize = 100_000;
 pub const ATTEMPTS_KEPT: usize = 8;
 /// The most concurrent detached jobs per worker. Each may need 256 MiB, and a file-level restore more.
-pub const APART_MAX: u64 = 16;
+pub const DETACHED_MAX: u64 = 16;
 /// The most vaults, and the most policies, per cluster.
 pub const VAULTS_MAX: u64 = 1000;
 /// The most workers, and the most coordinators, including removed ones.

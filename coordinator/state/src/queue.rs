@@ -38,8 +38,8 @@ pub struct JobClass {
     pub is_scheduled: bool,
     /// Labels that the worker must have.
     pub labels: BTreeMap<String, String>,
-    /// Whether the job is detached, and so needs no permit (`Work::is_apart`).
-    pub is_apart: bool,
+    /// Whether the job is detached, and so needs no permit (`Work::is_detached`).
+    pub is_detached: bool,
     /// ◆ A store that no worker can reach blocks only its own jobs.
     pub reach: StoreRequirement,
 }
@@ -79,7 +79,7 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         policy: None,
         is_scheduled: job.spec.occurrence.is_some(),
         labels: BTreeMap::new(),
-        is_apart: job.spec.work.is_apart(),
+        is_detached: job.spec.work.is_detached(),
         reach: job.spec.work.reach(),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {

@@ -225,7 +225,7 @@ impl State {
                 }
             });
             let work = self.jobs.get(job).map(|job| job.spec.work.clone());
-            let point = work.as_ref().filter(|work| work.is_apart()).and_then(Work::point);
+            let point = work.as_ref().filter(|work| work.is_detached()).and_then(Work::point);
             if point.is_some_and(|point| self.points.contains(&point)) {
                 self.change_job(*job, |job| job.state = JobState::Queued { not_before: now });
                 continue;

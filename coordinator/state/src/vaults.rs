@@ -95,7 +95,7 @@ impl State {
         // ◆ A VM may be running on the data that such a job reads.
         let reads = |job: &JobId| {
             let row = self.jobs.get(job);
-            row.is_some_and(|row| row.spec.vault == id && row.spec.work.is_apart())
+            row.is_some_and(|row| row.spec.vault == id && row.spec.work.is_detached())
         };
         if let Some(job) = self.open_jobs().find(reads) {
             return Err(Refusal::held(format!(

@@ -133,6 +133,8 @@ monitoring:
   # These two need the custom resources of the Prometheus operator.
   serviceMonitor: false
   prometheusRule: false
+  # The address under which you publish the directory `docs`, such as https://wiki.example/tresor/docs. The alerts link to their runbooks there.
+  docsUrl: ""
   # With true, the chart makes a ConfigMap with the dashboards, which Grafana's sidecar finds.
   dashboards: false
   interval: 30s

@@ -13,7 +13,7 @@ use tresor_coordinator::state::command::{
     MachineSpec, MemberSpec, Outcome, PointNote, PolicySpec, RuleSpec, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
     Work, WorkerCapabilities, WorkerSpec,
 };
-use tresor_coordinator::state::entry::{Actor, ENTRY_FORM, Entry, Time};
+use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
 use tresor_coordinator::state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_coordinator::store::memory::Memory;
@@ -32,7 +32,7 @@ use crate::random::Random;
 /// What members say of themselves here.
 const SENDER: SenderInfo = SenderInfo {
     clock_ms: 0,
-    form: ENTRY_FORM,
+    form: LOG_VERSION,
 };
 
 pub(super) const PARSERS: &[Parser] = &[

@@ -277,7 +277,7 @@ impl Agent {
 
     /// Attempts that take a permit.
     fn running_count(&self) -> u32 {
-        let running = self.running.values().filter(|running| !running.is_apart);
+        let running = self.running.values().filter(|running| !running.is_detached);
         u32::try_from(running.count()).unwrap_or(u32::MAX)
     }
 

@@ -15,7 +15,7 @@ pub(super) struct RunningAttempt {
     /// Whether the attempt must stop when its lease expires by our clock.
     pub(super) needs_lease: bool,
     /// Whether the attempt needs no permit.
-    pub(super) is_apart: bool,
+    pub(super) is_detached: bool,
     pub(super) outlives_worker: bool,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
@@ -51,7 +51,7 @@ impl RunningAttempt {
         Self {
             clock,
             needs_lease: mode == Some(Mode::NeedsLease),
-            is_apart: matches!(mode, Some(Mode::Reader | Mode::Detached)),
+            is_detached: matches!(mode, Some(Mode::Reader | Mode::Detached)),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

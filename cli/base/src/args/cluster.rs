@@ -175,7 +175,7 @@ pub struct ClusterRestoreArgs {
 #[derive(Debug, Args)]
 pub struct ClusterRecoverArgs {
     /// The directory of a stopped coordinator
-    #[arg(value_name = "FOLDER", value_hint = ValueHint::DirPath)]
+    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
 
     /// Confirm that you may lose changes that only the other coordinators had

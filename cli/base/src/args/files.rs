@@ -80,7 +80,7 @@ pub struct FilesGetArgs {
     pub path: OsString,
 
     /// The target directory
-    #[arg(long, value_name = "FOLDER", default_value = ".", value_hint = ValueHint::DirPath)]
+    #[arg(long, value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub to: PathBuf,
 
     /// Replace existing files, and add to existing directories

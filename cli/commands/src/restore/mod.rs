@@ -17,7 +17,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
     let [point] = args.points.as_slice() else {
         return several::run(app, args).await;
     };
-    // Reading a vault does not need the log. The request to a worker has no fields for these options.
+    // A job has no fields for these options. Adding them needs a log version, and this path must exist anyway for restores without a node.
     let is_read_here = args.machine.machine.is_none() && (args.dry_run || args.allow_damage || args.disks.len() > 1);
     if app.node_of_home().is_some() && is_read_here {
         return Box::pin(home::run(app, args, point)).await;

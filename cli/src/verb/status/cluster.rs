@@ -18,7 +18,7 @@ use crate::verb::worker::WorkerShown;
 /// Maximum rows in text output, per kind of problem and for running jobs. `--json` has all.
 const ROWS_SHOWN: usize = 30;
 const NO_FILES: &str =
-    "single files: cannot be restored yet: install the package tresor-files-image on a worker that others reach\n";
+    "file-level restore: not available yet: install the package tresor-files-image on a worker that others reach\n";
 
 #[derive(Debug, Serialize)]
 pub(super) struct NoteShown {
@@ -146,7 +146,7 @@ fn text(shown: &StatusShown, now: jiff::Timestamp) -> String {
         [] if shown.workers.is_empty() => {}
         [] => text.push_str(NO_FILES),
         workers => text.push_str(&format!(
-            "single files: {} can hand them over\n",
+            "file-level restore: {} can do it\n",
             human::many(workers.len(), "worker")
         )),
     }
@@ -353,7 +353,7 @@ mod tests {
         insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
         cluster prod: 3 of 812 items are not safe; 18 more only keep their points: tresor item list --state unprotected
         2 coordinators, 1 of them not answering, c1 leads; 3 workers: 2 ready, 1 silent; 1 vault
-        single files: 1 worker can hand them over
+        file-level restore: 1 worker can do it
 
         ITEM    VAULT  IS                  NEWEST
         web-03  main   failing               10 h  disk /vm/web.img is missing

@@ -342,8 +342,8 @@ fn vaults_text(shown: &StatusShown, now: Timestamp) -> String {
         }
     }
     text.push_str(&match shown.files.as_str() {
-        OK => String::from("single files: can be restored\n"),
-        why => format!("single files: cannot be restored yet: {why}\n"),
+        OK => String::from("file-level restore: available\n"),
+        why => format!("file-level restore: not available yet: {why}\n"),
     });
     if let Some(node) = &shown.node {
         text.push_str(&cluster::attention(node, &[], now));
@@ -397,7 +397,7 @@ mod tests {
           web-03      12  2026-03-10T13:00:00+01:00  2 h  20.0 GiB  nightly
         vault away at file:///backup/away: store WARNING, key unknown, recovery kit unknown
           no items
-        single files: cannot be restored yet: there is no image; install it
+        file-level restore: not available yet: there is no image; install it
         warning: vault away: it did not answer
         ");
     }

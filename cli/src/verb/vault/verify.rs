@@ -246,12 +246,18 @@ pub(super) fn text(shown: &VerifyShown) -> String {
             human::many(shown.points_harmed.len(), "recovery point")
         ),
     };
+    let read = match (shown.objects, shown.bytes) {
+        (0, 0) => String::from("no pack read"),
+        (objects, bytes) => format!(
+            "{} looked at, {} read",
+            human::many(objects as usize, "object"),
+            human::size(bytes)
+        ),
+    };
     text.push_str(&format!(
-        "vault {} at level {}: {result}; {} looked at, {} read, in {}",
+        "vault {} at level {}: {result}; {read}, in {}",
         shown.vault,
         shown.level,
-        human::many(shown.objects as usize, "object"),
-        human::size(shown.bytes),
         human::elapsed(shown.elapsed_ms)
     ));
     text

@@ -556,7 +556,7 @@ fn worker(lead: &mut Lead, name: &str, region: &str, stores: &[&str]) -> WorkerI
         kept_life: None,
     });
     lead.presence.hear(worker, LIFE, 0, lead.now_ms);
-    lead.presence.note_skills(worker, LIFE, Capabilities::ALL);
+    lead.presence.note_capabilities(worker, LIFE, Capabilities::ALL);
     worker
 }
 

@@ -442,7 +442,7 @@ fn once_a_cycle_has_begun_who_knows_no_lists_of_packs_loses_its_slots() {
     let mut lead = Lead::new(2);
     lead.look();
     for worker in lead.workers.clone() {
-        lead.presence.note_skills(worker, LIFE, Capabilities::ALL);
+        lead.presence.note_capabilities(worker, LIFE, Capabilities::ALL);
     }
     let spec = SweepSpec::default();
     lead.story.does(Command::BeginSweep { vault: MAIN, spec });

@@ -39,7 +39,7 @@ impl Lead {
     fn hear(&mut self, worker: WorkerId, knows_lists: bool) {
         self.presence.hear(worker, LIFE, 0, self.now_ms);
         if knows_lists {
-            self.presence.note_skills(worker, LIFE, Capabilities::ALL);
+            self.presence.note_capabilities(worker, LIFE, Capabilities::ALL);
         }
     }
 

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use tresor_vocabulary::ids::MemberId;
 
-use crate::state::entry::ENTRY_FORM;
+use crate::state::entry::LOG_VERSION;
 
 /// The log version of a member that reports none, because its program predates the reporting.
 pub const FORM_UNSAID: u16 = 1;
@@ -26,7 +26,7 @@ pub(super) fn before(
     members: impl IntoIterator<Item = MemberId>,
     said: &BTreeMap<MemberId, u16>,
 ) -> Result<RangeInclusive<u16>, Vec<MemberId>> {
-    debug_assert!(needed <= ENTRY_FORM, "a program writes what it knows");
+    debug_assert!(needed <= LOG_VERSION, "a program writes what it knows");
     if needed > raised {
         let knows = |member: &MemberId| said.get(member).is_some_and(|form| *form >= needed);
         let behind: Vec<MemberId> = members.into_iter().filter(|member| !knows(member)).collect();

@@ -11,7 +11,7 @@ use super::error::NodeError;
 use super::handle::{Applied, Handle, Leadership, Membership, NodeStatus, RaftMemberStatus, Request};
 use crate::state::State;
 use crate::state::command::Command;
-use crate::state::entry::{Actor, ENTRY_FORM, Entry, IdempotencyKey, Time};
+use crate::state::entry::{Actor, Entry, IdempotencyKey, LOG_VERSION, Time};
 use crate::state::reply::{Refusal, Reply};
 use crate::testing::{Acts, START, founding};
 
@@ -87,7 +87,7 @@ impl TestNode {
                 lose_answer: false,
                 lose_transfer: false,
                 members_are_asked_for: false,
-                form: ENTRY_FORM,
+                form: LOG_VERSION,
             })),
             leadership,
             applied,

@@ -11,7 +11,7 @@ use tresor_proto::v1::RaftMessage;
 use tresor_proto::v1::peer_client::PeerClient;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
-use crate::state::entry::ENTRY_FORM;
+use crate::state::entry::LOG_VERSION;
 
 /// Messages handed to the connection and not yet sent.
 const IN_FLIGHT_MAX: usize = 256;
@@ -48,7 +48,7 @@ pub(super) async fn run(
                     message = waiting.recv() => {
                         let Some(message) = message else { return };
                         let wall_ms = jiff::Timestamp::now().as_millisecond();
-                        let message = RaftMessage { message, wall_ms, form: u32::from(ENTRY_FORM) };
+                        let message = RaftMessage { message, wall_ms, form: u32::from(LOG_VERSION) };
                         // The queue is full, because the other side is slower. Raft sends the message again.
                         let _ = stream.try_send(message);
                     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::work::ServeJob;
-use crate::{APART_MAX, UNDO_MS};
+use crate::{DETACHED_MAX, UNDO_MS};
 
 fn serve() -> JobSpec {
     JobSpec {
@@ -79,7 +79,7 @@ fn its_worker_ends_a_job_that_was_cancelled() {
 #[test]
 fn it_takes_no_permit_and_a_worker_has_so_many_at_most() {
     let (mut bench, worker) = Bench::with_points(1);
-    for _ in 0..APART_MAX {
+    for _ in 0..DETACHED_MAX {
         let job = bench.queue(serve());
         bench.lease(job, worker);
     }

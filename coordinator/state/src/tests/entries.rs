@@ -2,7 +2,7 @@
 
 use super::samples::{Dice, KINDS};
 use super::*;
-use crate::entry::ENTRY_FORM;
+use crate::entry::LOG_VERSION;
 use crate::error::{EntryError, LoadError};
 use crate::work::KeysJob;
 use proptest::prelude::*;
@@ -25,9 +25,9 @@ fn an_entry_of_another_form_is_named_and_not_guessed() {
         [1, 0],
         "an old command in a form that members of the version before do not know"
     );
-    for form in [0, ENTRY_FORM + 1, u16::MAX] {
+    for form in [0, LOG_VERSION + 1, u16::MAX] {
         bytes[..2].copy_from_slice(&form.to_le_bytes());
-        let known = ENTRY_FORM;
+        let known = LOG_VERSION;
         assert_eq!(Entry::decode(&bytes), Err(EntryError::Form { form, known }));
     }
 }
@@ -144,7 +144,7 @@ proptest! {
 
     #[test]
     fn noise_breaks_nothing(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let mut form = ENTRY_FORM.to_le_bytes().to_vec();
+        let mut form = LOG_VERSION.to_le_bytes().to_vec();
         form.extend(&bytes);
         drop(Entry::decode(&bytes));
         drop(Entry::decode(&form));

@@ -2,7 +2,7 @@
 //! of entries, `entries-4.txt` to `entries-12.txt` how the story goes on in later ones; the rows are those at the end of each.
 //!
 //! The fixtures are never edited once something was released with them. A test that fails here says that logs or rows of an older program would be
-//! read as something else, or that members of two versions would part. Then the change needs a new form ([`ENTRY_FORM`](crate::entry::ENTRY_FORM),
+//! read as something else, or that members of two versions would part. Then the change needs a new form ([`LOG_VERSION`](crate::entry::LOG_VERSION),
 //! or the form of rows), which keeps reading the old one, and fixtures of its own. While nothing has been released, `TRESOR_WRITE_FIXTURES=1` writes
 //! them anew.
 

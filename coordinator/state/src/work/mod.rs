@@ -125,7 +125,7 @@ impl Work {
     }
 
     /// Whether the job runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].
-    pub fn is_apart(&self) -> bool {
+    pub fn is_detached(&self) -> bool {
         matches!(self.profile().mode, Mode::Detached | Mode::Export)
     }
 

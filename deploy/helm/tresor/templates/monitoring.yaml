@@ -29,7 +29,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- .Files.Get "files/tresor-alerts.yaml" | required "the chart has no alerts: it is packaged by deploy/helm/package.sh" | nindent 2 }}
+  {{- .Files.Get "files/tresor-alerts.yaml" | required "the chart has no alerts: it is packaged by deploy/helm/package.sh" | replace "runbook_url: docs/" (printf "runbook_url: %s/" (.Values.monitoring.docsUrl | default "docs" | trimSuffix "/")) | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboards }}
 ---

@@ -83,7 +83,7 @@ fn same_restore(state: &State, work: &Work) -> Option<JobId> {
 fn is_put_off(state: &State, job: JobId, now: Time) -> bool {
     let waits = |row: &Job| matches!(row.state, JobState::Queued { not_before } if not_before > now);
     let row = state.jobs().get(&job);
-    row.is_some_and(|row| waits(row) && !row.attempts.is_empty() && !row.spec.work.is_apart())
+    row.is_some_and(|row| waits(row) && !row.attempts.is_empty() && !row.spec.work.is_detached())
 }
 
 impl Services {

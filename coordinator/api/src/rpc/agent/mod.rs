@@ -106,7 +106,7 @@ impl AgentService {
         let clock_ms = clock_ms.or_else(|| presence.heard(worker).map(|heard| heard.clock_ms));
         presence.hear(worker, life, clock_ms.unwrap_or(0), now);
         // Do this under the same lock, because the leader revokes the slots of a live worker that lacks a capability.
-        presence.note_skills(worker, life, skills);
+        presence.note_capabilities(worker, life, skills);
     }
 
     /// Rejects all incarnations of a worker except the one that registered last.

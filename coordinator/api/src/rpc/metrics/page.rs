@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use prometheus::core::Collector;
-use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
+pub(super) use tresor_proto::metrics::{encode, float, registered};
 
 /// A registry that lives for one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Page {
-    registry: Registry,
+    families: tresor_proto::metrics::Page,
     left_out: [AtomicU64; LeftOut::ALL.len()],
 }
 
@@ -34,11 +33,6 @@ impl LeftOut {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "numbers of Prometheus are floats")]
-pub(super) fn float(number: impl TryInto<u64>) -> f64 {
-    number.try_into().unwrap_or(u64::MAX) as f64
-}
-
 /// Converts signed milliseconds to seconds.
 #[expect(clippy::cast_precision_loss, reason = "numbers of Prometheus are floats")]
 pub(super) fn seconds(ms: i64) -> f64 {
@@ -49,39 +43,15 @@ pub(super) fn fact(is_so: bool) -> f64 {
     f64::from(u8::from(is_so))
 }
 
+impl std::ops::Deref for Page {
+    type Target = tresor_proto::metrics::Page;
+
+    fn deref(&self) -> &Self::Target {
+        &self.families
+    }
+}
+
 impl Page {
-    /// Adds a labelled gauge family. A family without rows is omitted.
-    pub(super) fn gauges<'r, const N: usize>(
-        &self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        rows: impl IntoIterator<Item = ([&'r str; N], f64)>,
-    ) {
-        let family = registered(&self.registry, GaugeVec::new(Opts::new(name, help), &labels));
-        for (values, number) in rows {
-            family.with_label_values(&values).set(number);
-        }
-    }
-
-    /// Adds a labelled counter family.
-    pub(super) fn counts<'r, const N: usize>(
-        &self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        rows: impl IntoIterator<Item = ([&'r str; N], f64)>,
-    ) {
-        let family = registered(&self.registry, CounterVec::new(Opts::new(name, help), &labels));
-        for (values, number) in rows {
-            family.with_label_values(&values).inc_by(number);
-        }
-    }
-
-    pub(super) fn gauge(&self, name: &str, help: &str, number: f64) {
-        self.gauges(name, help, [], [([], number)]);
-    }
-
     pub(super) fn leave_out(&self, what: LeftOut, count: usize) {
         self.left_out[what as usize].store(count as u64, Relaxed);
     }
@@ -102,21 +72,6 @@ impl Page {
     }
 
     pub(super) fn families_alone(self) -> String {
-        encode(&self.registry)
+        self.families.text()
     }
-}
-
-/// Registers a family and returns it.
-pub(super) fn registered<C: Collector + Clone + 'static>(registry: &Registry, family: prometheus::Result<C>) -> C {
-    let family = family.expect("names are constants");
-    let added = registry.register(Box::new(family.clone()));
-    added.expect("each name is used once");
-    family
-}
-
-/// Renders a registry in Prometheus' text format (version 0.0.4).
-pub(super) fn encode(registry: &Registry) -> String {
-    TextEncoder::new()
-        .encode_to_string(&registry.gather())
-        .expect("families without rows are left out, and all else can be written")
 }

@@ -27,7 +27,7 @@ impl Told {
         let story = Story::new();
         let mut presence = Presence::default();
         presence.hear(story.worker, LIFE, 0, 5_000);
-        presence.note_skills(story.worker, LIFE, Capabilities::ALL);
+        presence.note_capabilities(story.worker, LIFE, Capabilities::ALL);
         Self { story, presence }
     }
 

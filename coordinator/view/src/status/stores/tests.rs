@@ -68,7 +68,7 @@ fn says(story: &Story, expected: &[&str]) {
 fn told(story: &Story) -> Vec<String> {
     let mut presence = Presence::default();
     presence.hear(story.worker, LIFE, 0, 5_000);
-    presence.note_skills(story.worker, LIFE, Capabilities::ALL);
+    presence.note_capabilities(story.worker, LIFE, Capabilities::ALL);
     let mut plans = Plans::default();
     plans.refresh(&story.state);
     let report = report(ClusterView {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::lead::inventory::{PowerState, ReportedVm, SETTLED_MS};
 use crate::state::command::{Command, PolicySpec, Work};
-use crate::state::entry::ENTRY_FORM;
+use crate::state::entry::LOG_VERSION;
 use crate::state::work::MachineRestoreJob;
 use crate::view::policy::built_in;
 use tresor_vocabulary::ids::{JobId, MachineId, PolicyId};
@@ -248,7 +248,7 @@ async fn machines_are_listed_with_how_they_stand_and_the_rule_that_protects_them
 async fn whoever_unprotects_the_files_of_a_machine_wants_no_rule_to_protect_the_machine() {
     let mut cluster = Cluster::start();
     // Rules are nothing new to this cluster.
-    for to in 1..=ENTRY_FORM {
+    for to in 1..=LOG_VERSION {
         cluster.node.does(Command::RaiseVersion { to });
     }
     cluster.node.protects("web", MAIN, None);

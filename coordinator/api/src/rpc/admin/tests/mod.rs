@@ -63,7 +63,7 @@ impl Cluster {
         node.makes_vault(MAIN, "main", worker);
         let mut presence = Presence::default();
         presence.hear(worker, LIFE, 0, 0);
-        presence.note_skills(worker, LIFE, Capabilities::ALL);
+        presence.note_capabilities(worker, LIFE, Capabilities::ALL);
         let presence = Arc::new(Mutex::new(presence));
         let services = Services::new(
             node.handle.clone(),
@@ -85,7 +85,7 @@ impl Cluster {
         let now = u64::try_from(self.node.clock().since(crate::testing::START)).unwrap();
         let mut presence = self.presence.lock().unwrap();
         presence.hear(worker, LIFE, 0, now);
-        presence.note_skills(worker, LIFE, Capabilities::ALL);
+        presence.note_capabilities(worker, LIFE, Capabilities::ALL);
     }
 }
 

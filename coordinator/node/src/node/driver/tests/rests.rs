@@ -1,7 +1,7 @@
 //! A cluster that was off for weeks believes its clock again without a person, and believes no other step of a clock.
 
 use super::*;
-use crate::state::entry::ENTRY_FORM;
+use crate::state::entry::LOG_VERSION;
 
 struct Coordinator {
     driver: Option<Driver<Memory>>,
@@ -44,7 +44,7 @@ impl Cluster {
                 tables,
                 life: 0,
                 off: 0,
-                form: ENTRY_FORM,
+                form: LOG_VERSION,
             }
         });
         let mut cluster = Self {
