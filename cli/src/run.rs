@@ -27,7 +27,7 @@ const BLOCKING_THREADS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
-struct ErrorShown<'a> {
+struct ErrorOutput<'a> {
     error: ErrorParts<'a>,
 }
 
@@ -137,7 +137,7 @@ fn fail(error: &CliError, vault: &str, screen: &Screen) -> Answer {
         exit_code,
     };
     screen
-        .answer(&ErrorShown { error: parts }, String::new)
+        .answer(&ErrorOutput { error: parts }, String::new)
         .with_code(failure.code())
 }
 
@@ -167,7 +167,7 @@ fn refuse(mut error: clap::Error) -> ExitCode {
             exit_code,
         };
         let screen = Screen::new(true, true);
-        let _ = screen.print(&screen.answer(&ErrorShown { error: parts }, String::new));
+        let _ = screen.print(&screen.answer(&ErrorOutput { error: parts }, String::new));
     }
     ExitCode::from(Failure::Usage.code().number())
 }

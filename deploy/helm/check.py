@@ -59,7 +59,8 @@ CASES = {
     "workers that read any file": {"workers": {"hostPaths": ["/srv/images"], "readAnyFile": True}},
     "no workers, no network policy": {"workers": {"kind": "None"}, "networkPolicy": {"enabled": False}},
 }
-MONITORED = {"monitoring": {"serviceMonitor": True, "prometheusRule": True, "dashboards": True, "labels": {"release": "p"}}}
+DOCS = "https://wiki.example/docs/"
+MONITORED = {"monitoring": {"serviceMonitor": True, "prometheusRule": True, "dashboards": True, "docsUrl": DOCS, "labels": {"release": "p"}}}
 REFUSED = {
     "an even number of coordinators": {"coordinators": {"replicas": 2}},
     "a misspelled value": {"coordinator": {}},
@@ -184,6 +185,8 @@ def main():
                     problems.append(f"{case}: {name} is there twice")
                 names.add(name)
                 problems += [f"{case}: {name}: {fault}" for fault in [*faults(found), *version_faults(found, values)]]
+                if found["kind"] == "PrometheusRule" and f"{DOCS}runbooks/" not in str(found):
+                    problems.append(f"{case}: {name}: the runbook links lack the address of the docs")
                 container = worker(found)
                 if container:
                     problems += [f"{case}: worker: {fault}" for fault in access_faults(container, values)]

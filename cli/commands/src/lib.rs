@@ -17,13 +17,13 @@ pub mod login;
 pub mod machine;
 pub mod man;
 pub mod notify;
+pub mod output;
 pub mod point;
 pub mod policy;
 pub mod reference;
 pub mod report;
 pub mod restore;
 pub mod serve;
-pub mod shown;
 
 use tresor_cli_base::{app, args, cluster, config, confirm, embedded, error, exit, metrics, resolve, screen, signals};
 

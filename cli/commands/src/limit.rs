@@ -5,7 +5,7 @@ use serde_json::json;
 use tresor_proto::v1::{self, LimitRule, LimitSubject, ListLimitsRequest, RemoveLimitRequest, SetLimitRequest};
 use tresor_storage::throttle::Rates;
 
-use super::shown::some;
+use super::output::some;
 use crate::app::App;
 use crate::args::{LimitRemoveArgs, LimitSetArgs, LimitVerb, OwnLimitArgs};
 use crate::error::{CliError, ResultContext as _};
@@ -13,7 +13,7 @@ use crate::human::{self, Table};
 use crate::screen::Answer;
 
 #[derive(Debug, Serialize)]
-struct RuleShown {
+struct RuleOutput {
     when: Vec<String>,
     zone: Option<String>,
     upload_bytes: Option<u64>,
@@ -23,15 +23,15 @@ struct RuleShown {
 }
 
 #[derive(Debug, Serialize)]
-struct LimitShown {
+struct LimitOutput {
     kind: &'static str,
     name: String,
     jobs: u64,
-    now: RuleShown,
-    rules: Vec<RuleShown>,
+    now: RuleOutput,
+    rules: Vec<RuleOutput>,
 }
 
-impl From<LimitRule> for RuleShown {
+impl From<LimitRule> for RuleOutput {
     fn from(rule: LimitRule) -> Self {
         Self {
             when: rule.windows,
@@ -44,7 +44,7 @@ impl From<LimitRule> for RuleShown {
     }
 }
 
-impl From<v1::LimitRow> for LimitShown {
+impl From<v1::LimitRow> for LimitOutput {
     fn from(row: v1::LimitRow) -> Self {
         let subject = row.subject.unwrap_or_default();
         let (kind, name) = if !subject.store.is_empty() {
@@ -61,12 +61,12 @@ impl From<v1::LimitRow> for LimitShown {
             name,
             jobs: row.jobs,
             now: row.now.unwrap_or_default().into(),
-            rules: row.rules.into_iter().map(RuleShown::from).collect(),
+            rules: row.rules.into_iter().map(RuleOutput::from).collect(),
         }
     }
 }
 
-impl RuleShown {
+impl RuleOutput {
     /// `upload 50 MB/s, 4 at a time`.
     fn rates(&self) -> String {
         let bytes = |word: &str, bytes: Option<u64>| bytes.map(|bytes| format!("{word} {}/s", human::size(bytes)));
@@ -159,7 +159,7 @@ async fn set(app: &App, args: LimitSetArgs) -> Result<Answer, CliError> {
         ..Default::default()
     };
     let limit = app.need_cluster("limit set")?.set_limit(request).await;
-    let limit = LimitShown::from(limit.doing(|| format!("could not limit {} {name}", args.of))?);
+    let limit = LimitOutput::from(limit.doing(|| format!("could not limit {} {name}", args.of))?);
     Ok(app.screen.answer(&limit, || {
         let name = human::plain(&limit.name);
         format!("limited {} {name}; now: {}", limit.kind, limit.now.rates())
@@ -172,7 +172,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
         None => Ok(v1::ListLimitsResponse::default()),
     };
     let listed = listed.doing(|| String::from("could not list limits"))?;
-    let limits = listed.limits.into_iter().map(LimitShown::from);
+    let limits = listed.limits.into_iter().map(LimitOutput::from);
     Ok(app.screen.rows("limits", limits, |limits| {
         if limits.is_empty() {
             return String::from("no limits; `tresor limit set` makes one");

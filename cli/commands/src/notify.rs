@@ -8,7 +8,7 @@ use serde_json::json;
 use tresor_proto::v1::{self, AddChannelRequest, ListChannelsRequest};
 use zeroize::Zeroizing;
 
-use super::shown::some;
+use super::output::some;
 use crate::app::App;
 use crate::args::{NotifyAddArgs, NotifyVerb};
 use crate::config::read_text;
@@ -22,7 +22,7 @@ const SECRET_MAX: u64 = 4096;
 
 /// Output format of a channel. It contains no secrets.
 #[derive(Debug, Serialize)]
-struct ChannelShown {
+struct ChannelOutput {
     name: String,
     kind: String,
     target: String,
@@ -50,7 +50,7 @@ struct ChannelTestOutput {
     answer: String,
 }
 
-impl From<v1::ChannelRow> for ChannelShown {
+impl From<v1::ChannelRow> for ChannelOutput {
     fn from(row: v1::ChannelRow) -> Self {
         Self {
             name: row.name,
@@ -75,7 +75,7 @@ impl From<v1::ChannelRow> for ChannelShown {
     }
 }
 
-impl ChannelShown {
+impl ChannelOutput {
     /// `https://hooks.slack.com`, `ops@example.org by smtps://mail`.
     fn leads_to(&self) -> String {
         match self.to.as_slice() {
@@ -167,7 +167,7 @@ async fn add(app: &App, args: NotifyAddArgs) -> Result<Answer, CliError> {
     };
     let added = app.need_cluster("notify add")?.add_channel(request).await;
     let added = added.doing(|| format!("could not add channel {}", human::plain(&args.name)))?;
-    let shown = ChannelShown::from(added);
+    let shown = ChannelOutput::from(added);
     Ok(app.screen.answer(&shown, || {
         let name = human::plain(&shown.name);
         format!(
@@ -184,7 +184,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
         None => Ok(v1::ListChannelsResponse::default()),
     };
     let listed = listed.doing(|| String::from("could not list channels"))?;
-    let channels = listed.channels.into_iter().map(ChannelShown::from);
+    let channels = listed.channels.into_iter().map(ChannelOutput::from);
     Ok(app.screen.rows("channels", channels, |channels| {
         if channels.is_empty() {
             return String::from("no channels; `tresor notify add` adds one");

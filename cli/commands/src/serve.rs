@@ -12,8 +12,8 @@ use tresor_worker::served::InProcessExport;
 
 use super::hosts::this_host;
 use super::job::{done, has_ended, put_off_text};
+use super::output::{ServedOutput, some};
 use super::point::named_point;
-use super::shown::{ServedShown, some};
 use crate::app::App;
 use crate::args::ServeArgs;
 use crate::cluster::Cluster;
@@ -30,17 +30,17 @@ const LOOK_FOR_END: Duration = Duration::from_secs(10);
 const TLS: &str = "tls";
 
 #[derive(Serialize)]
-struct ServeShown {
+struct ServeOutput {
     point: String,
     item: Option<String>,
     /// The job that protects the point from deletion, if any.
     job: Option<u64>,
     /// None if this process serves the disks.
     worker: Option<String>,
-    disks: Vec<ServedShown>,
+    disks: Vec<ServedOutput>,
 }
 
-impl ServeShown {
+impl ServeOutput {
     /// Only the addresses, for scripts.
     fn text(&self) -> String {
         let addresses = self.disks.iter().map(|disk| human::plain(&disk.address));
@@ -75,12 +75,12 @@ async fn by_worker(app: &App, cluster: &Cluster, args: &ServeArgs) -> Result<Ans
     app.screen.note(&format!(
         "job {id} serves the point until you run `tresor job cancel {id}`"
     ));
-    let shown = ServeShown {
+    let shown = ServeOutput {
         point: job.point,
         item: some(job.item),
         job: Some(id),
         worker: some(job.worker),
-        disks: job.served.into_iter().map(ServedShown::from).collect(),
+        disks: job.served.into_iter().map(ServedOutput::from).collect(),
     };
     Ok(app.screen.answer(&shown, || shown.text()))
 }
@@ -129,12 +129,12 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
     let served = Box::pin(opened).await.doing(doing)?;
     let (_signals, stop) = app.signals()?;
     let job = keep(app, node, point).await;
-    let shown = ServeShown {
+    let shown = ServeOutput {
         point: point.point.to_string(),
         item: some(point.item_name.clone()),
         job: job.as_ref().map(|job| job.id),
         worker: None,
-        disks: served.disks.iter().cloned().map(ServedShown::from).collect(),
+        disks: served.disks.iter().cloned().map(ServedOutput::from).collect(),
     };
     let answer = app.screen.answer(&shown, || shown.text());
     app.screen
@@ -205,12 +205,12 @@ mod tests {
 
     #[test]
     fn a_script_gets_one_address_in_each_line() {
-        let disk = |name: &str| ServedShown {
+        let disk = |name: &str| ServedOutput {
             name: name.to_owned(),
             size: 1 << 30,
             address: format!("nbd+unix:///{name}?socket=/run/s"),
         };
-        let shown = ServeShown {
+        let shown = ServeOutput {
             point: String::from("ab"),
             item: None,
             job: Some(7),

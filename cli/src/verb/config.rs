@@ -13,7 +13,7 @@ use crate::human::Table;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct LoginShown {
+struct LoginOutput {
     cluster: String,
     cluster_id: Option<String>,
     addresses: Option<String>,
@@ -22,11 +22,11 @@ struct LoginShown {
 }
 
 #[derive(Serialize)]
-struct ConfigShown<'a> {
+struct ConfigOutput<'a> {
     settings: Vec<SettingRow>,
     stores: &'a BTreeMap<String, StoreTable>,
     /// The logins of `tresor login`, without their secrets.
-    logins: Vec<LoginShown>,
+    logins: Vec<LoginOutput>,
 }
 
 /// Shows every setting and its origin. Secrets are in files, and the settings only name those.
@@ -40,30 +40,30 @@ pub(crate) fn look(app: &App) -> Result<impl Serialize, CliError> {
     look_at(app)
 }
 
-fn look_at(app: &App) -> Result<ConfigShown<'_>, CliError> {
+fn look_at(app: &App) -> Result<ConfigOutput<'_>, CliError> {
     let home = &app.settings.home.value;
     let login = |name: String| match SavedLogin::load(home, &name) {
-        Ok(kept) => LoginShown {
+        Ok(kept) => LoginOutput {
             cluster_id: kept.as_ref().map(|kept| kept.cluster.clone()),
             addresses: kept.map(|kept| list(&kept.addresses)),
             cluster: name,
             problem: None,
         },
-        Err(error) => LoginShown {
+        Err(error) => LoginOutput {
             cluster: name,
             cluster_id: None,
             addresses: None,
             problem: Some(error.chain()),
         },
     };
-    Ok(ConfigShown {
+    Ok(ConfigOutput {
         settings: app.settings.shown(),
         stores: &app.settings.stores,
         logins: SavedLogin::names(home)?.into_iter().map(login).collect(),
     })
 }
 
-fn text(shown: &ConfigShown<'_>) -> String {
+fn text(shown: &ConfigOutput<'_>) -> String {
     let mut table = Table::new(&["setting", "value", "from"]);
     for SettingRow { setting, value, origin } in &shown.settings {
         let value = value.clone().unwrap_or_else(|| String::from("-"));

@@ -14,7 +14,7 @@ mod worker;
 
 use tresor_cli_commands::{
     audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit, login,
-    machine, man, notify, point, policy, reference, report, restore, serve, shown,
+    machine, man, notify, output, point, policy, reference, report, restore, serve,
 };
 
 use std::time::Instant;

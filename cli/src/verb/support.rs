@@ -33,10 +33,10 @@ use crate::support::known::known_names;
 use crate::support::metrics::metrics;
 use crate::support::redactor::{SecretRedactor, is_telling};
 use crate::support::{Bundle, BundleFile, MissingBundlePart, write};
-use crate::verb::coordinator::CoordinatorShown;
-use crate::verb::job::JobShown;
-use crate::verb::vault::VaultShown;
-use crate::verb::worker::WorkerShown;
+use crate::verb::coordinator::CoordinatorOutput;
+use crate::verb::job::JobOutput;
+use crate::verb::vault::VaultOutput;
+use crate::verb::worker::WorkerOutput;
 
 /// How many of the last failed jobs the bundle has.
 const FAILED_MAX: usize = 50;
@@ -355,7 +355,7 @@ fn settings(app: &App, bundle: &mut Bundle) {
 }
 
 #[derive(Serialize)]
-struct FileShown {
+struct FileOutput {
     path: String,
     bytes: u64,
     mode: String,
@@ -380,7 +380,7 @@ fn home(app: &App, bundle: &mut Bundle) {
             }
             let changed = Timestamp::from_second(metadata.mtime()).map(human::time);
             if files.len() < LISTED_MAX {
-                files.push(FileShown {
+                files.push(FileOutput {
                     path: name,
                     bytes: metadata.len(),
                     mode: format!("{:o}", metadata.mode()),
@@ -511,10 +511,10 @@ async fn state_of(app: &App, cluster: &Cluster, args: &SupportBundleArgs, bundle
     let status = super::status::of_cluster(cluster).await?;
     bundle.json("cluster/status.json", "the answer of tresor status", &status);
     let vaults = cluster.vaults(ListVaultsRequest::default(), None).await?.rows;
-    let vaults: Vec<_> = vaults.into_iter().map(VaultShown::from).collect();
+    let vaults: Vec<_> = vaults.into_iter().map(VaultOutput::from).collect();
     bundle.json("cluster/vaults.json", "vaults", &vaults);
     let workers = cluster.workers(ListWorkersRequest::default(), None).await?.rows;
-    let workers: Vec<_> = workers.into_iter().map(WorkerShown::from).collect();
+    let workers: Vec<_> = workers.into_iter().map(WorkerOutput::from).collect();
     bundle.json(
         "cluster/workers.json",
         "workers with their slots of the index and their stores",
@@ -524,7 +524,7 @@ async fn state_of(app: &App, cluster: &Cluster, args: &SupportBundleArgs, bundle
     let coordinators: Vec<_> = coordinators
         .coordinators
         .into_iter()
-        .map(CoordinatorShown::from)
+        .map(CoordinatorOutput::from)
         .collect();
     bundle.json("cluster/coordinators.json", "coordinators", &coordinators);
     let policies = cluster.policies(ListPoliciesRequest::default(), None).await?.rows;
@@ -587,7 +587,7 @@ async fn jobs(app: &App, cluster: &Cluster, args: &SupportBundleArgs, bundle: &m
             Err(error) => explained.push(json!({"job": job.id, "what": null, "because": [error.to_string()]})),
         }
     }
-    let failed: Vec<_> = failed.into_iter().map(JobShown::from).collect();
+    let failed: Vec<_> = failed.into_iter().map(JobOutput::from).collect();
     bundle.json(
         "cluster/jobs-failed.json",
         "the last failed jobs, with their attempts",

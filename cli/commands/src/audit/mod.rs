@@ -4,7 +4,7 @@ use serde::Serialize;
 use tresor_proto::v1::{self, ListAuditRequest, VerifyAuditRequest};
 use tresor_vocabulary::ids::hex;
 
-use super::shown::{note_more, some};
+use super::output::{note_more, some};
 use crate::app::App;
 use crate::args::{AuditListArgs, AuditVerb};
 use crate::cluster::ListedRows;

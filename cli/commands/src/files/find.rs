@@ -9,7 +9,7 @@ use serde::Serialize;
 use tresor_coordinator::view::fields::parse_moment;
 use tresor_vocabulary::failure::Kind;
 
-use super::shown::FileShown;
+use super::output::FileOutput;
 use super::source::{BrowsablePoint, Point, Source, passphrases};
 use super::{note_locked, unless_interrupted};
 use crate::app::App;
@@ -27,7 +27,7 @@ struct Hit {
     point: String,
     time: String,
     #[serde(flatten)]
-    file: FileShown,
+    file: FileOutput,
 }
 
 #[derive(Serialize)]
@@ -148,7 +148,7 @@ async fn look(
             let hit = Hit {
                 point: point.id.clone(),
                 time: point.time.clone(),
-                file: FileShown::from(entry),
+                file: FileOutput::from(entry),
             };
             if !hits.take(app, hit)? {
                 return Ok(false);

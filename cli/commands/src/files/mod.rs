@@ -5,7 +5,7 @@
 mod cluster;
 mod find;
 mod get;
-mod shown;
+mod output;
 mod source;
 
 use std::ffi::OsStr;
@@ -22,7 +22,7 @@ use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
 use crate::signals::Interrupts;
-use shown::{FileShown, VolumeShown, files_table, volumes_table};
+use output::{FileOutput, VolumeOutput, files_table, volumes_table};
 use source::{BrowsablePoint, Point, Source, passphrases};
 
 pub async fn run(app: &App, verb: FilesVerb) -> Result<Answer, CliError> {
@@ -94,7 +94,7 @@ struct FileListOutput {
     point: String,
     item: String,
     time: String,
-    files: Vec<FileShown>,
+    files: Vec<FileOutput>,
     /// False if an error cut the listing short.
     complete: bool,
 }
@@ -130,7 +130,7 @@ async fn ls(app: &App, args: &FilesLsArgs) -> Result<Answer, CliError> {
         point: point.id,
         item: point.item,
         time: point.time,
-        files: files.iter().map(FileShown::from).collect(),
+        files: files.iter().map(FileOutput::from).collect(),
         complete,
     };
     let answer = app.screen.answer(&shown, || files_table(&shown.files));
@@ -142,7 +142,7 @@ struct Volumes {
     point: String,
     item: String,
     time: String,
-    volumes: Vec<VolumeShown>,
+    volumes: Vec<VolumeOutput>,
 }
 
 async fn volumes(app: &App, point: &str, args: &OpenFilesArgs) -> Result<Answer, CliError> {
@@ -151,7 +151,7 @@ async fn volumes(app: &App, point: &str, args: &OpenFilesArgs) -> Result<Answer,
         point: point.id,
         item: point.item,
         time: point.time,
-        volumes: open.volumes.into_iter().map(VolumeShown::from).collect(),
+        volumes: open.volumes.into_iter().map(VolumeOutput::from).collect(),
     };
     Ok(app.screen.answer(&shown, || volumes_table(&shown.volumes)))
 }

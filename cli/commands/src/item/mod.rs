@@ -1,13 +1,13 @@
 //! `tresor item …`.
 
+mod output;
 mod protect;
-mod shown;
 
 use serde::Serialize;
 use tresor_proto::v1::{GetItemRequest, ItemSpec, ListItemsRequest, UnprotectItemRequest, UpdateItemRequest};
 
 use super::machine;
-use super::shown::note_more;
+use super::output::note_more;
 use crate::app::App;
 use crate::args::{ItemListArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
 use crate::cluster::ListedRows;
@@ -15,13 +15,13 @@ use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use shown::{ItemShown, table};
+use output::{ItemOutput, table};
 
 pub use protect::check;
 
 #[derive(Serialize)]
 struct Items {
-    items: Vec<ItemShown>,
+    items: Vec<ItemOutput>,
     more: bool,
 }
 
@@ -54,7 +54,7 @@ async fn list(app: &App, args: ItemListArgs) -> Result<Answer, CliError> {
     };
     let listed = listed.doing(|| String::from("could not list items"))?;
     let shown = Items {
-        items: listed.rows.into_iter().map(ItemShown::from).collect(),
+        items: listed.rows.into_iter().map(ItemOutput::from).collect(),
         more: listed.more,
     };
     note_more(app, shown.more, shown.items.len());
@@ -71,7 +71,7 @@ async fn show(app: &App, name: String) -> Result<Answer, CliError> {
         vault: app.cluster_vault(None),
     };
     let item = app.need_cluster("item show")?.get_item(request).await;
-    let item = ItemShown::from(item.doing(|| format!("could not show item {name}"))?);
+    let item = ItemOutput::from(item.doing(|| format!("could not show item {name}"))?);
     Ok(app.screen.answer(&item, || item.text(app.now)))
 }
 
@@ -95,7 +95,7 @@ async fn rename(app: &App, args: ItemRenameArgs) -> Result<Answer, CliError> {
         version: known.version,
         ..Default::default()
     };
-    let shown = ItemShown::from(cluster.update_item(request).await.doing(doing)?);
+    let shown = ItemOutput::from(cluster.update_item(request).await.doing(doing)?);
     Ok(app.screen.answer(&shown, || {
         human::plain(&format!("renamed item {item} to {}", shown.item))
     }))
@@ -119,7 +119,7 @@ async fn unprotect(app: &App, args: ItemUnprotectArgs) -> Result<Answer, CliErro
     if cluster.is_of_home() {
         Box::pin(super::machine::after_unprotect(app, &item)).await;
     }
-    let item = ItemShown::from(item);
+    let item = ItemOutput::from(item);
     Ok(app.screen.answer(&item, || {
         human::plain(&format!(
             "{} is no longer backed up; its points in vault {} stay",

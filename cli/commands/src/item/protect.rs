@@ -8,7 +8,7 @@ use tresor_vocabulary::shell;
 use tresor_worker::WorkerError;
 use tresor_worker::source::{self, DiskFormat, SourceSpec};
 
-use super::ItemShown;
+use super::ItemOutput;
 use crate::app::App;
 use crate::args::ItemProtectArgs;
 use crate::cluster::{Cluster, ClusterError, Refusal};
@@ -67,7 +67,7 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
         };
         protected.doing(doing)?
     };
-    let item = ItemShown::from(item);
+    let item = ItemOutput::from(item);
     Ok(app.screen.answer(&item, || text(&item)))
 }
 
@@ -284,7 +284,7 @@ fn look(disk: &NamedDisk, format: Option<DiskFormat>) -> Result<(), CliError> {
     })
 }
 
-fn text(item: &ItemShown) -> String {
+fn text(item: &ItemOutput) -> String {
     let mut text = format!(
         "{} is now protected in vault {}",
         human::plain(&item.item),

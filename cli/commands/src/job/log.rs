@@ -4,28 +4,28 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
 
-use super::shown::AttemptShown;
+use super::output::AttemptOutput;
 use crate::human;
-use crate::shown::some;
+use crate::output::some;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct LogShown {
+pub(crate) struct LogOutput {
     job: u64,
-    attempts: Vec<AttemptLogShown>,
+    attempts: Vec<AttemptLogOutput>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }
 
 #[derive(Debug, Serialize)]
-struct AttemptLogShown {
+struct AttemptLogOutput {
     #[serde(flatten)]
-    attempt: AttemptShown,
+    attempt: AttemptOutput,
     /// Whether the worker reported a log. Otherwise `why_none` says why not.
     is_reported: bool,
     why_none: Option<String>,
     trace: Option<String>,
-    lines: Vec<LineShown>,
+    lines: Vec<LineOutput>,
     /// How many lines were left out after the first `left_out_after` lines.
     left_out: u64,
     left_out_after: usize,
@@ -33,13 +33,13 @@ struct AttemptLogShown {
 }
 
 #[derive(Debug, Serialize)]
-struct LineShown {
+struct LineOutput {
     time: String,
     level: String,
     text: String,
 }
 
-impl From<v1::LogLine> for LineShown {
+impl From<v1::LogLine> for LineOutput {
     fn from(line: v1::LogLine) -> Self {
         let time = Timestamp::from_millisecond(line.time_ms).map(|time| format!("{time:.3}"));
         Self {
@@ -51,7 +51,7 @@ impl From<v1::LogLine> for LineShown {
     }
 }
 
-impl From<v1::JobAttemptLog> for AttemptLogShown {
+impl From<v1::JobAttemptLog> for AttemptLogOutput {
     fn from(message: v1::JobAttemptLog) -> Self {
         let is_reported = message.log.is_some();
         let log = message.log.unwrap_or_default();
@@ -61,7 +61,7 @@ impl From<v1::JobAttemptLog> for AttemptLogShown {
             is_reported,
             why_none: some(message.why_none),
             trace: some(log.trace),
-            lines: log.first.into_iter().chain(log.last).map(LineShown::from).collect(),
+            lines: log.first.into_iter().chain(log.last).map(LineOutput::from).collect(),
             left_out: log.left_out,
             left_out_after,
             summary: log.summary,
@@ -69,17 +69,17 @@ impl From<v1::JobAttemptLog> for AttemptLogShown {
     }
 }
 
-impl From<v1::JobLog> for LogShown {
+impl From<v1::JobLog> for LogOutput {
     fn from(log: v1::JobLog) -> Self {
         Self {
             job: log.id,
-            attempts: log.attempts.into_iter().map(AttemptLogShown::from).collect(),
+            attempts: log.attempts.into_iter().map(AttemptLogOutput::from).collect(),
             zone: log.zone,
         }
     }
 }
 
-impl AttemptLogShown {
+impl AttemptLogOutput {
     /// Appends this attempt's lines, with times in `zone`.
     fn lines(&self, zone: &str, to: &mut Vec<String>) {
         to.push(human::in_zone(&self.attempt.headline(), zone));
@@ -108,7 +108,7 @@ impl AttemptLogShown {
     }
 }
 
-impl LogShown {
+impl LogOutput {
     pub(crate) fn text(&self) -> String {
         if self.attempts.is_empty() {
             return format!("job {} has not begun yet", self.job);
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn every_attempt_is_marked_and_says_what_there_is_of_it() {
-        insta::assert_snapshot!(LogShown::from(log()).text(), @"
+        insta::assert_snapshot!(LogOutput::from(log()).text(), @"
         attempt 1 on kvm-1, begun 2026-03-10T13:00:01+01:00, failed 2026-03-10T13:00:31+01:00: the lease ran out
           worker kvm-1 went offline, and did not report its log; it last reported at 2026-03-10T13:00:09+01:00: reading
 
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn programs_get_lines_with_times_and_levels() {
-        let value = serde_json::to_value(LogShown::from(log())).expect("plain data");
+        let value = serde_json::to_value(LogOutput::from(log())).expect("plain data");
         let second = &value["attempts"][1];
         assert_eq!(second["attempt"], 2);
         assert_eq!(second["lines"][1]["level"], "warn");

@@ -1,7 +1,7 @@
 //! `tresor job …`.
 
 mod log;
-mod shown;
+mod output;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
 mod wait;
@@ -9,8 +9,8 @@ mod wait;
 use serde::Serialize;
 use tresor_proto::v1::{Job, ListJobsRequest};
 
-use self::log::LogShown;
-use super::shown::note_more;
+use self::log::LogOutput;
+use super::output::note_more;
 use crate::app::App;
 use crate::args::{JobListArgs, JobVerb};
 use crate::cluster::{Cluster, ListedRows};
@@ -18,7 +18,7 @@ use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::screen::Answer;
 
-pub use shown::{JobShown, table};
+pub use output::{JobOutput, table};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::running_job;
 pub use wait::{
@@ -28,7 +28,7 @@ pub use wait::{
 
 #[derive(Serialize)]
 struct Jobs {
-    jobs: Vec<JobShown>,
+    jobs: Vec<JobOutput>,
     more: bool,
 }
 
@@ -40,29 +40,29 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
             let id = id.job;
             if log {
                 let log = cluster.get_job_log(id).await;
-                let log = LogShown::from(log.doing(|| format!("could not show the log of job {id}"))?);
+                let log = LogOutput::from(log.doing(|| format!("could not show the log of job {id}"))?);
                 return Ok(app.screen.answer(&log, || log.text()));
             }
             let job = cluster.get_job(id).await;
-            let job = JobShown::from(job.doing(|| format!("could not show job {id}"))?);
+            let job = JobOutput::from(job.doing(|| format!("could not show job {id}"))?);
             Ok(app.screen.answer(&job, || job.text()))
         }
         JobVerb::Watch(args) => watch(app, args.job).await,
         JobVerb::Cancel(args) => {
             let job = app.need_cluster("job cancel")?.cancel_job(args.job).await;
-            let job = JobShown::from(job.doing(|| format!("could not cancel job {}", args.job))?);
+            let job = JobOutput::from(job.doing(|| format!("could not cancel job {}", args.job))?);
             Ok(app.screen.answer(&job, || cancelled(&job)))
         }
         JobVerb::Retry(args) => {
             let job = app.need_cluster("job retry")?.retry_job(args.job).await;
-            let job = JobShown::from(job.doing(|| format!("could not retry job {}", args.job))?);
+            let job = JobOutput::from(job.doing(|| format!("could not retry job {}", args.job))?);
             Ok(queued(app, &job))
         }
     }
 }
 
 /// Describes a job's state after a cancel request.
-fn cancelled(job: &JobShown) -> String {
+fn cancelled(job: &JobOutput) -> String {
     let end = match job.is_being_cancelled() || job.state == "running" {
         true if job.runs_machine() => "is being cancelled; it goes on until the disks of its VM are complete",
         true => "is being cancelled",
@@ -86,7 +86,7 @@ async fn list(app: &App, args: JobListArgs) -> Result<Answer, CliError> {
     };
     let listed = listed.doing(|| String::from("could not list jobs"))?;
     let shown = Jobs {
-        jobs: listed.rows.into_iter().map(JobShown::from).collect(),
+        jobs: listed.rows.into_iter().map(JobOutput::from).collect(),
         more: listed.more,
     };
     note_more(app, shown.more, shown.jobs.len());
@@ -110,12 +110,12 @@ async fn watch(app: &App, id: u64) -> Result<Answer, CliError> {
         Ok(_) => Code::Done,
         Err(error) => error.failure().code(),
     };
-    let shown = JobShown::from(job);
+    let shown = JobOutput::from(job);
     Ok(app.screen.answer(&shown, || shown.text()).with_code(code))
 }
 
 /// The output of a command that starts a job without waiting for it.
-pub fn queued(app: &App, job: &JobShown) -> Answer {
+pub fn queued(app: &App, job: &JobOutput) -> Answer {
     app.screen.answer(job, || {
         if app.screen.is_terminal() {
             format!("job {} is {}: {}", job.job, job.state, job.about())
@@ -135,7 +135,7 @@ pub enum Finished {
 /// Waits for a job, except with `--detach`.
 pub async fn finish(app: &App, cluster: &Cluster, job: Job, detach: bool) -> Result<Finished, CliError> {
     if detach {
-        return Ok(Finished::Detached(queued(app, &JobShown::from(job))));
+        return Ok(Finished::Detached(queued(app, &JobOutput::from(job))));
     }
     let job = wait::wait_done(app, cluster, job).await?;
     Ok(Finished::Done(Box::new(job)))
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn a_job_is_cancelled_only_when_its_worker_has_ended_it() {
         let said = |state: &str, cancel_requested| {
-            cancelled(&JobShown::from(Job {
+            cancelled(&JobOutput::from(Job {
                 state: state.to_owned(),
                 cancel_requested,
                 ..running_job()

@@ -8,7 +8,7 @@ use tresor_proto::v1::{Attempt, Job};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 
-use super::shown::about;
+use super::output::about;
 use crate::app::App;
 use crate::cluster::{Cluster, ClusterError, HomeNode as _};
 use crate::confirm::ask;

@@ -67,7 +67,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
         addresses: kept.addresses.iter().map(ToString::to_string).collect(),
         name: me.name,
         role: me.role,
-        expires: crate::shown::some(me.expires),
+        expires: crate::output::some(me.expires),
         folder: folder.display().to_string(),
     };
     Ok(app.screen.answer(&shown, || text(&shown)))

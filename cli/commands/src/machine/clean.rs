@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tresor_proto::v1::Item;
 use tresor_worker::WorkerError;
-use tresor_worker::live::bare::BareQemu;
+use tresor_worker::live::bare_qemu::BareQemu;
 use tresor_worker::live::bitmap_cleanup::{BitmapSelector, Cleanup};
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::{Hypervisor, VmRunState};

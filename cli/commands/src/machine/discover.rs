@@ -12,15 +12,15 @@ use crate::args::ItemDiscoverArgs;
 use crate::cluster::{Cluster, ListedRows};
 use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
+use crate::output::some;
 use crate::screen::Answer;
-use crate::shown::some;
 
 /// How long a standalone worker may take to report its VMs.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Serialize)]
-struct MachineShown {
+struct MachineOutput {
     machine: String,
     uuid: String,
     worker: Option<String>,
@@ -36,10 +36,10 @@ struct MachineShown {
 
 #[derive(Serialize)]
 struct Machines {
-    machines: Vec<MachineShown>,
+    machines: Vec<MachineOutput>,
 }
 
-impl From<v1::Machine> for MachineShown {
+impl From<v1::Machine> for MachineOutput {
     fn from(machine: v1::Machine) -> Self {
         Self {
             machine: machine.name,
@@ -71,7 +71,7 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
     };
     let listed = listed.doing(|| String::from("could not list the VMs"))?;
     let shown = Machines {
-        machines: listed.rows.into_iter().map(MachineShown::from).collect(),
+        machines: listed.rows.into_iter().map(MachineOutput::from).collect(),
     };
     Ok(app.screen.answer(&shown, || match shown.machines.is_empty() {
         false => table(&shown.machines),
@@ -101,7 +101,7 @@ async fn wait_for_own(app: &App, cluster: &Cluster) {
     }
 }
 
-fn table(machines: &[MachineShown]) -> String {
+fn table(machines: &[MachineOutput]) -> String {
     let mut table = Table::new(&["machine", "worker", "state", ">disks", ">size", "standing", "item"]);
     for machine in machines {
         let standing = match &machine.rule {
@@ -162,12 +162,12 @@ mod tests {
             rule: String::new(),
             ..new.clone()
         };
-        let text = table(&[web, new.clone()].map(MachineShown::from));
+        let text = table(&[web, new.clone()].map(MachineOutput::from));
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][..3], ["web", "kvm-7", "running"]);
         assert!(text.contains("new; rule all protects it soon"), "{text}");
         assert!(!text.contains("not protected"), "{text}");
-        let text = table(&[new, forgotten].map(MachineShown::from));
+        let text = table(&[new, forgotten].map(MachineOutput::from));
         assert!(text.contains("1 new VM is not protected"), "{text}");
     }
 }

@@ -10,11 +10,11 @@ use crate::app::App;
 use crate::args::{RuleAddArgs, RuleVerb};
 use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
+use crate::output::{labels, some};
 use crate::screen::Answer;
-use crate::shown::{labels, some};
 
 #[derive(Debug, Serialize)]
-struct RuleShown {
+struct RuleOutput {
     rule: String,
     pattern: String,
     host: Option<String>,
@@ -25,10 +25,10 @@ struct RuleShown {
 
 #[derive(Serialize)]
 struct Rules {
-    rules: Vec<RuleShown>,
+    rules: Vec<RuleOutput>,
 }
 
-impl From<v1::Rule> for RuleShown {
+impl From<v1::Rule> for RuleOutput {
     fn from(rule: v1::Rule) -> Self {
         Self {
             rule: rule.name,
@@ -72,7 +72,7 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
         ..Default::default()
     };
     let rule = app.need_cluster("item rule add")?.add_rule(request).await;
-    let rule = RuleShown::from(rule.doing(|| format!("could not add rule {name}"))?);
+    let rule = RuleOutput::from(rule.doing(|| format!("could not add rule {name}"))?);
     Ok(app.screen.answer(&rule, || {
         human::plain(&format!(
             "new VMs that fit {} are protected in vault {} from now on, by policy {}",
@@ -88,7 +88,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
     };
     let rules = rules.doing(|| String::from("could not list the rules"))?;
     let shown = Rules {
-        rules: rules.into_iter().map(RuleShown::from).collect(),
+        rules: rules.into_iter().map(RuleOutput::from).collect(),
     };
     Ok(app.screen.answer(&shown, || match shown.rules.is_empty() {
         true => String::from("no rules; `tresor item rule add NAME --policy POLICY` makes one"),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_proto::v1::{self, HoldPointRequest, ListPointsRequest, RemovePointRequest};
 
 use super::named_point;
-use super::shown::PointShown;
+use super::output::PointOutput;
 use crate::app::App;
 use crate::args::{PointListArgs, PointRemoveArgs, PointVerb};
 use crate::cluster::{Cluster, ClusterError};
@@ -21,7 +21,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result
             let doing = || format!("could not show point {point}");
             let name = named_point(app, cluster, &point).await.doing(doing)?;
             let point = cluster.get_point(&name).await;
-            let shown = PointShown::from(point.doing(doing)?);
+            let shown = PointOutput::from(point.doing(doing)?);
             Ok(app.screen.answer(&shown, || shown.text()))
         }
         PointVerb::Diff(_) => Err(app.not_in_cluster("point diff")),
@@ -72,7 +72,7 @@ async fn list(app: &App, cluster: &Cluster, args: PointListArgs) -> Result<Answe
         .points(request, args.limit.most(app.screen.is_for_person()))
         .await
         .doing(|| String::from("could not list points"))?;
-    let points = listed.rows.into_iter().map(PointShown::from).collect();
+    let points = listed.rows.into_iter().map(PointOutput::from).collect();
     Ok(super::listed(app, points, None, listed.more))
 }
 
@@ -195,7 +195,7 @@ async fn each(
                 .get(&id)
                 .map_or_else(|| end.to_owned(), |note| format!("{end}, although it is {note}")),
         );
-        changed.push(PointShown::from(point));
+        changed.push(PointOutput::from(point));
     }
     Ok(app.screen.rows("points", changed.into_iter(), |points| {
         let lines: Vec<String> = points.iter().zip(&ends).map(|(point, end)| point.line(end)).collect();

@@ -3,17 +3,17 @@
 mod cluster;
 mod diff;
 mod named;
+mod output;
 mod read;
-mod shown;
 
 use serde::Serialize;
 
 use crate::app::App;
 use crate::args::PointVerb;
 use crate::error::CliError;
+use crate::output::note_more;
 use crate::screen::Answer;
-use crate::shown::note_more;
-use shown::{PointShown, table};
+use output::{PointOutput, table};
 
 pub use named::named_point;
 
@@ -39,14 +39,14 @@ pub async fn run(app: &App, verb: PointVerb) -> Result<Answer, CliError> {
 
 #[derive(Serialize)]
 struct Points {
-    points: Vec<PointShown>,
+    points: Vec<PointOutput>,
     /// Number of unreadable manifests.
     #[serde(skip_serializing_if = "Option::is_none")]
     damaged: Option<usize>,
     more: bool,
 }
 
-fn listed(app: &App, points: Vec<PointShown>, damaged: Option<usize>, more: bool) -> Answer {
+fn listed(app: &App, points: Vec<PointOutput>, damaged: Option<usize>, more: bool) -> Answer {
     note_more(app, more, points.len());
     let shown = Points { points, damaged, more };
     app.screen.answer(&shown, || table(&shown.points))

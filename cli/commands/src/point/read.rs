@@ -3,7 +3,7 @@
 use tresor_storage::vault::VaultError;
 use tresor_worker::home::KnownPoint;
 
-use super::shown::PointShown;
+use super::output::PointOutput;
 use crate::app::App;
 use crate::args::PointListArgs;
 use crate::catalogue_summary::CatalogueSummary;
@@ -33,7 +33,7 @@ pub(super) async fn list(app: &App, args: &PointListArgs) -> Result<Answer, CliE
         .filter(|point| (args.all || point.removed_at.is_none()) && of_item(point));
     let most = args.limit.most(app.screen.is_for_person()).unwrap_or(usize::MAX);
     let left = CatalogueSummary::read(&points.cluster_state);
-    let mut chosen = chosen.map(|point| PointShown::read(&vault.name, point, left.as_ref()));
+    let mut chosen = chosen.map(|point| PointOutput::read(&vault.name, point, left.as_ref()));
     let shown = chosen.by_ref().take(most).collect();
     let has_more = chosen.next().is_some();
     Ok(super::listed(app, shown, Some(points.damaged_total), has_more))
@@ -43,6 +43,6 @@ pub(super) async fn show(app: &App, text: &str) -> Result<Answer, CliError> {
     let vault = app.open_for_reading("point show", None).await?;
     let points = app.points(&vault).await?;
     let left = CatalogueSummary::read(&points.cluster_state);
-    let shown = PointShown::read(&vault.name, app.resolve(&points, text)?, left.as_ref());
+    let shown = PointOutput::read(&vault.name, app.resolve(&points, text)?, left.as_ref());
     Ok(app.screen.answer(&shown, || shown.text()))
 }

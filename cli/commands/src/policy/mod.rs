@@ -1,6 +1,6 @@
 //! `tresor policy …`.
 
-mod shown;
+mod output;
 mod spec;
 
 use serde_json::json;
@@ -8,7 +8,7 @@ use tresor_proto::v1::{
     CreatePolicyRequest, ListPoliciesRequest, PolicySpec, PreviewPolicyRequest, UpdatePolicyRequest,
 };
 
-use super::shown::some;
+use super::output::some;
 use crate::app::App;
 use crate::args::{PolicyCreateArgs, PolicyEditArgs, PolicyPreviewArgs, PolicyVerb};
 use crate::cluster::{Cluster, ListedRows};
@@ -16,7 +16,7 @@ use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use shown::{PolicyShown, PreviewShown, table};
+use output::{PolicyOutput, PreviewOutput, table};
 
 /// How many runs the preview of a new or changed policy has.
 const RUNS_SHOWN: u32 = 3;
@@ -43,7 +43,7 @@ async fn create(app: &App, args: PolicyCreateArgs) -> Result<Answer, CliError> {
         ..Default::default()
     };
     let policy = cluster.create_policy(request).await;
-    let policy = PolicyShown::from(policy.doing(|| format!("could not make policy {name}"))?);
+    let policy = PolicyOutput::from(policy.doing(|| format!("could not make policy {name}"))?);
     Ok(app.screen.answer(&policy, || {
         format!("made policy {name}; `tresor item protect ITEM --policy {name}` gives it to an item")
     }))
@@ -81,7 +81,7 @@ async fn edit(app: &App, args: PolicyEditArgs) -> Result<Answer, CliError> {
         spec: Some(spec),
         ..Default::default()
     };
-    let policy = PolicyShown::from(cluster.update_policy(request).await.doing(doing)?);
+    let policy = PolicyOutput::from(cluster.update_policy(request).await.doing(doing)?);
     Ok(app
         .screen
         .answer(&policy, || format!("changed policy {}", human::plain(&policy.policy))))
@@ -96,7 +96,7 @@ async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed:
     };
     let preview = cluster.preview_policy(request).await;
     let preview = preview.doing(|| format!("policy {} has errors", human::plain(&spec.name)))?;
-    let text = PreviewShown::new(some(spec.name.clone()), preview).text();
+    let text = PreviewOutput::new(some(spec.name.clone()), preview).text();
     if confirmed {
         app.screen.note(&text);
     } else {
@@ -111,7 +111,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
         None => Ok(ListedRows::new()),
     };
     let listed = listed.doing(|| String::from("could not list policies"))?;
-    let policies = listed.rows.into_iter().map(PolicyShown::from);
+    let policies = listed.rows.into_iter().map(PolicyOutput::from);
     Ok(app.screen.rows("policies", policies, |policies| match policies {
         [] => String::from("no policies; `tresor policy create` makes one"),
         policies => table(policies),
@@ -121,7 +121,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
 async fn show(app: &App, name: String) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("policy show")?;
     let policy = cluster.get_policy(&name).await;
-    let policy = PolicyShown::from(policy.doing(|| format!("could not show policy {name}"))?);
+    let policy = PolicyOutput::from(policy.doing(|| format!("could not show policy {name}"))?);
     Ok(app.screen.answer(&policy, || policy.text()))
 }
 
@@ -157,6 +157,6 @@ async fn preview(app: &App, args: PolicyPreviewArgs) -> Result<Answer, CliError>
         runs: args.runs,
     };
     let preview = cluster.preview_policy(request).await.doing(doing)?;
-    let shown = PreviewShown::new(args.name, preview);
+    let shown = PreviewOutput::new(args.name, preview);
     Ok(app.screen.answer(&shown, || shown.text()))
 }

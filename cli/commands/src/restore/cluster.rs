@@ -8,7 +8,7 @@ use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::targets::{IMAGES, folder_name};
 use tresor_worker::source::DiskFormat;
 
-use super::home::DiskShown;
+use super::home::DiskOutput;
 use super::plan;
 use crate::app::App;
 use crate::args::RestoreArgs;
@@ -19,12 +19,12 @@ use crate::hosts::settle_path;
 use crate::human;
 use crate::job::{Finished, finish};
 use crate::limit::own_rule;
+use crate::output::some;
 use crate::point::named_point;
 use crate::screen::Answer;
-use crate::shown::some;
 
 #[derive(Serialize)]
-struct RestoreShown {
+struct RestoreOutput {
     point: String,
     item: Option<String>,
     vault: String,
@@ -35,7 +35,7 @@ struct RestoreShown {
     /// The VM that the restore defined.
     machine: Option<String>,
     /// None if the cluster no longer has the details.
-    disks: Option<Vec<DiskShown>>,
+    disks: Option<Vec<DiskOutput>>,
     bytes_read: u64,
     bytes_logical: u64,
     requests: Requests,
@@ -185,9 +185,9 @@ pub(super) async fn place(
     Ok((host, path.to_str().ok_or_else(not_text)?.to_owned()))
 }
 
-fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> RestoreShown {
+fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> RestoreOutput {
     let counts = Counts::from(job.counts.unwrap_or_default());
-    let disk = |disk: DiskReport| DiskShown {
+    let disk = |disk: DiskReport| DiskOutput {
         name: disk.name,
         path: disk.path,
         format: disk.format,
@@ -198,7 +198,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
         // A job with damage would have failed.
         damage: Vec::new(),
     };
-    RestoreShown {
+    RestoreOutput {
         point: job.point,
         item: some(job.item),
         vault: job.vault,
@@ -215,7 +215,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
     }
 }
 
-fn text(shown: &RestoreShown) -> String {
+fn text(shown: &RestoreOutput) -> String {
     let machine = shown.machine.as_ref().map(|name| format!("; defined VM {name}"));
     // In an instant recovery the export server reads the data, so the job counts no bytes.
     let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));

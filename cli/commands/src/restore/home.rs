@@ -31,14 +31,14 @@ use crate::screen::Answer;
 const DAMAGE_SHOWN: usize = 20;
 
 #[derive(Serialize)]
-pub(super) struct DamageShown {
+pub(super) struct DamageOutput {
     offset: u64,
     length: u64,
     why: String,
 }
 
 #[derive(Serialize)]
-pub(super) struct DiskShown {
+pub(super) struct DiskOutput {
     pub(super) name: String,
     pub(super) path: String,
     pub(super) format: String,
@@ -46,14 +46,14 @@ pub(super) struct DiskShown {
     pub(super) bytes_written: u64,
     pub(super) bytes_equal: u64,
     pub(super) bytes_fetched: u64,
-    pub(super) damage: Vec<DamageShown>,
+    pub(super) damage: Vec<DamageOutput>,
 }
 
 #[derive(Serialize)]
-struct RestoreShown {
+struct RestoreOutput {
     point: String,
     item: String,
-    disks: Vec<DiskShown>,
+    disks: Vec<DiskOutput>,
     requests: Requests,
     elapsed_ms: u64,
 }
@@ -98,7 +98,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let (_signals, cancel) = app.signals()?;
     let restored = restore_disks(app, args, &vault, manifest, &work, cancel).await;
     let disks = restored.map_err(|error| as_damage(error, manifest))?;
-    let shown = RestoreShown {
+    let shown = RestoreOutput {
         point: manifest.point.to_string(),
         item: manifest.item_name.clone(),
         disks,
@@ -136,7 +136,7 @@ async fn restore_disks(
     manifest: &Manifest,
     work: &[PlacedDisk<'_>],
     cancel: CancellationToken,
-) -> Result<Vec<DiskShown>, CliError> {
+) -> Result<Vec<DiskOutput>, CliError> {
     let progress = Arc::new(Progress::default());
     let _watch = app.screen.watch(&manifest.item_name, Arc::clone(&progress));
     let unfinished = NodeDirectory::of(&app.settings.home.value).unfinished();
@@ -182,12 +182,12 @@ fn is_lost(error: &CliError) -> bool {
     }
 }
 
-fn disk_shown(work: &PlacedDisk<'_>, outcome: RestoreOutcome) -> DiskShown {
+fn disk_shown(work: &PlacedDisk<'_>, outcome: RestoreOutcome) -> DiskOutput {
     let damage = outcome
         .damage
         .into_iter()
-        .map(|Damage { offset, length, why }| DamageShown { offset, length, why });
-    DiskShown {
+        .map(|Damage { offset, length, why }| DamageOutput { offset, length, why });
+    DiskOutput {
         name: work.disk.name.clone(),
         path: work.target.path.display().to_string(),
         format: work.target.format.name().to_owned(),
@@ -200,7 +200,7 @@ fn disk_shown(work: &PlacedDisk<'_>, outcome: RestoreOutcome) -> DiskShown {
 }
 
 /// Prints the damaged ranges. Returns whether there are any.
-fn tell_damage(app: &App, args: &RestoreArgs, shown: &RestoreShown) -> bool {
+fn tell_damage(app: &App, args: &RestoreArgs, shown: &RestoreOutput) -> bool {
     let mut damaged = false;
     for disk in shown.disks.iter().filter(|disk| !disk.damage.is_empty()) {
         damaged = true;
@@ -241,7 +241,7 @@ fn tell_damage(app: &App, args: &RestoreArgs, shown: &RestoreShown) -> bool {
     damaged
 }
 
-fn text(shown: &RestoreShown) -> String {
+fn text(shown: &RestoreOutput) -> String {
     let mut text = String::new();
     for disk in &shown.disks {
         let equal = if disk.bytes_equal > 0 {

@@ -5,8 +5,8 @@ use tresor_proto::v1::{DiskPlan, RestorePlan};
 
 use crate::app::App;
 use crate::human;
+use crate::output::some;
 use crate::screen::Answer;
-use crate::shown::some;
 
 #[derive(Serialize)]
 struct DiskPreview {
@@ -29,7 +29,7 @@ struct DiskPreview {
 }
 
 #[derive(Serialize)]
-pub(super) struct PreviewShown {
+pub(super) struct PreviewOutput {
     #[serde(skip)]
     time: String,
     #[serde(skip)]
@@ -75,11 +75,11 @@ fn disk(disk: DiskPlan) -> DiskPreview {
 }
 
 pub(super) fn answer(app: &App, of: PlanSubject, plan: RestorePlan) -> Answer {
-    let shown = PreviewShown::new(of, plan);
+    let shown = PreviewOutput::new(of, plan);
     app.screen.answer(&shown, || shown.text())
 }
 
-impl PreviewShown {
+impl PreviewOutput {
     pub(super) fn new(of: PlanSubject, plan: RestorePlan) -> Self {
         Self {
             time: of.time,
@@ -151,8 +151,8 @@ impl PreviewShown {
 mod tests {
     use super::*;
 
-    fn shown() -> PreviewShown {
-        PreviewShown {
+    fn shown() -> PreviewOutput {
+        PreviewOutput {
             time: String::from("2026-03-10T12:00:00Z"),
             starts_now: false,
             point: "ab".repeat(16),
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_restore_that_would_not_begin_says_so() {
-        let shown = PreviewShown {
+        let shown = PreviewOutput {
             seconds: Some(61),
             refused: Some(String::from(
                 "disk vda: /t/vda.qcow2 is in use: a QEMU process writes to it",

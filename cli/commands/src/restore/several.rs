@@ -9,7 +9,7 @@ use tresor_vocabulary::targets::{IMAGES, folder_name};
 
 use super::all_of::{self, RestoreOmissions};
 use super::cluster::{common, machine_target, place, planned};
-use super::plan::{self, PreviewShown};
+use super::plan::{self, PreviewOutput};
 use super::qemu_options::options;
 use crate::app::App;
 use crate::args::RestoreArgs;
@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, ClusterError};
 use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
-use crate::job::{JobShown, done, ends_with_command, give_up, has_ended, put_off_text, table};
+use crate::job::{JobOutput, done, ends_with_command, give_up, has_ended, put_off_text, table};
 use crate::point::named_point;
 use crate::screen::Answer;
 use crate::signals::Interrupts;
@@ -49,8 +49,8 @@ pub(super) struct RestoreSelection {
 }
 
 #[derive(Serialize)]
-struct RestoresShown {
-    jobs: Vec<JobShown>,
+struct RestoresOutput {
+    jobs: Vec<JobOutput>,
     /// Items for which no job could be started.
     refused: Vec<RefusedRestore>,
     #[serde(flatten)]
@@ -104,7 +104,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     if args.dry_run {
         return preview(app, &cluster, requests, (refused, left_out)).await;
     }
-    let mut shown = RestoresShown {
+    let mut shown = RestoresOutput {
         jobs: Vec::new(),
         refused,
         left_out,
@@ -127,7 +127,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     let codes = failed.filter_map(|job| done(job.clone()).err().map(|error| error.failure().code()));
     let code = codes.max_by_key(|code| code.number());
     let code = code.or((!shown.refused.is_empty()).then_some(Code::Failed));
-    shown.jobs = jobs.into_iter().map(JobShown::from).collect();
+    shown.jobs = jobs.into_iter().map(JobOutput::from).collect();
     let answer = app.screen.answer(&shown, || match shown.jobs.is_empty() {
         true => String::from("nothing is restored"),
         false => table(&shown.jobs, app.now),
@@ -147,9 +147,9 @@ pub(super) fn not_begun(app: &App, item: String, why: String) -> RefusedRestore 
 }
 
 #[derive(Serialize)]
-struct PlansShown {
+struct PlansOutput {
     dry_run: bool,
-    plans: Vec<PreviewShown>,
+    plans: Vec<PreviewOutput>,
     refused: Vec<RefusedRestore>,
     #[serde(flatten)]
     left_out: RestoreOmissions,
@@ -171,19 +171,19 @@ async fn preview(
             Err(error) => return Err(error).doing(|| format!("could not plan the restore of {}", human::plain(&item))),
         }
     }
-    let shown = PlansShown {
+    let shown = PlansOutput {
         dry_run: true,
         warning: lacks_room(&plans),
         plans: plans
             .into_iter()
-            .map(|(of, plan)| PreviewShown::new(of, plan))
+            .map(|(of, plan)| PreviewOutput::new(of, plan))
             .collect(),
         refused,
         left_out,
     };
     let failed = !shown.refused.is_empty();
     let answer = app.screen.answer(&shown, || {
-        let texts = shown.plans.iter().map(PreviewShown::text);
+        let texts = shown.plans.iter().map(PreviewOutput::text);
         let warning = shown.warning.clone();
         texts.chain(warning).collect::<Vec<_>>().join("\n\n")
     });

@@ -29,14 +29,14 @@ use crate::verb::hosts::settle_disks;
 use crate::verb::job::{Finished, finish, wait};
 use crate::verb::limit::own_rule;
 use crate::verb::machine;
-use crate::verb::shown::{how_read, some};
+use crate::verb::output::{how_read, some};
 use crate::verb::vault::{has_other_main, make_ready};
 
 /// How many of an item's jobs to search for a leftover of an earlier command.
 const LEFT_MAX: usize = 100;
 
 #[derive(Serialize)]
-struct DiskShown {
+struct DiskOutput {
     name: String,
     size: u64,
     root: String,
@@ -45,7 +45,7 @@ struct DiskShown {
 }
 
 #[derive(Serialize)]
-struct StoreShown {
+struct StoreOutput {
     store: u32,
     url: String,
     /// Whether this store alone can restore the point. Other stores get the point later, by replication.
@@ -55,7 +55,7 @@ struct StoreShown {
 }
 
 #[derive(Serialize)]
-struct BackupShown {
+struct BackupOutput {
     point: String,
     item: String,
     item_id: Option<String>,
@@ -64,10 +64,10 @@ struct BackupShown {
     consistency: Option<String>,
     /// None if the cluster no longer has the details.
     live: Option<bool>,
-    disks: Option<Vec<DiskShown>>,
+    disks: Option<Vec<DiskOutput>>,
     /// Present only if the vault has several stores.
     #[serde(skip_serializing_if = "Option::is_none")]
-    stores: Option<Vec<StoreShown>>,
+    stores: Option<Vec<StoreOutput>>,
     job: u64,
     worker: Option<String>,
     bytes_read: u64,
@@ -356,8 +356,8 @@ fn is_there(known: &ItemSpec, asked: &ItemSpec) -> bool {
 }
 
 /// The stores that have the point or will receive it.
-fn stores_of(point: &Point, vault: Vault) -> Vec<StoreShown> {
-    let shown = |store: Store| StoreShown {
+fn stores_of(point: &Point, vault: Vault) -> Vec<StoreOutput> {
+    let shown = |store: Store| StoreOutput {
         store: store.number,
         url: human::url(&store.url),
         whole: point.whole_in.contains(&store.number),
@@ -369,19 +369,19 @@ fn stores_of(point: &Point, vault: Vault) -> Vec<StoreShown> {
 }
 
 /// `vault` is the point's vault, and is set only if it has several stores.
-fn shown(job: Job, point: Option<Point>, vault: Option<Vault>) -> BackupShown {
+fn shown(job: Job, point: Option<Point>, vault: Option<Vault>) -> BackupOutput {
     let counts = Counts::from(job.counts.unwrap_or_default());
     let point = point.unwrap_or_default();
     let stores = vault.map(|vault| stores_of(&point, vault));
     let worker = job.attempts.last().map(|attempt| attempt.worker.clone());
-    let disk = |disk: DiskReport| DiskShown {
+    let disk = |disk: DiskReport| DiskOutput {
         name: disk.name,
         size: disk.size,
         root: hex(&disk.root),
         read: some(disk.read),
     };
     let live = job.report.as_ref().map(|report| report.live);
-    BackupShown {
+    BackupOutput {
         point: job.point,
         item: job.item,
         item_id: some(point.item),
@@ -405,7 +405,7 @@ fn shown(job: Job, point: Option<Point>, vault: Option<Vault>) -> BackupShown {
 }
 
 /// The point's replication status: `whole in 1 of 2; s3://far/main gets it later`.
-fn stores_text(stores: &[StoreShown]) -> String {
+fn stores_text(stores: &[StoreOutput]) -> String {
     let whole = stores.iter().filter(|store| store.whole).count();
     let mut text = format!("whole in {whole} of {}", stores.len());
     for store in stores.iter().filter(|store| !store.whole) {
@@ -418,7 +418,7 @@ fn stores_text(stores: &[StoreShown]) -> String {
     text
 }
 
-fn text(shown: &BackupShown) -> String {
+fn text(shown: &BackupOutput) -> String {
     let live = if shown.live == Some(true) { ", read live" } else { "" };
     let consistency = match &shown.consistency {
         Some(consistency) => format!(" ({consistency}-consistent{live})"),
@@ -433,7 +433,7 @@ fn text(shown: &BackupShown) -> String {
     let rate = human::size(shown.bytes_logical.saturating_mul(1000) / shown.elapsed_ms.max(1));
     let disks = match &shown.disks {
         Some(disks) => {
-            let named = |disk: &DiskShown| {
+            let named = |disk: &DiskOutput| {
                 let read = how_read(disk.read.as_deref());
                 human::plain(&format!("{} {}{read}", disk.name, human::size(disk.size)))
             };

@@ -13,7 +13,7 @@ use crate::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
 use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::screen::Answer;
-use crate::verb::coordinator::{self, CoordinatorShown};
+use crate::verb::coordinator::{self, CoordinatorOutput};
 
 pub(crate) async fn run(app: &App, verb: ClusterVerb) -> Result<Answer, CliError> {
     match verb {
@@ -52,7 +52,7 @@ async fn confirm_clock(app: &App, args: &YesArgs) -> Result<Answer, CliError> {
             .list_coordinators(ListCoordinatorsRequest {})
             .await
             .doing(doing)?;
-        let shown: Vec<CoordinatorShown> = listed.coordinators.into_iter().map(CoordinatorShown::from).collect();
+        let shown: Vec<CoordinatorOutput> = listed.coordinators.into_iter().map(CoordinatorOutput::from).collect();
         app.screen.say(&coordinator::table(&shown));
     }
     let now = crate::human::time(app.now);

@@ -21,7 +21,7 @@ use crate::human;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct RefoundedShown {
+struct RefoundedOutput {
     cluster: String,
     cluster_id: String,
     from: String,
@@ -137,7 +137,7 @@ async fn begin_again(
     };
     let folder = Folder::new(&data);
     let founded = waiting(doing, move || refound(&folder, remains, refounding)).await?;
-    let shown = RefoundedShown {
+    let shown = RefoundedOutput {
         cluster: founded.name,
         cluster_id: hex(&founded.cluster),
         from: inventory.from,
@@ -155,7 +155,7 @@ async fn begin_again(
     Ok(app.screen.answer(&shown, || text(&shown, &data)))
 }
 
-fn text(shown: &RefoundedShown, data: &Path) -> String {
+fn text(shown: &RefoundedOutput, data: &Path) -> String {
     format!(
         "recovered cluster {}. It has a new identity, all hosts have to join again, and all earlier tokens have ended.\n\
          authority   {}\n\

@@ -7,25 +7,25 @@ use crate::app::App;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::coordinator::{self, CoordinatorShown};
-use crate::verb::shown::some;
-use crate::verb::worker::{self, WorkerShown};
+use crate::verb::coordinator::{self, CoordinatorOutput};
+use crate::verb::output::some;
+use crate::verb::worker::{self, WorkerOutput};
 
 #[derive(Serialize)]
-struct MeShown {
+struct MeOutput {
     name: String,
     role: String,
     expires: Option<String>,
 }
 
 #[derive(Serialize)]
-struct ClusterShown {
+struct ClusterOutput {
     cluster: String,
     cluster_id: String,
     time: String,
-    me: MeShown,
-    coordinators: Vec<CoordinatorShown>,
-    workers: Vec<WorkerShown>,
+    me: MeOutput,
+    coordinators: Vec<CoordinatorOutput>,
+    workers: Vec<WorkerOutput>,
     warnings: Vec<String>,
 }
 
@@ -39,23 +39,23 @@ pub(super) async fn run(app: &App) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-fn shown(me: WhoAmIResponse, report: StatusReport) -> ClusterShown {
-    ClusterShown {
+fn shown(me: WhoAmIResponse, report: StatusReport) -> ClusterOutput {
+    ClusterOutput {
         cluster: me.cluster_name,
         cluster_id: me.cluster,
         time: report.time,
-        me: MeShown {
+        me: MeOutput {
             name: me.name,
             role: me.role,
             expires: some(me.expires),
         },
-        coordinators: report.coordinators.into_iter().map(CoordinatorShown::from).collect(),
-        workers: report.workers.into_iter().map(WorkerShown::from).collect(),
+        coordinators: report.coordinators.into_iter().map(CoordinatorOutput::from).collect(),
+        workers: report.workers.into_iter().map(WorkerOutput::from).collect(),
         warnings: report.attention,
     }
 }
 
-fn text(shown: &ClusterShown) -> String {
+fn text(shown: &ClusterOutput) -> String {
     let expires = match &shown.me.expires {
         Some(expires) => format!(", until {expires}"),
         None => String::new(),

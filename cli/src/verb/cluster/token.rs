@@ -11,7 +11,7 @@ use crate::args::{ApiTokenCreateArgs, JoinTokenCreateArgs};
 use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
-use crate::verb::shown::some;
+use crate::verb::output::some;
 
 /// A kind of token, and the names of its verbs.
 pub(super) struct Kind {
@@ -35,14 +35,14 @@ pub(super) const API: Kind = Kind {
 
 /// A new token. The cluster never shows its text again.
 #[derive(Serialize)]
-struct NewTokenShown {
+struct NewTokenOutput {
     id: String,
     token: String,
     expires: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct TokenShown {
+struct TokenOutput {
     id: String,
     name: Option<String>,
     kind: String,
@@ -54,7 +54,7 @@ struct TokenShown {
     revoked: bool,
 }
 
-impl From<v1::Token> for TokenShown {
+impl From<v1::Token> for TokenOutput {
     fn from(token: v1::Token) -> Self {
         Self {
             id: token.id,
@@ -114,7 +114,7 @@ fn made_token(app: &App, made: NewToken) -> Answer {
         "token {} is valid {until}; it is shown only once",
         human::plain(&made.id)
     ));
-    let shown = NewTokenShown {
+    let shown = NewTokenOutput {
         id: made.id,
         token: made.token,
         expires: some(made.expires),
@@ -129,7 +129,7 @@ pub(super) async fn list(app: &App, kind: Kind) -> Result<Answer, CliError> {
         .await
         .doing(|| String::from("could not list tokens"))?;
     let tokens = listed.rows.into_iter().filter(|token| token.kind == kind.word);
-    let tokens = tokens.map(TokenShown::from);
+    let tokens = tokens.map(TokenOutput::from);
     Ok(app.screen.rows("tokens", tokens, |tokens| table(tokens, &kind)))
 }
 
@@ -141,7 +141,7 @@ pub(super) async fn revoke(app: &App, kind: Kind, id: String) -> Result<Answer, 
     Ok(app.screen.answer(&shown, || format!("ended token {name}")))
 }
 
-fn table(tokens: &[TokenShown], kind: &Kind) -> String {
+fn table(tokens: &[TokenOutput], kind: &Kind) -> String {
     if tokens.is_empty() {
         return format!("no {} tokens", kind.word);
     }
@@ -184,7 +184,7 @@ mod tests {
             revoked: true,
             ..token.clone()
         };
-        let tokens = [token, revoked].map(TokenShown::from);
+        let tokens = [token, revoked].map(TokenOutput::from);
         insta::assert_snapshot!(table(&tokens, &JOIN), @"
         TOKEN                             NAME  ROLE    CREATED               EXPIRES
         abababababababababababababababab        worker  2026-03-10T12:00:00Z  2026-03-15T12:00:00Z  3 uses left

@@ -37,7 +37,7 @@ const HERE: &str = "127.0.0.1:7424";
 const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
-struct ConsoleShown {
+struct ConsoleOutput {
     url: String,
 }
 
@@ -206,7 +206,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
         zone: TimeZone::system().iana_name().unwrap_or("UTC").to_owned(),
     };
     let (_signals, stop) = app.signals()?;
-    let answer = app.screen.answer(&ConsoleShown { url: url.clone() }, || url.clone());
+    let answer = app.screen.answer(&ConsoleOutput { url: url.clone() }, || url.clone());
     let printed = app.screen.print(&answer);
     printed.map_err(CliError::file("write", "standard output"))?;
     app.screen

@@ -13,7 +13,7 @@ use crate::screen::Answer;
 use crate::verb::worker::clock;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct CoordinatorShown {
+pub(crate) struct CoordinatorOutput {
     pub(crate) coordinator: String,
     coordinator_id: u64,
     address: String,
@@ -27,7 +27,7 @@ pub(crate) struct CoordinatorShown {
     clock_ms: i64,
 }
 
-impl From<v1::Coordinator> for CoordinatorShown {
+impl From<v1::Coordinator> for CoordinatorOutput {
     fn from(coordinator: v1::Coordinator) -> Self {
         Self {
             coordinator: coordinator.name,
@@ -64,7 +64,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
             .iter()
             .map(|coordinator| coordinator.address.as_str()),
     );
-    let coordinators = listed.coordinators.into_iter().map(CoordinatorShown::from);
+    let coordinators = listed.coordinators.into_iter().map(CoordinatorOutput::from);
     Ok(app.screen.rows("coordinators", coordinators, table))
 }
 
@@ -92,7 +92,7 @@ async fn transfer(app: &App, to: Option<String>) -> Result<Answer, CliError> {
     }))
 }
 
-pub(crate) fn table(coordinators: &[CoordinatorShown]) -> String {
+pub(crate) fn table(coordinators: &[CoordinatorOutput]) -> String {
     let newest = coordinators.iter().map(|c| c.commit).max().unwrap_or(0);
     let mut table = Table::new(&["coordinator", "address", "role", ">term", ">applied", ""]);
     for coordinator in coordinators {
@@ -171,7 +171,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_table_of_coordinators_says_who_leads_and_who_is_behind() {
-        insta::assert_snapshot!(table(&two().map(CoordinatorShown::from)), @"
+        insta::assert_snapshot!(table(&two().map(CoordinatorOutput::from)), @"
         COORDINATOR  ADDRESS  ROLE    TERM  APPLIED
         c1           c1:7420  leader     7   40 213
         c2           c2:7420  voter          40 000  does not answer, 213 entries behind, clock 1 min 01 s ahead

@@ -12,7 +12,7 @@ use crate::error::CliError;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct FoundedShown {
+struct FoundedOutput {
     cluster: String,
     cluster_id: String,
     coordinator: String,
@@ -37,7 +37,7 @@ pub(crate) async fn run(app: &App, args: ClusterInitArgs) -> Result<Answer, CliE
         .admin
         .map(|token| token.reveal().to_string())
         .unwrap_or_default();
-    let shown = FoundedShown {
+    let shown = FoundedOutput {
         cluster: args.name,
         cluster_id: hex(&founded.cluster),
         coordinator: name,

@@ -9,11 +9,11 @@ use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human::{self, Table};
 use crate::screen::Answer;
-use crate::verb::coordinator::CoordinatorShown;
-use crate::verb::job::{self, JobShown};
-use crate::verb::shown::some;
-use crate::verb::vault::VaultShown;
-use crate::verb::worker::WorkerShown;
+use crate::verb::coordinator::CoordinatorOutput;
+use crate::verb::job::{self, JobOutput};
+use crate::verb::output::some;
+use crate::verb::vault::VaultOutput;
+use crate::verb::worker::WorkerOutput;
 
 /// Maximum rows in text output, per kind of problem and for running jobs. `--json` has all.
 const ROWS_SHOWN: usize = 30;
@@ -21,7 +21,7 @@ const NO_FILES: &str =
     "file-level restore: not available yet: install the package tresor-files-image on a worker that others reach\n";
 
 #[derive(Debug, Serialize)]
-pub(super) struct NoteShown {
+pub(super) struct NoteOutput {
     item: String,
     item_id: String,
     vault: String,
@@ -34,13 +34,13 @@ pub(super) struct NoteShown {
 
 /// The answer to "is it safe?", as the cluster gives it.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct VerdictShown {
+pub(crate) struct VerdictOutput {
     /// `safe`, `not safe` or `damaged`.
     pub(crate) state: String,
     pub(crate) summary: String,
 }
 
-impl From<v1::Verdict> for VerdictShown {
+impl From<v1::Verdict> for VerdictOutput {
     fn from(verdict: v1::Verdict) -> Self {
         Self {
             state: verdict.state,
@@ -50,7 +50,7 @@ impl From<v1::Verdict> for VerdictShown {
 }
 
 /// Sets the exit code of `--check`. A missing verdict counts as not safe.
-pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictShown>) -> Answer {
+pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictOutput>) -> Answer {
     match verdict.map(|verdict| verdict.state.as_str()) {
         Some("safe") => answer,
         Some("damaged") => answer.with_code_if(check, Code::Damage),
@@ -59,38 +59,38 @@ pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictShown
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct StatusShown {
+pub(super) struct StatusOutput {
     cluster: String,
     time: String,
     items: u64,
     /// None if the coordinators have an earlier version.
-    pub(super) verdict: Option<VerdictShown>,
+    pub(super) verdict: Option<VerdictOutput>,
     protected: u64,
     /// Items whose newest job failed.
-    failing: Vec<NoteShown>,
-    late: Vec<NoteShown>,
+    failing: Vec<NoteOutput>,
+    late: Vec<NoteOutput>,
     /// Protected items without any point.
-    never: Vec<NoteShown>,
+    never: Vec<NoteOutput>,
     /// Protected items without a policy.
-    no_schedule: Vec<NoteShown>,
-    running: Vec<JobShown>,
+    no_schedule: Vec<NoteOutput>,
+    running: Vec<JobOutput>,
     queued: u64,
     /// Problems that need an operator.
     pub(super) warnings: Vec<String>,
-    coordinators: Vec<CoordinatorShown>,
-    workers: Vec<WorkerShown>,
-    pub(super) vaults: Vec<VaultShown>,
+    coordinators: Vec<CoordinatorOutput>,
+    workers: Vec<WorkerOutput>,
+    pub(super) vaults: Vec<VaultOutput>,
     /// Workers that can serve file-level restores now.
     file_workers: Vec<String>,
 }
 
-impl NoteShown {
+impl NoteOutput {
     fn is_of_same(&self, other: &Self) -> bool {
         (&self.item_id, &self.item, &self.vault) == (&other.item_id, &other.item, &other.vault)
     }
 }
 
-impl From<v1::ItemNote> for NoteShown {
+impl From<v1::ItemNote> for NoteOutput {
     fn from(note: v1::ItemNote) -> Self {
         Self {
             item: note.name,
@@ -103,25 +103,25 @@ impl From<v1::ItemNote> for NoteShown {
     }
 }
 
-impl From<v1::StatusReport> for StatusShown {
+impl From<v1::StatusReport> for StatusOutput {
     fn from(report: v1::StatusReport) -> Self {
-        let notes = |notes: Vec<v1::ItemNote>| notes.into_iter().map(NoteShown::from).collect();
+        let notes = |notes: Vec<v1::ItemNote>| notes.into_iter().map(NoteOutput::from).collect();
         Self {
             cluster: report.cluster_name,
             time: report.time,
             items: report.items,
-            verdict: report.verdict.map(VerdictShown::from),
+            verdict: report.verdict.map(VerdictOutput::from),
             protected: report.protected,
             failing: notes(report.failing),
             late: notes(report.late),
             never: notes(report.never),
             no_schedule: notes(report.unscheduled),
-            running: report.running.into_iter().map(JobShown::from).collect(),
+            running: report.running.into_iter().map(JobOutput::from).collect(),
             queued: report.queued,
             warnings: report.attention,
-            coordinators: report.coordinators.into_iter().map(CoordinatorShown::from).collect(),
-            workers: report.workers.into_iter().map(WorkerShown::from).collect(),
-            vaults: report.vaults.into_iter().map(VaultShown::from).collect(),
+            coordinators: report.coordinators.into_iter().map(CoordinatorOutput::from).collect(),
+            workers: report.workers.into_iter().map(WorkerOutput::from).collect(),
+            vaults: report.vaults.into_iter().map(VaultOutput::from).collect(),
             file_workers: report.file_workers,
         }
     }
@@ -133,13 +133,13 @@ pub(super) async fn run(app: &App, cluster: &Cluster, check: bool) -> Result<Ans
     Ok(checked(answer, check, shown.verdict.as_ref()))
 }
 
-pub(super) async fn ask(cluster: &Cluster) -> Result<StatusShown, CliError> {
+pub(super) async fn ask(cluster: &Cluster) -> Result<StatusOutput, CliError> {
     let report = cluster.get_status(GetStatusRequest::default()).await;
     let report = report.doing(|| String::from("could not get the status"))?;
-    Ok(StatusShown::from(report))
+    Ok(StatusOutput::from(report))
 }
 
-fn text(shown: &StatusShown, now: jiff::Timestamp) -> String {
+fn text(shown: &StatusOutput, now: jiff::Timestamp) -> String {
     let mut text = format!("cluster {}: {}\n", human::plain(&shown.cluster), protection(shown));
     text.push_str(&format!("{}\n", nodes(shown)));
     match shown.file_workers.as_slice() {
@@ -164,13 +164,13 @@ fn text(shown: &StatusShown, now: jiff::Timestamp) -> String {
 
 /// An item with all its problems. Each problem has its own list, but the text names the item only once.
 struct ItemProblems<'n> {
-    note: &'n NoteShown,
+    note: &'n NoteOutput,
     states: Vec<String>,
     why: Vec<&'n str>,
 }
 
 impl<'n> ItemProblems<'n> {
-    fn of(note: &'n NoteShown) -> Self {
+    fn of(note: &'n NoteOutput) -> Self {
         Self {
             note,
             states: Vec::new(),
@@ -180,7 +180,7 @@ impl<'n> ItemProblems<'n> {
 }
 
 /// The items with problems, and the running and waiting jobs. `no_schedule` has the items without a schedule to show.
-pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jiff::Timestamp) -> String {
+pub(super) fn attention(shown: &StatusOutput, no_schedule: &[NoteOutput], now: jiff::Timestamp) -> String {
     let mut text = String::new();
     let mut troubles: Vec<ItemProblems<'_>> = Vec::new();
     let mut more = String::new();
@@ -236,7 +236,7 @@ pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jif
     text
 }
 
-fn protection(shown: &StatusShown) -> String {
+fn protection(shown: &StatusOutput) -> String {
     let (items, protected) = (human::count(shown.items), human::count(shown.protected));
     let summary = shown.verdict.as_ref().map(|verdict| human::plain(&verdict.summary));
     let summary = summary.unwrap_or_else(|| format!("{protected} of {items} items are protected"));
@@ -251,7 +251,7 @@ fn protection(shown: &StatusShown) -> String {
 }
 
 /// One line about the cluster's members: `3 coordinators, c1 leads; 12 workers: 11 ready, 1 silent; 2 vaults`.
-fn nodes(shown: &StatusShown) -> String {
+fn nodes(shown: &StatusOutput) -> String {
     let leader = shown.coordinators.iter().find(|coordinator| coordinator.leader);
     let leader = leader.map_or_else(
         || String::from("none leads"),
@@ -350,7 +350,7 @@ mod tests {
             file_workers: vec![String::from("kvm-2")],
             ..Default::default()
         };
-        insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
+        insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: 3 of 812 items are not safe; 18 more only keep their points: tresor item list --state unprotected
         2 coordinators, 1 of them not answering, c1 leads; 3 workers: 2 ready, 1 silent; 1 vault
         file-level restore: 1 worker can do it
@@ -379,7 +379,7 @@ mod tests {
             coordinators: vec![two()[0].clone()],
             ..Default::default()
         };
-        insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
+        insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: all 2 items are safe
         1 coordinator, c1 leads; 0 workers; 0 vaults
         ");
@@ -408,7 +408,7 @@ mod tests {
             vaults: vec![vault, v1::Vault::default()],
             ..Default::default()
         };
-        insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
+        insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: all 2 items are safe
         0 coordinators, none leads; 0 workers; 2 vaults
         vault main: 12.0 GiB will be freed in 24 h
@@ -423,7 +423,7 @@ mod tests {
             late: (0..ROWS_SHOWN + 7).map(|n| note(&format!("vm-{n}"), "", "")).collect(),
             ..Default::default()
         };
-        let text = text(&StatusShown::from(report), now());
+        let text = text(&StatusOutput::from(report), now());
         assert!(text.contains("and 7 more: tresor item list --state late"), "{text}");
         assert_eq!(text.matches("vm-").count(), ROWS_SHOWN);
     }

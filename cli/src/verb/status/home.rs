@@ -17,7 +17,7 @@ use tresor_worker::guest_files;
 use tresor_worker::home::{self, Home, HomeError, KnownPoint, Points, Stores as _, VaultEntry, VaultSelector};
 use tresor_worker::unfinished::Entry;
 
-use super::cluster::{self, VerdictShown};
+use super::cluster::{self, VerdictOutput};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::embedded;
@@ -27,7 +27,7 @@ use crate::screen::Answer;
 use crate::verb::vault::kit_advice;
 
 #[derive(Serialize)]
-struct ItemShown {
+struct ItemOutput {
     item: String,
     item_id: String,
     points: usize,
@@ -56,20 +56,20 @@ struct VaultStatus {
     /// Manifests and catalogues that cannot be read.
     #[serde(skip)]
     unreadable: usize,
-    items: Vec<ItemShown>,
+    items: Vec<ItemOutput>,
 }
 
 #[derive(Serialize)]
-struct StatusShown {
+struct StatusOutput {
     home: String,
     /// The node's verdict, unless this command finds a worse one. None if the home has no node.
-    verdict: Option<VerdictShown>,
+    verdict: Option<VerdictOutput>,
     vaults: Vec<VaultStatus>,
     /// `ok` if file-level restore works on this host, or why not.
     files: String,
     warnings: Vec<String>,
     /// What the home's node reports about items, jobs and itself.
-    node: Option<cluster::StatusShown>,
+    node: Option<cluster::StatusOutput>,
 }
 
 const OK: &str = "ok";
@@ -78,7 +78,7 @@ const STORE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Result<Answer, CliError> {
     let home = app.home("status")?;
-    let mut shown = StatusShown {
+    let mut shown = StatusOutput {
         home: home.root().display().to_string(),
         verdict: None,
         vaults: Vec::new(),
@@ -128,7 +128,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     let unfinished = embedded::NodeDirectory::of(home.root()).unfinished();
     shown.warnings.extend(unfinished.all().iter().map(unfinished_text));
     if unusable > 0 && shown.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe") {
-        shown.verdict = Some(VerdictShown {
+        shown.verdict = Some(VerdictOutput {
             state: String::from("not safe"),
             summary: format!("{} cannot be read in full", human::many(unusable, "vault")),
         });
@@ -253,14 +253,14 @@ fn is_key(error: &CliError) -> bool {
 }
 
 /// The items with points that are not soft-deleted, sorted by name. `points` is sorted newest first.
-fn items(points: &Points, now: Timestamp) -> Vec<ItemShown> {
+fn items(points: &Points, now: Timestamp) -> Vec<ItemOutput> {
     let mut items: BTreeMap<ItemId, (&KnownPoint, usize)> = BTreeMap::new();
     for point in points.visible() {
         items.entry(point.manifest.item).or_insert((point, 0)).1 += 1;
     }
-    let mut shown: Vec<ItemShown> = items
+    let mut shown: Vec<ItemOutput> = items
         .into_iter()
-        .map(|(item, (newest, count))| ItemShown {
+        .map(|(item, (newest, count))| ItemOutput {
             item: newest.manifest.item_name.clone(),
             item_id: item.to_string(),
             points: count,
@@ -277,7 +277,7 @@ fn items(points: &Points, now: Timestamp) -> Vec<ItemShown> {
     shown
 }
 
-fn text(shown: &StatusShown, now: Timestamp) -> String {
+fn text(shown: &StatusOutput, now: Timestamp) -> String {
     let mut text = match shown.vaults.is_empty() {
         true => String::from("nothing is protected, because this home has no vault; `tresor backup DISK` makes one\n"),
         false => vaults_text(shown, now),
@@ -288,7 +288,7 @@ fn text(shown: &StatusShown, now: Timestamp) -> String {
     text.trim_end().to_owned()
 }
 
-fn vaults_text(shown: &StatusShown, now: Timestamp) -> String {
+fn vaults_text(shown: &StatusOutput, now: Timestamp) -> String {
     let verdict = shown.verdict.as_ref();
     let mut text = verdict.map_or_else(String::new, |verdict| format!("{}\n", human::plain(&verdict.summary)));
     for vault in &shown.vaults {
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_status_with_a_vault_that_is_well_and_one_that_is_not() {
-        let item = ItemShown {
+        let item = ItemOutput {
             item: String::from("web-03"),
             item_id: "ab".repeat(16),
             points: 12,
@@ -379,7 +379,7 @@ mod tests {
             unreadable: 0,
             items,
         };
-        let shown = StatusShown {
+        let shown = StatusOutput {
             home: String::from("/h"),
             verdict: None,
             vaults: vec![

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::screen::Answer;
 
-pub(crate) use cluster::VerdictShown;
+pub(crate) use cluster::VerdictOutput;
 pub(crate) use home::store_fault;
 
 /// The cluster's status, for a support bundle.

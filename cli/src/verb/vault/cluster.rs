@@ -6,8 +6,8 @@ use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyR
 use tresor_storage::keys::KeyFile;
 use tresor_worker::home::MAIN;
 
-use super::space::SpaceShown;
-use super::store_shown::{self, StoreShown};
+use super::space::SpaceOutput;
+use super::store_shown::{self, StoreOutput};
 use super::stores::{self, StoreAddition, further, join_all};
 use super::sweep;
 use super::verify_output::{Verified, verify_all};
@@ -18,12 +18,12 @@ use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::job::{Finished, finish, wait_done};
+use crate::verb::output::some;
 use crate::verb::point::named_point;
-use crate::verb::shown::some;
-use crate::verb::status::VerdictShown;
+use crate::verb::status::VerdictOutput;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct VaultShown {
+pub(crate) struct VaultOutput {
     vault: String,
     id: String,
     url: String,
@@ -36,13 +36,13 @@ pub(crate) struct VaultShown {
     bytes_stored: u64,
     catalogue_at: Option<String>,
     /// None before the first garbage collection run.
-    space: Option<SpaceShown>,
+    space: Option<SpaceOutput>,
     /// All stores, if the vault has several.
-    stores: Vec<StoreShown>,
+    stores: Vec<StoreOutput>,
     /// The write quorum: how many stores must hold a complete backup.
     least: u32,
     /// None if the coordinators have an earlier version.
-    verdict: Option<VerdictShown>,
+    verdict: Option<VerdictOutput>,
     /// When the whole vault was last verified, at any level.
     verified_at: Option<String>,
     /// URLs of the stores that have object versioning enabled.
@@ -55,7 +55,7 @@ struct Removed {
     data_deleted: bool,
 }
 
-impl From<v1::Vault> for VaultShown {
+impl From<v1::Vault> for VaultOutput {
     fn from(vault: v1::Vault) -> Self {
         Self {
             vault: vault.name,
@@ -71,11 +71,11 @@ impl From<v1::Vault> for VaultShown {
             catalogue_at: some(vault.catalogue_at),
             space: vault
                 .sweep
-                .map(|sweep| SpaceShown::from(sweep).in_stores(&vault.versioned)),
-            verdict: vault.verdict.map(VerdictShown::from),
+                .map(|sweep| SpaceOutput::from(sweep).in_stores(&vault.versioned)),
+            verdict: vault.verdict.map(VerdictOutput::from),
             verified_at: some(vault.verified_at),
             versioned: vault.versioned,
-            stores: StoreShown::all(vault.stores),
+            stores: StoreOutput::all(vault.stores),
             least: vault.least,
         }
     }
@@ -88,7 +88,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::List => list(app, cluster).await,
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;
-            let shown = VaultShown::from(vault);
+            let shown = VaultOutput::from(vault);
             Ok(app.screen.answer(&shown, || shown.text(app.now)))
         }
         VaultVerb::Remove(args) => remove(app, cluster, args).await,
@@ -213,7 +213,7 @@ async fn make(
     for warning in super::lifecycle::warnings(&vault) {
         app.screen.say(&format!("warning: {warning}"));
     }
-    let shown = VaultShown::from(vault);
+    let shown = VaultOutput::from(vault);
     Ok(app.screen.answer(&shown, || {
         format!(
             "the cluster now has vault {name} at {}; keep a copy of a coordinator's file cluster.key elsewhere, because the vault and `tresor cluster backup FILE` open only with it",
@@ -227,7 +227,7 @@ async fn list(app: &App, cluster: &Cluster) -> Result<Answer, CliError> {
         .vaults(ListVaultsRequest::default(), None)
         .await
         .doing(|| String::from("could not list vaults"))?;
-    let vaults = listed.rows.into_iter().map(VaultShown::from);
+    let vaults = listed.rows.into_iter().map(VaultOutput::from);
     Ok(app.screen.rows("vaults", vaults, |vaults| match vaults {
         [] => String::from("no vaults; `tresor vault create NAME --store URL` makes one"),
         vaults => table(vaults),
@@ -288,7 +288,7 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
     Ok(Verified::new(app, cluster, *job).answer(app))
 }
 
-impl VaultShown {
+impl VaultOutput {
     /// Describes the vault's next garbage collection step. None if there is none.
     pub(crate) fn space_next(&self, now: Timestamp) -> Option<String> {
         let next = self.space.as_ref()?.next_text(&self.vault, now);
@@ -346,7 +346,7 @@ impl VaultShown {
     }
 }
 
-fn table(vaults: &[VaultShown]) -> String {
+fn table(vaults: &[VaultOutput]) -> String {
     let mut table = Table::new(&[
         "vault",
         "state",
@@ -365,7 +365,7 @@ fn table(vaults: &[VaultShown]) -> String {
             human::count(vault.items),
             human::count(vault.points),
             human::size(vault.bytes_stored),
-            human::size(vault.space.as_ref().map_or(0, SpaceShown::bytes_to_free)),
+            human::size(vault.space.as_ref().map_or(0, SpaceOutput::bytes_to_free)),
             vault.catalogue_at.clone().unwrap_or_default(),
         ]);
     }
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_vault_of_a_cluster() {
-        let shown = VaultShown::from(v1::Vault {
+        let shown = VaultOutput::from(v1::Vault {
             id: "ab".repeat(16),
             name: String::from("main"),
             url: String::from("s3://user:hunter2@backups/main"),

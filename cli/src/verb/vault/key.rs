@@ -20,7 +20,7 @@ use crate::verb::wait_done;
 const NEW_PASSPHRASE: &str = "--new-passphrase-file";
 
 #[derive(Debug, Serialize)]
-pub(super) struct SlotShown {
+pub(super) struct SlotOutput {
     pub(super) slot: String,
     pub(super) kind: &'static str,
     pub(super) grant: &'static str,
@@ -31,10 +31,10 @@ pub(super) struct SlotShown {
 struct Slots {
     vault: String,
     revision: u32,
-    slots: Vec<SlotShown>,
+    slots: Vec<SlotOutput>,
 }
 
-impl SlotShown {
+impl SlotOutput {
     /// All slots of the current key revision.
     pub(super) fn of(keys: &OpenedKeys) -> Vec<Self> {
         let shown = |slot: KeySlotInfo| Self {
@@ -296,12 +296,12 @@ fn answer(app: &App, vault: &str, keys: &OpenedKeys) -> Answer {
     let shown = Slots {
         vault: vault.to_owned(),
         revision: keys.revision.number(),
-        slots: SlotShown::of(keys),
+        slots: SlotOutput::of(keys),
     };
     app.screen.answer(&shown, || table(&shown.slots))
 }
 
-pub(super) fn table(slots: &[SlotShown]) -> String {
+pub(super) fn table(slots: &[SlotOutput]) -> String {
     let mut table = Table::new(&["slot", "kind", "allows", "made"]);
     for slot in slots {
         table.row([

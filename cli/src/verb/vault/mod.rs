@@ -27,7 +27,7 @@ use crate::error::CliError;
 use crate::screen::Answer;
 
 pub(crate) use backup_readiness::{has_other_main, make_ready};
-pub(crate) use cluster::VaultShown;
+pub(crate) use cluster::VaultOutput;
 pub(crate) use create::first_vault;
 pub(crate) use remove::check as check_removal;
 pub(crate) use sweep::do_due;

@@ -19,14 +19,14 @@ use crate::verb::catalogue_summary::CatalogueSummary;
 const FINDINGS_SHOWN: usize = 20;
 
 #[derive(Serialize)]
-struct FindingShown {
+struct FindingOutput {
     object: String,
     what: String,
 }
 
 /// Summary of the catalogue that an earlier cluster wrote to the vault.
 #[derive(Serialize)]
-struct CatalogueShown {
+struct CatalogueOutput {
     cluster: String,
     time: String,
     policies: Vec<String>,
@@ -44,9 +44,9 @@ struct Rebuilt {
     segments_read: u64,
     footers_read: u64,
     packs_scanned: u64,
-    findings: Vec<FindingShown>,
+    findings: Vec<FindingOutput>,
     findings_total: u64,
-    cluster: Option<CatalogueShown>,
+    cluster: Option<CatalogueOutput>,
     elapsed_ms: u64,
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         report,
         points,
     } = rebuilt.doing(|| format!("could not rebuild the index of vault {name}"))?;
-    let finding = |finding: &Finding| FindingShown {
+    let finding = |finding: &Finding| FindingOutput {
         object: finding.object.clone(),
         what: chain(&finding.error),
     };
@@ -92,7 +92,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         packs_scanned: report.packs_scanned,
         findings: report.findings.iter().map(finding).collect(),
         findings_total: report.findings_total,
-        cluster: CatalogueSummary::read(&points.cluster_state).map(|left| CatalogueShown {
+        cluster: CatalogueSummary::read(&points.cluster_state).map(|left| CatalogueOutput {
             held: left.held(),
             cluster: left.cluster,
             time: left.time,

@@ -15,7 +15,7 @@ use crate::human;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct SeededShown {
+struct SeededOutput {
     vault: String,
     /// The number of copied objects; `bytes` is their total size.
     objects: u64,
@@ -39,7 +39,7 @@ pub(super) async fn run(app: &App, args: &VaultSeedArgs) -> Result<Answer, CliEr
     };
     drop(watch);
     let copied = copied.doing(|| format!("could not copy the vault to {}", human::url(&to.url)))?;
-    let shown = SeededShown {
+    let shown = SeededOutput {
         vault: copied.vault.to_string(),
         objects: copied.objects,
         bytes: copied.bytes,
@@ -51,7 +51,7 @@ pub(super) async fn run(app: &App, args: &VaultSeedArgs) -> Result<Answer, CliEr
     Ok(answer.with_code_if(has_damage, Code::Damage))
 }
 
-fn text(shown: &SeededShown, to: &str) -> String {
+fn text(shown: &SeededOutput, to: &str) -> String {
     let copied = format!(
         "copied {} with {} to {to}; {} were there already",
         human::many(shown.objects as usize, "object"),

@@ -8,8 +8,8 @@ use tresor_proto::v1;
 use tresor_storage::vault::claim::holder;
 use tresor_vocabulary::ids::{VaultId, hex};
 
-use super::key::{self, SlotShown};
-use super::space::SpaceShown;
+use super::key::{self, SlotOutput};
+use super::space::SpaceOutput;
 use super::store_shown;
 use crate::app::App;
 use crate::error::{CliError, ResultContext as _};
@@ -17,7 +17,7 @@ use crate::human;
 use crate::screen::Answer;
 
 #[derive(Serialize)]
-struct StoreShown {
+struct StoreOutput {
     url: String,
     region: String,
     create_only: bool,
@@ -27,7 +27,7 @@ struct StoreShown {
 }
 
 #[derive(Serialize)]
-struct HolderShown {
+struct HolderOutput {
     number: u64,
     cluster: String,
     /// None if the claim's text is unreadable.
@@ -36,17 +36,17 @@ struct HolderShown {
 }
 
 #[derive(Serialize)]
-struct KeysShown {
+struct KeysOutput {
     revision: u32,
     created_at: String,
     opened_with: String,
-    slots: Vec<SlotShown>,
+    slots: Vec<SlotOutput>,
     /// Objects in `keys/` that are ignored.
     ignored: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct VaultShown {
+struct VaultOutput {
     vault: String,
     id: String,
     url: String,
@@ -55,17 +55,17 @@ struct VaultShown {
     redundancy: &'static str,
     created_at: String,
     created_by: String,
-    stores: Vec<StoreShown>,
-    holder: Option<HolderShown>,
-    keys: KeysShown,
+    stores: Vec<StoreOutput>,
+    holder: Option<HolderOutput>,
+    keys: KeysOutput,
     items: usize,
     points: usize,
     points_removed: usize,
     damaged_manifests: usize,
     /// None if the home's node does not know it.
-    space: Option<SpaceShown>,
+    space: Option<SpaceOutput>,
     /// The vault's current stores, if it has several.
-    copies: Vec<store_shown::StoreShown>,
+    copies: Vec<store_shown::StoreOutput>,
 }
 
 pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliError> {
@@ -76,7 +76,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         .doing(|| String::from("could not read the claims"))?;
     let held = held.map(|(listed, claim)| {
         let (host, since) = claim.map(|claim| (claim.holder, claim.claimed_at)).unzip();
-        HolderShown {
+        HolderOutput {
             number: listed.number,
             cluster: listed.cluster.to_string(),
             host,
@@ -86,7 +86,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
     let visible: Vec<_> = points.visible().collect();
     let items: BTreeSet<_> = visible.iter().map(|point| point.manifest.item).collect();
     let header = &vault.header;
-    let stores = header.stores.iter().map(|store| StoreShown {
+    let stores = header.stores.iter().map(|store| StoreOutput {
         url: store.url.clone(),
         region: store.region.clone(),
         create_only: store.abilities.create_only,
@@ -95,7 +95,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         deletes: store.abilities.deletes,
     });
     let managed = managed(app, vault.vault.id).await.unwrap_or_default();
-    let shown = VaultShown {
+    let shown = VaultOutput {
         vault: vault.name.clone(),
         id: vault.vault.id.to_string(),
         url: vault.url.clone(),
@@ -106,11 +106,11 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         created_by: header.created_by.clone(),
         stores: stores.collect(),
         holder: held,
-        keys: KeysShown {
+        keys: KeysOutput {
             revision: vault.keys.revision.number(),
             created_at: vault.keys.revision.created_at().to_owned(),
             opened_with: vault.keys.slot.clone(),
-            slots: SlotShown::of(&vault.keys),
+            slots: SlotOutput::of(&vault.keys),
             ignored: vault
                 .keys
                 .ignored
@@ -124,8 +124,8 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         damaged_manifests: points.damaged_total,
         space: managed
             .sweep
-            .map(|sweep| SpaceShown::from(sweep).in_stores(&managed.versioned)),
-        copies: store_shown::StoreShown::all(managed.stores),
+            .map(|sweep| SpaceOutput::from(sweep).in_stores(&managed.versioned)),
+        copies: store_shown::StoreOutput::all(managed.stores),
     };
     Ok(app.screen.answer(&shown, || text(&shown, app.now)))
 }
@@ -140,10 +140,10 @@ async fn managed(app: &App, vault: VaultId) -> Option<v1::Vault> {
     }
 }
 
-fn text(shown: &VaultShown, now: Timestamp) -> String {
+fn text(shown: &VaultOutput, now: Timestamp) -> String {
     let held = match &shown.holder {
         None => String::from("nobody"),
-        Some(HolderShown {
+        Some(HolderOutput {
             host: Some(host),
             since: Some(since),
             ..

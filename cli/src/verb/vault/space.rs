@@ -7,39 +7,39 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use crate::human;
-use crate::verb::shown::some;
+use crate::verb::output::some;
 
 /// All sizes are bytes in the store.
 #[derive(Debug, Serialize)]
-pub(crate) struct SpaceShown {
+pub(crate) struct SpaceOutput {
     paused: bool,
     /// Data younger than this is not deleted.
     min_age: Option<String>,
     /// The active GC run.
-    cycle: Option<CycleShown>,
+    cycle: Option<CycleOutput>,
     /// When the fields from here to `waits` were measured. `None` until the first run has ended.
     listed_at: Option<String>,
     bytes_stored: u64,
     bytes_needed: u64,
     bytes_deleting: u64,
-    waits: Vec<WaitShown>,
+    waits: Vec<WaitOutput>,
     /// The number of removed points whose data is kept by a legal hold.
     held: u64,
     /// The first few of those points.
-    held_points: Vec<HeldShown>,
+    held_points: Vec<HeldOutput>,
     /// The total since the first run.
     bytes_freed: u64,
     ended_at: Option<String>,
     /// Why the last run failed.
     error: Option<String>,
     /// The result of the last `--dry-run`.
-    tried: Option<TriedShown>,
+    tried: Option<TriedOutput>,
     /// Versioned stores, in which "freed" data still takes space.
     versioned: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct CycleShown {
+struct CycleOutput {
     number: u64,
     step: String,
     begun_at: Option<String>,
@@ -48,7 +48,7 @@ struct CycleShown {
 
 /// Condemned data that is not deleted yet.
 #[derive(Debug, Serialize)]
-struct WaitShown {
+struct WaitOutput {
     bytes: u64,
     struck_at: Option<String>,
     /// The deletion can be stopped until this time.
@@ -58,7 +58,7 @@ struct WaitShown {
 }
 
 #[derive(Debug, Serialize)]
-struct HeldShown {
+struct HeldOutput {
     point: String,
     item: String,
     time: String,
@@ -66,7 +66,7 @@ struct HeldShown {
 }
 
 #[derive(Debug, Serialize)]
-struct TriedShown {
+struct TriedOutput {
     at: String,
     bytes_stored: u64,
     bytes_needed: u64,
@@ -74,14 +74,14 @@ struct TriedShown {
     bytes_deleted: u64,
 }
 
-impl From<v1::Sweep> for SpaceShown {
+impl From<v1::Sweep> for SpaceOutput {
     fn from(sweep: v1::Sweep) -> Self {
         let job = |job: u64| (job > 0).then_some(job);
         Self {
             versioned: Vec::new(),
             paused: sweep.paused,
             min_age: some(sweep.min_age),
-            cycle: some(sweep.step).map(|step| CycleShown {
+            cycle: some(sweep.step).map(|step| CycleOutput {
                 number: sweep.cycle,
                 step,
                 begun_at: some(sweep.begun_at),
@@ -94,7 +94,7 @@ impl From<v1::Sweep> for SpaceShown {
             waits: sweep
                 .waits
                 .into_iter()
-                .map(|wait| WaitShown {
+                .map(|wait| WaitOutput {
                     bytes: wait.bytes,
                     struck_at: some(wait.struck_at),
                     goes_at: some(wait.goes_at),
@@ -102,11 +102,11 @@ impl From<v1::Sweep> for SpaceShown {
                 })
                 .collect(),
             held: sweep.held,
-            held_points: sweep.held_points.into_iter().map(HeldShown::from).collect(),
+            held_points: sweep.held_points.into_iter().map(HeldOutput::from).collect(),
             bytes_freed: sweep.freed,
             ended_at: some(sweep.ended_at),
             error: some(sweep.error),
-            tried: sweep.tried.map(|tried| TriedShown {
+            tried: sweep.tried.map(|tried| TriedOutput {
                 at: tried.at,
                 bytes_stored: tried.stored,
                 bytes_needed: tried.needed,
@@ -117,7 +117,7 @@ impl From<v1::Sweep> for SpaceShown {
     }
 }
 
-impl From<v1::Point> for HeldShown {
+impl From<v1::Point> for HeldOutput {
     fn from(point: v1::Point) -> Self {
         Self {
             point: point.id,
@@ -136,7 +136,7 @@ fn needed(needed: u64, stored: u64) -> String {
     )
 }
 
-impl SpaceShown {
+impl SpaceOutput {
     /// Sets the URLs of the versioned stores.
     pub(super) fn in_stores(self, versioned: &[String]) -> Self {
         let versioned = versioned.to_vec();
@@ -278,7 +278,7 @@ mod tests {
 
     fn next(sweep: v1::Sweep) -> String {
         let now = "2026-03-10T12:00:00Z".parse().expect("a time");
-        SpaceShown::from(sweep).next_text("main", now)
+        SpaceOutput::from(sweep).next_text("main", now)
     }
 
     #[test]
@@ -321,10 +321,10 @@ mod tests {
     #[test]
     fn before_the_first_cycle_nothing_is_known_of_the_use() {
         let mut sweep = v1::Sweep::default();
-        assert_eq!(SpaceShown::from(sweep.clone()).use_text(), "");
+        assert_eq!(SpaceOutput::from(sweep.clone()).use_text(), "");
         sweep.listed_at = String::from("2026-03-10T12:00:00Z");
         (sweep.stored, sweep.needed, sweep.freed) = (13 * GIB, 10 * GIB, 3 * GIB);
-        let text = SpaceShown::from(sweep).use_text();
+        let text = SpaceOutput::from(sweep).use_text();
         assert_eq!(text, "recovery points need 10.0 GiB of 13.0 GiB; 3.0 GiB freed so far");
     }
 }

@@ -5,10 +5,10 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use crate::human::{self, Table};
-use crate::verb::shown::some;
+use crate::verb::output::some;
 
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct StoreShown {
+pub(crate) struct StoreOutput {
     store: u32,
     url: String,
     region: Option<String>,
@@ -36,7 +36,7 @@ pub(crate) struct StoreShown {
     stays_because: Option<String>,
 }
 
-impl From<v1::Store> for StoreShown {
+impl From<v1::Store> for StoreOutput {
     fn from(store: v1::Store) -> Self {
         Self {
             store: store.number,
@@ -60,7 +60,7 @@ impl From<v1::Store> for StoreShown {
     }
 }
 
-impl StoreShown {
+impl StoreOutput {
     pub(super) fn all(stores: Vec<v1::Store>) -> Vec<Self> {
         stores.into_iter().map(Self::from).collect()
     }
@@ -108,7 +108,7 @@ impl StoreShown {
     }
 }
 
-pub(super) fn table(stores: &[StoreShown], now: Timestamp) -> String {
+pub(super) fn table(stores: &[StoreOutput], now: Timestamp) -> String {
     let mut table = Table::new(&["store", "url", "region", "role", ">points", "behind", "state"]);
     for store in stores {
         table.row([
@@ -162,7 +162,7 @@ mod tests {
             },
         ];
         let now = "2026-03-10T12:00:00Z".parse().expect("a time");
-        insta::assert_snapshot!(table(&StoreShown::all(stores.into()), now), @"
+        insta::assert_snapshot!(table(&StoreOutput::all(stores.into()), now), @"
         STORE  URL               REGION  ROLE     POINTS  BEHIND                    STATE
         0      s3://eu1/main     eu-1    direct   10 412  -                         whole, read: 6 d
         1      s3://eu2/main     eu-2    follows  10 409  3 points, 4.0 GiB, 6 min  whole, opens with old keys: 2 h

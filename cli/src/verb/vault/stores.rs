@@ -9,7 +9,7 @@ use super::backup_readiness::wait_turned;
 use super::cluster::of_either;
 use super::create::spelled;
 use super::replication_wait::{AddedStore, ReplicationGoal, wait};
-use super::store_shown::{StoreShown, table};
+use super::store_shown::{StoreOutput, table};
 use super::verify_output::Verified;
 use crate::app::App;
 use crate::args::{
@@ -32,13 +32,13 @@ const POINTS_SHOWN: usize = 20;
 const LITTLE: u64 = 64 << 10;
 
 #[derive(Serialize)]
-struct StoresShown {
+struct StoresOutput {
     vault: String,
-    stores: Vec<StoreShown>,
+    stores: Vec<StoreOutput>,
 }
 
 #[derive(Serialize)]
-struct RemovedShown {
+struct RemovedOutput {
     vault: String,
     store: String,
     data_deleted: bool,
@@ -76,7 +76,7 @@ struct FailedOver {
     only_there: u64,
     points: Vec<PointNamed>,
     /// None with `--dry-run`.
-    stores: Option<Vec<StoreShown>>,
+    stores: Option<Vec<StoreOutput>>,
 }
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: StoreVerb) -> Result<Answer, CliError> {
@@ -217,8 +217,8 @@ fn joined(app: &App, cluster: &Cluster, vault: v1::Vault) -> Answer {
 }
 
 fn listed(app: &App, vault: v1::Vault) -> Answer {
-    let shown = StoresShown {
-        stores: StoreShown::all(vault.stores),
+    let shown = StoresOutput {
+        stores: StoreOutput::all(vault.stores),
         vault: vault.name,
     };
     app.screen.answer(&shown, || match shown.stores.as_slice() {
@@ -393,7 +393,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
         Box::pin(wait_new(app, cluster, removed.job)).await.doing(doing)?;
     }
     follow_stores(app, cluster, &cluster.get_vault(&vault.id).await?);
-    let shown = RemovedShown {
+    let shown = RemovedOutput {
         vault: vault.name,
         store: store.clone(),
         data_deleted: args.delete_data,
@@ -406,7 +406,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
     Ok(app.screen.answer(&shown, || removed_text(&shown)))
 }
 
-fn removed_text(shown: &RemovedShown) -> String {
+fn removed_text(shown: &RemovedOutput) -> String {
     let data = if shown.versions_stay {
         "its data are marked as deleted, but their old versions stay until a lifecycle rule for noncurrent versions removes them"
     } else if shown.data_deleted {
@@ -489,7 +489,7 @@ pub(super) async fn fail_over(app: &App, cluster: &Cluster, args: FailOverArgs) 
                 false => Box::pin(wait_turned(app, cluster, &begun)).await.doing(doing)?,
             };
             follow_stores(app, cluster, &now);
-            Some(StoreShown::all(now.stores))
+            Some(StoreOutput::all(now.stores))
         }
     };
     let shown = FailedOver {
@@ -522,7 +522,7 @@ pub(super) async fn fill_due(app: &App, cluster: &Cluster, vault: &v1::Vault) ->
         return Ok(());
     }
     let now = Box::pin(wait(app, cluster, vault, ReplicationGoal::AllWhole)).await?;
-    for store in StoreShown::all(now.stores) {
+    for store in StoreOutput::all(now.stores) {
         if let Some(why) = store.why_behind() {
             app.screen.say(&format!(
                 "warning: store {} does not have everything ({why}); a later backup tries again",
@@ -547,7 +547,7 @@ mod tests {
 
     #[test]
     fn a_lost_store_that_leaves_says_which_points_go_with_it() {
-        let mut shown = RemovedShown {
+        let mut shown = RemovedOutput {
             vault: String::from("main"),
             store: String::from("file:///old"),
             data_deleted: false,

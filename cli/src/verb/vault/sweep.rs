@@ -6,7 +6,7 @@ use tresor_proto::v1;
 
 use super::cluster::of_either;
 use super::gc_run::{Action, SweepWatcher, WaitReason};
-use super::space::SpaceShown;
+use super::space::SpaceOutput;
 use super::stores::fill_due;
 use crate::app::App;
 use crate::args::VaultSweepArgs;
@@ -22,7 +22,7 @@ struct Swept {
     vault: String,
     /// What was freed while this command ran.
     bytes_freed: u64,
-    space: SpaceShown,
+    space: SpaceOutput,
 }
 
 pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> Result<Answer, CliError> {
@@ -45,7 +45,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> R
     let shown = Swept {
         vault: vault.name,
         bytes_freed: watched.freed(&sweep),
-        space: SpaceShown::from(sweep).in_stores(&versioned),
+        space: SpaceOutput::from(sweep).in_stores(&versioned),
     };
     Ok(app.screen.answer(&shown, || text(&shown, action, app.now)))
 }
@@ -98,7 +98,7 @@ pub(crate) async fn do_due(app: &App) -> bool {
         match watched.freed(&sweep) {
             0 => {}
             freed => {
-                let freed = SpaceShown::from(sweep).in_stores(&vault.versioned).freed_text(freed);
+                let freed = SpaceOutput::from(sweep).in_stores(&vault.versioned).freed_text(freed);
                 app.screen.note(&format!("vault {}: {freed}", watched.name));
             }
         }
@@ -206,7 +206,7 @@ mod tests {
             let shown = Swept {
                 vault: String::from("main"),
                 bytes_freed,
-                space: SpaceShown::from(sweep),
+                space: SpaceOutput::from(sweep),
             };
             text(&shown, action, "2026-03-10T12:00:00Z".parse().expect("a time"))
         };

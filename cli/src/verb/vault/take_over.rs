@@ -20,7 +20,7 @@ struct FormerHolder {
 }
 
 #[derive(Serialize)]
-struct TakeOverShown {
+struct TakeOverOutput {
     vault: String,
     id: String,
     url: String,
@@ -39,7 +39,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-async fn take_over(app: &App, home: &Home, name: &str) -> Result<TakeOverShown, CliError> {
+async fn take_over(app: &App, home: &Home, name: &str) -> Result<TakeOverOutput, CliError> {
     let open = Box::pin(open(app, home, name)).await?;
     let adding = Box::pin(VaultAddition::begin(app, home, name, &open.url)).await?;
     let former = claim::holder(open.vault.backend.as_ref(), open.vault.id).await?;
@@ -50,7 +50,7 @@ async fn take_over(app: &App, home: &Home, name: &str) -> Result<TakeOverShown, 
         host: claim.holder,
         since: claim.claimed_at,
     });
-    Ok(TakeOverShown {
+    Ok(TakeOverOutput {
         claim: home::kept_claim(home, entry.id)?.map_or(0, |claim| claim.number),
         vault: entry.name,
         id: entry.id.to_string(),
@@ -113,7 +113,7 @@ async fn own_key(app: &App, home: &Home, open: &OpenVault, entry: &VaultEntry) -
     Ok(Some(slot))
 }
 
-fn text(shown: &TakeOverShown) -> String {
+fn text(shown: &TakeOverOutput) -> String {
     let from = match &shown.from {
         Some(FormerHolder { host, since }) => format!(", which {} held since {since}", human::plain(host)),
         None => String::new(),

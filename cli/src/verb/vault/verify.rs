@@ -26,7 +26,7 @@ use crate::screen::Answer;
 const FINDINGS_SHOWN: usize = 50;
 
 #[derive(Serialize)]
-struct FindingShown {
+struct FindingOutput {
     kind: String,
     object: String,
     what: String,
@@ -44,7 +44,7 @@ pub(super) struct VerifyShown {
     pieces: u64,
     disks: u64,
     chunks: u64,
-    findings: Vec<FindingShown>,
+    findings: Vec<FindingOutput>,
     findings_more: u64,
     points_harmed: Vec<String>,
     /// Whether the findings name all damaged points.
@@ -58,7 +58,7 @@ pub(super) struct VerifyShown {
 
 impl VerifyShown {
     pub(super) fn new(vault: String, job: Option<u64>, report: v1::VerifyReport, took: Duration) -> Self {
-        let finding = |finding: v1::FindingReport| FindingShown {
+        let finding = |finding: v1::FindingReport| FindingOutput {
             kind: finding.kind,
             object: finding.object,
             what: finding.what,

@@ -13,7 +13,7 @@ use crate::error::{CliError, ResultContext as _};
 use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::job::{JobShown, wait_done};
+use crate::verb::job::{JobOutput, wait_done};
 
 #[derive(Serialize)]
 pub(super) struct Verified {
@@ -28,7 +28,7 @@ pub(super) struct Verified {
 enum VerifyOutput {
     /// The detailed report, shown in standalone mode.
     Details(Box<VerifyShown>),
-    Job(Box<JobShown>),
+    Job(Box<JobOutput>),
 }
 
 #[derive(Serialize)]
@@ -60,7 +60,7 @@ impl Verified {
                 let details = VerifyShown::new(job.vault.clone(), Some(job.id), report, took);
                 VerifyOutput::Details(Box::new(details))
             }
-            None => VerifyOutput::Job(Box::new(JobShown::from(job))),
+            None => VerifyOutput::Job(Box::new(JobOutput::from(job))),
         };
         Self { findings, shown }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tresor_proto::v1::{self, DrainWorkerRequest};
 
-use super::WorkerShown;
+use super::WorkerOutput;
 use crate::app::App;
 use crate::args::WorkerDrainArgs;
 use crate::cluster::Cluster;
@@ -28,14 +28,14 @@ pub(super) async fn drain(app: &App, args: &WorkerDrainArgs) -> Result<Answer, C
         worker = wait(app, &cluster, worker).await.doing(doing)?;
     }
     let text = waits_for(&worker);
-    let worker = WorkerShown::from(worker);
+    let worker = WorkerOutput::from(worker);
     Ok(app.screen.answer(&worker, || human::plain(&text)))
 }
 
 pub(super) async fn undrain(app: &App, name: &str) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("worker undrain")?;
     let worker = asks(&cluster, name, false).await;
-    let worker = WorkerShown::from(worker.doing(|| format!("could not undrain {}", human::plain(name)))?);
+    let worker = WorkerOutput::from(worker.doing(|| format!("could not undrain {}", human::plain(name)))?);
     Ok(app.screen.answer(&worker, || {
         human::plain(&format!("worker {} gets new work again", worker.worker))
     }))

@@ -14,13 +14,13 @@ use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
-use crate::verb::shown::{labels, some};
+use crate::verb::output::{labels, some};
 
 /// Clock skew from which a warning is shown. It is half the skew that stops a coordinator from leading.
 const CLOCK_SHOWN_MS: u64 = 30_000;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct WorkerShown {
+pub(crate) struct WorkerOutput {
     worker: String,
     worker_id: u64,
     host: String,
@@ -48,7 +48,7 @@ struct Removed {
     removed: bool,
 }
 
-impl From<v1::Worker> for WorkerShown {
+impl From<v1::Worker> for WorkerOutput {
     fn from(worker: v1::Worker) -> Self {
         Self {
             worker: worker.name,
@@ -94,7 +94,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
         .workers(ListWorkersRequest::default(), None)
         .await
         .doing(|| String::from("could not list workers"))?;
-    let workers = listed.rows.into_iter().map(WorkerShown::from);
+    let workers = listed.rows.into_iter().map(WorkerOutput::from);
     Ok(app.screen.rows("workers", workers, |workers| match workers {
         [] => String::from("no workers; make a token for one with `tresor cluster join-token create --role worker`"),
         workers => table(workers),
@@ -103,7 +103,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
 
 async fn show(app: &App, name: &str) -> Result<Answer, CliError> {
     let worker = app.need_cluster("worker show")?.get_worker(name).await;
-    let worker = WorkerShown::from(worker.doing(|| format!("could not show worker {}", human::plain(name)))?);
+    let worker = WorkerOutput::from(worker.doing(|| format!("could not show worker {}", human::plain(name)))?);
     Ok(app.screen.answer(&worker, || details(&worker)))
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn clock(clock_ms: i64) -> String {
     format!("clock {} {way}", human::elapsed(clock_ms.unsigned_abs()))
 }
 
-fn jobs(worker: &WorkerShown) -> String {
+fn jobs(worker: &WorkerOutput) -> String {
     match worker.jobs {
         true => format!("{} of {}", worker.running, worker.permits),
         false => String::from("none"),
@@ -150,7 +150,7 @@ fn number(number: Option<u64>) -> String {
 }
 
 /// The number of index slots. Empty if the worker serves none.
-fn slots(worker: &WorkerShown) -> String {
+fn slots(worker: &WorkerOutput) -> String {
     match (&worker.serves, worker.slots) {
         (None, 0) => String::new(),
         (_, slots) => slots.to_string(),
@@ -158,21 +158,21 @@ fn slots(worker: &WorkerShown) -> String {
 }
 
 /// Prefixes of the stores that the worker reaches.
-fn stores(worker: &WorkerShown) -> String {
+fn stores(worker: &WorkerOutput) -> String {
     match worker.stores.as_slice() {
         [] => String::from("all"),
         stores => stores.join(" "),
     }
 }
 
-fn heard(worker: &WorkerShown) -> String {
+fn heard(worker: &WorkerOutput) -> String {
     match worker.state.as_str() {
         "joined" => String::from("never"),
         _ => format!("{} ago", human::elapsed(worker.silent_ms)),
     }
 }
 
-fn details(worker: &WorkerShown) -> String {
+fn details(worker: &WorkerOutput) -> String {
     let free = worker.permits.saturating_sub(worker.running);
     let jobs = match worker.jobs {
         true => format!("{} running, room for {free} more", worker.running),
@@ -196,7 +196,7 @@ fn details(worker: &WorkerShown) -> String {
     ])
 }
 
-pub(crate) fn table(workers: &[WorkerShown]) -> String {
+pub(crate) fn table(workers: &[WorkerOutput]) -> String {
     let headings = [
         "worker", "host", "region", "state", ">jobs", ">items", ">slots", "heard", "version", "stores", "labels", "",
     ];
@@ -267,7 +267,7 @@ mod tests {
             takers: Some(1),
             ..ready.clone()
         };
-        insta::assert_snapshot!(details(&WorkerShown::from(shown)), @"
+        insta::assert_snapshot!(details(&WorkerOutput::from(shown)), @"
         worker           kvm-7
         host             kvm-7.x.org
         region           north
@@ -282,7 +282,7 @@ mod tests {
         slots            2048
         could take them  1
         ");
-        let workers = [ready, silent, index].map(WorkerShown::from);
+        let workers = [ready, silent, index].map(WorkerOutput::from);
         insta::assert_snapshot!(table(&workers), @"
         WORKER   HOST         REGION  STATE     JOBS  ITEMS  SLOTS  HEARD           VERSION  STORES       LABELS
         kvm-7    kvm-7.x.org  north   ready   2 of 4  1 200   2048  0.9 s ago       0.1.0    all          site=a

@@ -31,7 +31,7 @@
 //! Begin with `job`.
 
 pub mod attached;
-pub mod bare;
+pub mod bare_qemu;
 pub mod bitmap_cleanup;
 mod bitmaps;
 pub mod carried_changes;

@@ -41,7 +41,7 @@ use crate::error::WorkerError;
 use crate::extent;
 use crate::limits::paced_source;
 use crate::live::attached::{DEFINITION, PAST, RUNNING, STAMPS};
-use crate::live::bare::BareQemu;
+use crate::live::bare_qemu::BareQemu;
 use crate::live::carried_changes::CarriedChanges;
 use crate::live::domain::Domain;
 use crate::live::guard::steps::HOLD_MAX;

@@ -23,7 +23,7 @@ use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::StopCause;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::bare::BareQemu;
+use crate::live::bare_qemu::BareQemu;
 use crate::live::define::{self, VmRestore};
 use crate::live::hypervisor::Hypervisor;
 use crate::live::instant_restore::{self, InstantRestore, NOTES, Step};

@@ -21,7 +21,7 @@ use super::steps::{
 use super::wire::{self, GuardConfig, GuardRequest};
 use crate::blocking::lock;
 use crate::files;
-use crate::live::bare::BareQemu;
+use crate::live::bare_qemu::BareQemu;
 use crate::live::domain::Domain;
 use crate::live::hypervisor::{Hypervisor, HypervisorError, Job, VmRunState};
 use crate::live::name::is_scratch_of;

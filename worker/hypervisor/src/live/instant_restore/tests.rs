@@ -15,7 +15,7 @@ use tresor_storage::recipe::Root;
 use tresor_vocabulary::ids::JobId;
 
 use super::*;
-use crate::live::bare::BareQemu;
+use crate::live::bare_qemu::BareQemu;
 use crate::processes::Processes;
 use crate::restore::place_disks;
 

@@ -6,10 +6,10 @@ use tresor_proto::v1;
 
 use super::wait::SERVING;
 use crate::human::{self, Table};
-use crate::shown::{ServedShown, how_read, some};
+use crate::output::{ServedOutput, how_read, some};
 
 #[derive(Debug, Serialize)]
-pub struct JobShown {
+pub struct JobOutput {
     pub job: u64,
     kind: String,
     pub state: String,
@@ -27,13 +27,13 @@ pub struct JobShown {
     stage: Option<String>,
     bytes_done: u64,
     bytes_total: u64,
-    counts: Option<CountsShown>,
+    counts: Option<CountsOutput>,
     pub findings: u64,
     /// None if the cluster does not have the details, or not any more.
-    disks: Option<Vec<DiskShown>>,
+    disks: Option<Vec<DiskOutput>>,
     /// The point's disks that are currently exported.
-    served: Vec<ServedShown>,
-    attempts: Vec<AttemptShown>,
+    served: Vec<ServedOutput>,
+    attempts: Vec<AttemptOutput>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
@@ -41,7 +41,7 @@ pub struct JobShown {
 
 /// How much data a finished job moved.
 #[derive(Debug, Serialize)]
-pub(crate) struct CountsShown {
+pub(crate) struct CountsOutput {
     bytes_read: u64,
     bytes_new: u64,
     bytes_stored: u64,
@@ -51,7 +51,7 @@ pub(crate) struct CountsShown {
 
 /// A disk that the last attempt read or wrote.
 #[derive(Debug, Serialize)]
-struct DiskShown {
+struct DiskOutput {
     name: String,
     size: u64,
     /// For a VM: "changes" for an incremental read, or the reason for a full read.
@@ -59,7 +59,7 @@ struct DiskShown {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct AttemptShown {
+pub(super) struct AttemptOutput {
     attempt: u32,
     worker: String,
     epoch: u64,
@@ -70,7 +70,7 @@ pub(super) struct AttemptShown {
     hint: Option<String>,
 }
 
-impl From<v1::JobCounts> for CountsShown {
+impl From<v1::JobCounts> for CountsOutput {
     fn from(counts: v1::JobCounts) -> Self {
         Self {
             bytes_read: counts.bytes_read,
@@ -82,7 +82,7 @@ impl From<v1::JobCounts> for CountsShown {
     }
 }
 
-impl From<v1::DiskReport> for DiskShown {
+impl From<v1::DiskReport> for DiskOutput {
     fn from(disk: v1::DiskReport) -> Self {
         Self {
             name: disk.name,
@@ -92,7 +92,7 @@ impl From<v1::DiskReport> for DiskShown {
     }
 }
 
-impl From<v1::Attempt> for AttemptShown {
+impl From<v1::Attempt> for AttemptOutput {
     fn from(attempt: v1::Attempt) -> Self {
         Self {
             attempt: attempt.number,
@@ -107,7 +107,7 @@ impl From<v1::Attempt> for AttemptShown {
     }
 }
 
-impl AttemptShown {
+impl AttemptOutput {
     /// One line with the attempt and its outcome.
     pub(super) fn headline(&self) -> String {
         let end = match (&self.ended, &self.failure) {
@@ -120,7 +120,7 @@ impl AttemptShown {
     }
 }
 
-impl From<v1::Job> for JobShown {
+impl From<v1::Job> for JobOutput {
     fn from(job: v1::Job) -> Self {
         Self {
             job: job.id,
@@ -144,13 +144,13 @@ impl From<v1::Job> for JobShown {
             counts: job
                 .counts
                 .filter(|counts| *counts != v1::JobCounts::default())
-                .map(CountsShown::from),
+                .map(CountsOutput::from),
             findings: job.findings,
             disks: job
                 .report
-                .map(|report| report.disks.into_iter().map(DiskShown::from).collect()),
-            served: job.served.into_iter().map(ServedShown::from).collect(),
-            attempts: job.attempts.into_iter().map(AttemptShown::from).collect(),
+                .map(|report| report.disks.into_iter().map(DiskOutput::from).collect()),
+            served: job.served.into_iter().map(ServedOutput::from).collect(),
+            attempts: job.attempts.into_iter().map(AttemptOutput::from).collect(),
             zone: job.zone,
         }
     }
@@ -166,7 +166,7 @@ pub(crate) fn about(kind: &str, item: Option<&str>, vault: &str) -> String {
     human::plain(&format!("{kind} of {what}"))
 }
 
-impl JobShown {
+impl JobOutput {
     pub fn about(&self) -> String {
         about(&self.kind, self.item.as_deref(), &self.vault)
     }
@@ -236,7 +236,7 @@ impl JobShown {
             ("running", total) if total > 0 => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
             _ => String::new(),
         };
-        let disk = |disk: &DiskShown| {
+        let disk = |disk: &DiskOutput| {
             let read = how_read(disk.read.as_deref());
             format!("{} {}{read}", disk.name, human::size(disk.size))
         };
@@ -292,7 +292,7 @@ impl JobShown {
     }
 }
 
-pub fn table(jobs: &[JobShown], now: Timestamp) -> String {
+pub fn table(jobs: &[JobOutput], now: Timestamp) -> String {
     let mut table = Table::new(&[">job", "what", "state", ">age", "worker", ""]);
     for job in jobs {
         table.row([
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_job_that_runs_for_the_second_time() {
-        insta::assert_snapshot!(JobShown::from(running()).text(), @"
+        insta::assert_snapshot!(JobOutput::from(running()).text(), @"
         job       812, backup of web-03
         state     running
         vault     main
@@ -345,7 +345,7 @@ mod tests {
             }),
             ..running()
         };
-        let text = JobShown::from(job).text();
+        let text = JobOutput::from(job).text();
         assert!(
             text.contains("vda 1.0 GiB (changes), vdb 1.0 GiB (all of it: it is new), old 1.0 GiB\n"),
             "{text}"
@@ -386,8 +386,8 @@ mod tests {
             ..again.clone()
         };
         let (ends, waits) = (asked(11, "running"), asked(5, "queued"));
-        let jobs: Vec<JobShown> = [ends, job(10, "queued"), failed, again, done, there, waits]
-            .map(JobShown::from)
+        let jobs: Vec<JobOutput> = [ends, job(10, "queued"), failed, again, done, there, waits]
+            .map(JobOutput::from)
             .into();
         let now: Timestamp = "2026-03-10T13:00:00Z".parse().expect("a time");
         insta::assert_snapshot!(table(&jobs, now), @"

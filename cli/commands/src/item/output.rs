@@ -7,17 +7,17 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use crate::human::{self, Table};
-use crate::shown::{labels, some};
+use crate::output::{labels, some};
 
 #[derive(Debug, Serialize)]
-struct DiskShown {
+struct DiskOutput {
     name: String,
     path: String,
     format: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct ItemShown {
+pub(super) struct ItemOutput {
     pub(super) item: String,
     item_id: String,
     pub(super) vault: String,
@@ -27,7 +27,7 @@ pub(super) struct ItemShown {
     host: Option<String>,
     worker_labels: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
-    disks: Vec<DiskShown>,
+    disks: Vec<DiskOutput>,
     /// The VM's UUID or QMP socket path. `machine_at` is the worker that sees the VM.
     machine: Option<String>,
     machine_at: Option<String>,
@@ -52,12 +52,12 @@ pub(super) struct ItemShown {
     zone: String,
 }
 
-impl From<v1::Item> for ItemShown {
+impl From<v1::Item> for ItemOutput {
     fn from(item: v1::Item) -> Self {
         let spec = item.spec.unwrap_or_default();
         let is_machine = spec.machine.is_some();
         let machine = spec.machine.unwrap_or_default();
-        let disk = |disk: v1::AdminDisk| DiskShown {
+        let disk = |disk: v1::AdminDisk| DiskOutput {
             name: disk.name,
             path: disk.path,
             format: some(disk.format),
@@ -93,7 +93,7 @@ impl From<v1::Item> for ItemShown {
     }
 }
 
-impl ItemShown {
+impl ItemOutput {
     pub(super) fn due(&self) -> Option<String> {
         let due = self.next_due.as_deref()?;
         Some(human::in_zone(due, &self.zone))
@@ -172,7 +172,7 @@ impl ItemShown {
     }
 }
 
-pub(super) fn table(items: &[ItemShown], now: Timestamp) -> String {
+pub(super) fn table(items: &[ItemOutput], now: Timestamp) -> String {
     let mut table = Table::new(&[
         "item", "vault", "policy", "state", ">points", ">newest", "next due", "host",
     ]);
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn the_text_of_an_item() {
-        insta::assert_snapshot!(ItemShown::from(item("web-03")).text(now()), @"
+        insta::assert_snapshot!(ItemOutput::from(item("web-03")).text(now()), @"
         item      web-03 (abababababababababababababababab)
         state     failing
         vault     main
@@ -259,7 +259,7 @@ mod tests {
             let mut item = item("web-03");
             item.spec.as_mut().expect("it has one").machine = Some(machine);
             item.machine_at = machine_at.to_owned();
-            ItemShown::from(item).text(now())
+            ItemOutput::from(item).text(now())
         };
         let libvirts = v1::MachineSpec {
             uuid: String::from("4dea22b3-1d52-d8f3-2516-782e98ab3fa0"),
@@ -277,7 +277,7 @@ mod tests {
         let mut distrusted = item("web-03");
         distrusted.spec.as_mut().expect("it has one").machine = Some(libvirts);
         distrusted.distrusted_since = String::from("2026-03-10T02:30:00Z");
-        let distrusted = ItemShown::from(distrusted).text(now());
+        let distrusted = ItemOutput::from(distrusted).text(now());
         assert!(
             distrusted.contains("always since 2026-03-10T03:30:00+01:00, because"),
             "{distrusted}"
@@ -301,7 +301,7 @@ mod tests {
             points: 0,
             ..item("new-\u{1b}[31m")
         };
-        let items = [item("web-03"), fresh].map(ItemShown::from);
+        let items = [item("web-03"), fresh].map(ItemOutput::from);
         insta::assert_snapshot!(table(&items, now()), @"
         ITEM       VAULT  POLICY  STATE    POINTS  NEWEST  NEXT DUE                   HOST
         web-03     main   daily   failing   1 234     9 h  2026-03-11T03:30:00+01:00  kvm-7

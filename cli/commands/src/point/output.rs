@@ -9,13 +9,13 @@ use tresor_worker::home::KnownPoint;
 
 use crate::catalogue_summary::CatalogueSummary;
 use crate::human::{self, Table};
-use crate::shown::some;
+use crate::output::some;
 
 /// Digits of an id in a list: few enough to type, and enough for a million points.
 const DIGITS: usize = 12;
 
 #[derive(Debug, Serialize)]
-pub(super) struct PointShown {
+pub(super) struct PointOutput {
     pub(super) point: String,
     item: String,
     item_id: String,
@@ -50,7 +50,7 @@ enum PointDetails {
         parent: Option<String>,
         consistency_reason: String,
         live: bool,
-        disks: Vec<DiskShown>,
+        disks: Vec<DiskOutput>,
         bytes_read: u64,
         bytes_new: u64,
         bytes_stored: u64,
@@ -58,7 +58,7 @@ enum PointDetails {
 }
 
 #[derive(Debug, Serialize)]
-struct DiskShown {
+struct DiskOutput {
     name: String,
     size: u64,
     root: String,
@@ -66,7 +66,7 @@ struct DiskShown {
     source_format: String,
 }
 
-impl From<v1::Point> for PointShown {
+impl From<v1::Point> for PointOutput {
     fn from(point: v1::Point) -> Self {
         Self {
             point: point.id,
@@ -91,7 +91,7 @@ impl From<v1::Point> for PointShown {
     }
 }
 
-impl From<&ManifestDisk> for DiskShown {
+impl From<&ManifestDisk> for DiskOutput {
     fn from(disk: &ManifestDisk) -> Self {
         Self {
             name: disk.name.clone(),
@@ -103,7 +103,7 @@ impl From<&ManifestDisk> for DiskShown {
     }
 }
 
-impl PointShown {
+impl PointOutput {
     /// Builds the output from a manifest. `left` is the cluster state from the vault's catalogue.
     pub(super) fn read(vault: &str, point: &KnownPoint, left: Option<&CatalogueSummary>) -> Self {
         let manifest = &point.manifest;
@@ -123,7 +123,7 @@ impl PointShown {
                 parent: manifest.parent.map(|parent| parent.to_string()),
                 consistency_reason: manifest.consistency_reason.clone(),
                 live: manifest.live,
-                disks: manifest.disks.iter().map(DiskShown::from).collect(),
+                disks: manifest.disks.iter().map(DiskOutput::from).collect(),
                 bytes_read: manifest.bytes_read,
                 bytes_new: manifest.bytes_new,
                 bytes_stored: manifest.bytes_stored,
@@ -240,7 +240,7 @@ impl PointShown {
     }
 }
 
-pub(super) fn table(points: &[PointShown]) -> String {
+pub(super) fn table(points: &[PointOutput]) -> String {
     if points.is_empty() {
         return String::from("no recovery points");
     }
@@ -264,8 +264,8 @@ pub(super) fn table(points: &[PointShown]) -> String {
 mod tests {
     use super::*;
 
-    fn point() -> PointShown {
-        PointShown::from(v1::Point {
+    fn point() -> PointOutput {
+        PointOutput::from(v1::Point {
             id: "ab".repeat(16),
             item: "cd".repeat(16),
             item_name: String::from("web-03"),
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn the_point_of_a_machine_says_what_is_special_about_it() {
-        let point = PointShown::from(v1::Point {
+        let point = PointOutput::from(v1::Point {
             reason: String::from("the guest agent does not answer"),
             group: String::from("00000000000000ab"),
             notes: ["vdb was read in full: it is a new disk", "vdc is missing"]
@@ -324,12 +324,12 @@ mod tests {
 
     #[test]
     fn the_text_of_a_point_that_was_read_without_a_coordinator() {
-        let point = PointShown {
+        let point = PointOutput {
             known: PointDetails::Manifest {
                 parent: None,
                 consistency_reason: String::new(),
                 live: true,
-                disks: vec![DiskShown {
+                disks: vec![DiskOutput {
                     name: String::from("vda"),
                     size: 20 << 30,
                     root: "ef".repeat(32),
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_point_of_an_item_with_a_policy_has_the_times_of_its_clocks() {
-        let point = PointShown {
+        let point = PointOutput {
             zone: String::from("Europe/Berlin"),
             ..point()
         };

@@ -18,13 +18,13 @@ pub fn labels(labels: &BTreeMap<String, String>) -> String {
 
 /// An exported disk and its address.
 #[derive(Debug, Serialize)]
-pub(crate) struct ServedShown {
+pub(crate) struct ServedOutput {
     pub name: String,
     pub size: u64,
     pub address: String,
 }
 
-impl From<ServedDisk> for ServedShown {
+impl From<ServedDisk> for ServedOutput {
     fn from(disk: ServedDisk) -> Self {
         Self {
             name: disk.name,
@@ -34,7 +34,7 @@ impl From<ServedDisk> for ServedShown {
     }
 }
 
-impl From<Served> for ServedShown {
+impl From<Served> for ServedOutput {
     fn from(disk: Served) -> Self {
         Self {
             name: disk.name,

@@ -9,7 +9,7 @@ use crate::human::{self, Table};
 
 /// A file. In its path, bytes that are not valid text appear as `\xNN`, and a backslash as `\\`.
 #[derive(Serialize)]
-pub(super) struct FileShown {
+pub(super) struct FileOutput {
     pub(super) path: String,
     #[serde(skip)]
     name: String,
@@ -28,7 +28,7 @@ pub(super) struct FileShown {
     target: Option<String>,
 }
 
-impl From<&Entry> for FileShown {
+impl From<&Entry> for FileOutput {
     fn from(entry: &Entry) -> Self {
         let (seconds, nanoseconds) = entry.modified;
         let modified = Timestamp::new(seconds, nanoseconds.cast_signed()).ok();
@@ -48,7 +48,7 @@ impl From<&Entry> for FileShown {
     }
 }
 
-impl FileShown {
+impl FileOutput {
     /// The modification time, to the second.
     pub(super) fn time(&self) -> String {
         let time = self.modified.as_deref().and_then(|time| time.parse().ok());
@@ -56,7 +56,7 @@ impl FileShown {
     }
 }
 
-pub(super) fn files_table(files: &[FileShown]) -> String {
+pub(super) fn files_table(files: &[FileOutput]) -> String {
     if files.is_empty() {
         return String::from("no files");
     }
@@ -79,7 +79,7 @@ pub(super) fn files_table(files: &[FileShown]) -> String {
 
 /// A file system, or another volume that may contain files.
 #[derive(Serialize)]
-pub(super) struct VolumeShown {
+pub(super) struct VolumeOutput {
     /// The value to pass to `--disk`.
     name: String,
     format: String,
@@ -90,7 +90,7 @@ pub(super) struct VolumeShown {
     problem: Option<String>,
 }
 
-impl From<Volume> for VolumeShown {
+impl From<Volume> for VolumeOutput {
     fn from(volume: Volume) -> Self {
         Self {
             name: volume.name,
@@ -103,7 +103,7 @@ impl From<Volume> for VolumeShown {
     }
 }
 
-pub(super) fn volumes_table(volumes: &[VolumeShown]) -> String {
+pub(super) fn volumes_table(volumes: &[VolumeOutput]) -> String {
     if volumes.is_empty() {
         return String::from("no file systems");
     }
@@ -132,8 +132,8 @@ mod tests {
 
     use super::*;
 
-    fn entry(path: &[u8], kind: FileKind) -> FileShown {
-        FileShown::from(&Entry {
+    fn entry(path: &[u8], kind: FileKind) -> FileOutput {
+        FileOutput::from(&Entry {
             path: GuestPath::parse(path).unwrap(),
             kind,
             mode: 0o4755,
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_file_system_says_why_nothing_can_be_read_there() {
         let volume = |name: &str, format: &str, mounted: &[&str], is_locked, problem: Option<&str>| {
-            VolumeShown::from(Volume {
+            VolumeOutput::from(Volume {
                 name: name.to_owned(),
                 format: format.to_owned(),
                 label: String::new(),

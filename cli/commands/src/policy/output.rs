@@ -4,13 +4,13 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use crate::human::{self, Table};
-use crate::shown::some;
+use crate::output::some;
 
 /// Words in the sentence that says how many points an item will have.
 const LONG_RUN: &str = "the long run";
 
 #[derive(Debug, Serialize)]
-pub(super) struct PolicyShown {
+pub(super) struct PolicyOutput {
     pub(super) policy: String,
     policy_id: String,
     version: u64,
@@ -28,27 +28,27 @@ pub(super) struct PolicyShown {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct PreviewShown {
+pub(super) struct PreviewOutput {
     policy: Option<String>,
     words: Vec<String>,
     runs: Vec<String>,
     /// How many points an item will have at most.
     points_held: u64,
-    points: Vec<VerdictShown>,
+    points: Vec<VerdictOutput>,
     /// The policy's time zone, for text output.
     #[serde(skip)]
     zone: String,
 }
 
 #[derive(Debug, Serialize)]
-struct VerdictShown {
+struct VerdictOutput {
     point: String,
     time: String,
     stays: bool,
     because: Vec<String>,
 }
 
-impl From<v1::Policy> for PolicyShown {
+impl From<v1::Policy> for PolicyOutput {
     fn from(policy: v1::Policy) -> Self {
         let spec = policy.spec.unwrap_or_default();
         Self {
@@ -69,7 +69,7 @@ impl From<v1::Policy> for PolicyShown {
     }
 }
 
-impl PolicyShown {
+impl PolicyOutput {
     pub(super) fn text(&self) -> String {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let shown = human::pairs(&[
@@ -91,7 +91,7 @@ impl PolicyShown {
     }
 }
 
-pub(super) fn table(policies: &[PolicyShown]) -> String {
+pub(super) fn table(policies: &[PolicyOutput]) -> String {
     let mut table = Table::new(&["policy", ">items", "schedule", "zone", "retention", "late after"]);
     for policy in policies {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
@@ -112,9 +112,9 @@ fn sentences(words: &[String]) -> String {
     lines.join("\n")
 }
 
-impl PreviewShown {
+impl PreviewOutput {
     pub(super) fn new(policy: Option<String>, preview: v1::PreviewPolicyResponse) -> Self {
-        let verdict = |verdict: v1::PointVerdict| VerdictShown {
+        let verdict = |verdict: v1::PointVerdict| VerdictOutput {
             point: verdict.point,
             time: verdict.time,
             stays: verdict.stays,
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_preview() {
-        let shown = PreviewShown::new(Some(String::from("daily")), preview());
+        let shown = PreviewOutput::new(Some(String::from("daily")), preview());
         insta::assert_snapshot!(shown.text(), @"
         Backs up every day at 02:30 in Europe/Berlin.
         Keeps the last 3 points, and one for each of 14 days.
@@ -209,7 +209,7 @@ mod tests {
         preview
             .words
             .push(String::from("In the long run an item has at most 17 points."));
-        let text = PreviewShown::new(None, preview).text();
+        let text = PreviewOutput::new(None, preview).text();
         assert_eq!(text.matches("at most 17 points").count(), 1, "{text}");
     }
 
@@ -232,7 +232,7 @@ mod tests {
             items: 812,
             words: preview().words,
         };
-        let shown = PolicyShown::from(policy);
+        let shown = PolicyOutput::from(policy);
         insta::assert_snapshot!(shown.text(), @"
         policy      daily (cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd, version 4)
         items       812
