@@ -2,7 +2,7 @@
 //!
 //! Spans wait in a bounded queue (2048, or `OTEL_BSP_MAX_QUEUE_SIZE`), and a dedicated thread sends them in batches. If the collector
 //! is unreachable, spans beyond the queue are dropped, with a rate-limited warning. The process waits for the collector only at exit,
-//! for [`LAST`]. The standard variables `OTEL_*` set sampling, batch sizes, headers and resource attributes.
+//! for `LAST`. The standard variables `OTEL_*` set sampling, batch sizes, headers and resource attributes.
 
 use std::fmt;
 use std::str::FromStr;
