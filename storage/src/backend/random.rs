@@ -19,6 +19,7 @@ impl Random {
     }
 
     /// A number below `bound`, which is not 0.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         scale(self.next(), bound)
     }
@@ -31,6 +32,7 @@ impl Random {
 }
 
 /// Maps 64 random bits to `0..bound` (Lemire's multiplication; the bias is below 2⁻³² for the bounds here).
+#[cfg(any(test, feature = "testing"))]
 fn scale(random: u64, bound: u64) -> u64 {
     ((u128::from(random) * u128::from(bound)) >> 64) as u64
 }
