@@ -15,8 +15,10 @@ const GUARDED: [&str; 4] = ["Admin", "Agent", "Join", "Peer"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let files = ["admin", "agent", "files", "join", "objects", "parts", "peer", "slots"]
-        .map(|name| format!("proto/tresor/v1/{name}.proto"));
+    let files = [
+        "admin", "agent", "files", "join", "lab", "objects", "parts", "peer", "slots",
+    ]
+    .map(|name| format!("proto/tresor/v1/{name}.proto"));
     let set = protox::compile(&files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     // For reflection.

@@ -65,7 +65,7 @@ units() {
 # Exposure in tenths, as systemd counts it. A worker has more: it reads block devices and other people's files.
 exposure() {
     local unit limit
-    for unit in coordinator:15 console:15 worker:22 node:22 guard@:22 serve@:22; do
+    for unit in coordinator:15 console:15 worker:22 node:22 guard@:22 serve@:22 lab@:30; do
         limit=${unit#*:} unit=tresor-${unit%:*}.service
         systemd-analyze security --offline=true --threshold="$limit" --no-pager "$work/units/$unit" >"$work/exposure" || {
             tail -n 1 "$work/exposure"
@@ -92,7 +92,7 @@ debian_package() { # binary
     for path in usr/bin/tresor usr/share/man/man1/tresor.1.gz usr/share/man/man1/tresor-worker-start.1.gz \
         usr/share/doc/tresor/docs/runbooks/TresorNoLeader.md usr/share/doc/tresor/deploy/prometheus/tresor-alerts.yaml \
         usr/share/doc/tresor/deploy/grafana/dashboards/fleet.json \
-        usr/share/bash-completion/completions/tresor usr/lib/systemd/system/tresor-{worker,console,guard@,serve@}.service etc/tresor/worker.env \
+        usr/share/bash-completion/completions/tresor usr/lib/systemd/system/tresor-{worker,console,guard@,serve@,lab@}.service etc/tresor/worker.env \
         etc/tresor/hooks/; do
         grep -q " \./$path\$" "$work/contents" || { echo "the package lacks $path"; return 1; }
     done

@@ -149,6 +149,13 @@ long() {
 # backports, so do they, for this install alone.
 machines() {
     disk_makers
+    # Drills need a DHCP server. Their tests need a boot loader, UEFI firmware, an emulated TPM and a packet capture.
+    command_from dnsmasq dnsmasq-base
+    command_from syslinux
+    command_from mcopy mtools
+    path_from /usr/share/OVMF ovmf
+    command_from swtpm_setup swtpm-tools
+    command_from tcpdump
     flush
     if ! have qemu-system-x86_64 || ! have libvirtd || ! have virsh; then
         local suite='' options=()

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tracing::{Instrument as _, Span};
 
 use crate::app::App;
-use crate::args::{Cli, Verb};
+use crate::args::{Cli, Verb, WorkerVerb};
 use crate::config::{self, FileConfig};
 use crate::error::CliError;
 use crate::exit::{Code, Failure};
@@ -80,7 +80,11 @@ pub fn run() -> ExitCode {
 fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
     let env = |name: &str| std::env::var_os(name);
     // These verbs describe the program itself. No setting matters to them, and a wrong one must not stop them.
-    let about_itself = matches!(cli.verb, Verb::Completion { .. } | Verb::Man { .. } | Verb::Reference);
+    // That also holds for a lab, whose namespaces may hide the home.
+    let about_itself = matches!(
+        cli.verb,
+        Verb::Completion { .. } | Verb::Man { .. } | Verb::Reference | Verb::Worker(WorkerVerb::Lab)
+    );
     let home = config::home(&cli.global, &env)?;
     let file = if about_itself {
         FileConfig::default()

@@ -153,7 +153,7 @@ impl Frame {
 }
 
 pub(crate) fn not_safe(counts: &v1::ItemCounts) -> u64 {
-    counts.damaged + counts.late + counts.failing + counts.never
+    counts.damaged + counts.late + counts.failing + counts.never + counts.needs_drill
 }
 
 #[cfg(test)]

@@ -11,17 +11,19 @@ pub(crate) enum ItemStatus {
     Late,
     Failing,
     Never,
+    NeedsDrill,
     NoSchedule,
     Unprotected,
 }
 
 impl ItemStatus {
     /// All states, worst first.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Damaged,
         Self::Failing,
         Self::Never,
         Self::Late,
+        Self::NeedsDrill,
         Self::NoSchedule,
         Self::Ok,
         Self::Unprotected,
@@ -37,6 +39,7 @@ impl ItemStatus {
         match self {
             Self::Ok => "ok",
             Self::Late => "late",
+            Self::NeedsDrill => "needs drill",
             Self::Damaged => "damaged",
             Self::Failing => "failing",
             Self::Never => "never",
@@ -49,7 +52,7 @@ impl ItemStatus {
     pub(crate) fn icon(self) -> &'static str {
         match self {
             Self::Ok => "ok",
-            Self::Late | Self::NoSchedule => "late",
+            Self::Late | Self::NeedsDrill | Self::NoSchedule => "late",
             Self::Damaged | Self::Failing => "failing",
             Self::Never => "never",
             Self::Unprotected => "off",
@@ -60,14 +63,17 @@ impl ItemStatus {
     pub(crate) fn tone(self) -> &'static str {
         match self {
             Self::Ok => "good",
-            Self::Late | Self::NoSchedule => "warn",
+            Self::Late | Self::NeedsDrill | Self::NoSchedule => "warn",
             Self::Damaged | Self::Failing | Self::Never => "bad",
             Self::Unprotected => "soft",
         }
     }
 
     pub(crate) fn is_safe(self) -> bool {
-        !matches!(self, Self::Damaged | Self::Late | Self::Failing | Self::Never)
+        !matches!(
+            self,
+            Self::Damaged | Self::Late | Self::Failing | Self::Never | Self::NeedsDrill
+        )
     }
 }
 

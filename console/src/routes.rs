@@ -65,6 +65,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/point/remove" RemovePoint point::remove),
     route!(POST "/point/undelete" UndeletePoint point::undelete),
     route!(POST "/point/verify" StartVerify point::verify),
+    route!(POST "/point/drill" StartDrill point::drill),
     route!(GET "/policies" ListPolicies policies::show),
     route!(GET "/policy" GetPolicy policy::show),
     route!(POST "/policy" UpdatePolicy policy::change),

@@ -51,7 +51,7 @@ for unit in coordinator worker node console; do
     put 644 "$deploy/systemd/tresor-$unit.service" "usr/lib/systemd/system/tresor-$unit.service"
     put 640 "$deploy/etc/$unit.env" "etc/tresor/$unit.env"
 done
-for unit in tresor-{guard,serve}{.socket,@.service}; do
+for unit in tresor-{guard,serve,lab}{.socket,@.service}; do
     put 644 "$deploy/systemd/$unit" "usr/lib/systemd/system/$unit"
 done
 put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
@@ -96,6 +96,7 @@ Maintainer: Tresor maintainers <maintainers@localhost>
 Installed-Size: $size
 Depends: $depends, systemd | systemd-standalone-sysusers | systemd-sysusers, systemd | systemd-standalone-tmpfiles | systemd-tmpfiles
 Recommends: ca-certificates, qemu-utils
+Suggests: dnsmasq-base, iproute2
 Section: admin
 Priority: optional
 Description: backup of virtual machines for large clusters

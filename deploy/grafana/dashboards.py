@@ -160,6 +160,7 @@ def fleet():
             stat("Late", "These items had no backup in time. `tresor item list --state late` names them.", "short", f"max({C}items_late)", BAD_ABOVE_ZERO),
             stat("Failing", "The newest job of these items failed. `tresor item list --state failing` names them.", "short", f"max({C}items_failing)", BAD_ABOVE_ZERO),
             state("never", "Never backed up", "These items are protected but have no point yet. `tresor item list --state never` names them.", WARN_ABOVE_ZERO),
+            state("needs_drill", "Need a drill", "The drill of these items failed or is overdue. `tresor report recovery` says why.", BAD_ABOVE_ZERO),
             state("no_schedule", "No schedule", "These items are protected, but no schedule backs them up.", WARN_ABOVE_ZERO),
             stat("Damaged", "The newest point of these items is damaged.", "short", f"max({C}items_harmed)", BAD_ABOVE_ZERO),
             stat("Leader", "This says whether a coordinator leads the cluster.", "short", f"max({C}is_leader)", GOOD_FROM_ONE, text=[(0, "none"), (1, "there")]),
@@ -385,8 +386,35 @@ def item():
     ])
 
 
+def recovery() -> dict:
+    def drills(word: str, description: str, thresholds: list | None) -> dict:
+        return stat(word.capitalize(), description, "short", f'max({C}items_by_drill{{state="{word}"}})', thresholds)
+
+    def worst(title: str, query: str) -> dict:
+        return bars(title, "The 20 worst items. Without a pass, the age counts from 1970. This needs --item-metrics.", "s", (f"topk(20, {query})", "{{item}}"))
+
+    return dashboard("tresor-recovery", "Tresor: proof of recovery", "This page shows whether drills have booted every VM from its backup.", [
+        ("Items", [
+            drills("passed", "These items booted from a point, and passed their checks.", None),
+            drills("failed", "A drill of these items failed. `tresor report recovery` says why.", BAD_ABOVE_ZERO),
+            drills("overdue", "These items have passed no drill in time.", BAD_ABOVE_ZERO),
+            drills("unproven", "These items have passed no drill yet.", WARN_ABOVE_ZERO),
+            drills("exempt", "A person has exempted these items from drills.", None),
+            stat("Longest recovery", "The longest time to recover among the last passed drills.", "s", f"max({C}drill_longest_recovery_seconds)"),
+        ]),
+        ("Over time", [
+            series("Items by drill", "Each protected item counts in one state.", "short", [(f"max by (state) ({C}items_by_drill)", "{{state}}")], stack=True),
+            series("Drills per hour", "A job is done only if its drill passed.", "short", [(f'sum by (outcome) (increase({C}jobs_ended_total{{kind="drill"}}[1h]))', "{{outcome}}")]),
+        ]),
+        ("Single items", [
+            worst("Age of the last pass", "time() - max by (item) (tresor_item_drill_pass_timestamp_seconds)"),
+            worst("Time to recover", "max by (item) (tresor_item_drill_recovery_seconds)"),
+        ]),
+    ])
+
+
 def main():
-    boards = {"fleet": fleet(), "jobs": jobs(), "throughput": throughput(), "stores": stores(), "coordinators": coordinators(), "worker": worker(), "item": item()}
+    boards = {"fleet": fleet(), "jobs": jobs(), "throughput": throughput(), "stores": stores(), "coordinators": coordinators(), "worker": worker(), "item": item(), "recovery": recovery()}
     stale = []
     for name, board in boards.items():
         path = FOLDER / f"{name}.json"

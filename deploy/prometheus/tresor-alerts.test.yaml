@@ -108,6 +108,8 @@ tests:
       - {eval_time: 27h, alertname: TresorMachineNotThawed, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorScratchShort, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorChangeRecordWrong, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorDrillFailed, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorDrillOverdue, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorVerifyFindings, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorPointsHarmed, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorVaultNotVerified, exp_alerts: []}
@@ -572,6 +574,32 @@ tests:
             exp_annotations:
               summary: "A VM's dirty bitmap on the host of worker w1:7423 was wrong"
               runbook_url: docs/runbooks/TresorChangeRecordWrong.md
+  - name: TresorDrillFailed
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_items_by_drill{instance="a:7421",state="failed"}', values: '2x10'}
+      - {series: 'tresor_coordinator_items_by_drill{instance="a:7421",state="passed"}', values: '9x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TresorDrillFailed
+        exp_alerts:
+          - exp_labels: {severity: "warning"}
+            exp_annotations:
+              summary: "2 items failed their recovery drill"
+              runbook_url: docs/runbooks/TresorDrillFailed.md
+  - name: TresorDrillOverdue
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_items_by_drill{instance="a:7421",state="overdue"}', values: '2x10'}
+      - {series: 'tresor_coordinator_items_by_drill{instance="a:7421",state="passed"}', values: '9x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TresorDrillOverdue
+        exp_alerts:
+          - exp_labels: {severity: "warning"}
+            exp_annotations:
+              summary: "2 items have passed no recovery drill in time"
+              runbook_url: docs/runbooks/TresorDrillOverdue.md
   - name: TresorVerifyFindings
     interval: 1m
     input_series:

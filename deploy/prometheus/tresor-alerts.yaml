@@ -19,6 +19,20 @@ groups:
         annotations:
           summary: "{{ $value }} items have no backup as fresh as their policy wants"
           runbook_url: docs/runbooks/TresorItemsLate.md
+      - alert: TresorDrillFailed
+        expr: max(tresor_coordinator_items_by_drill{state="failed"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} items failed their recovery drill"
+          runbook_url: docs/runbooks/TresorDrillFailed.md
+      - alert: TresorDrillOverdue
+        expr: max(tresor_coordinator_items_by_drill{state="overdue"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} items have passed no recovery drill in time"
+          runbook_url: docs/runbooks/TresorDrillOverdue.md
       - alert: TresorItemsFailing
         expr: max(tresor_coordinator_items_failing or tresor_coordinator_items_by_state{state="failing"}) > 0
         for: 5m

@@ -24,6 +24,7 @@
 pub mod attempt_log;
 mod counts;
 pub mod damage;
+pub mod drill;
 mod failed;
 pub mod files_ticket;
 pub mod metrics;

@@ -4,6 +4,7 @@
 #
 #   scripts/machines/guest.sh FOLDER
 #
+# At its start the guest runs the script `start` of its first disk, if there is one.
 # Once a second the guest writes the next number into `count` on its first disk, then on its second one. So at any moment the
 # first one is ahead by at most one. On a freeze and a thaw the agent's hook adds a line to `frozen` on the first disk, and to
 # the console. At the end this script leaves a copy of itself in the folder: so a guest of another version is made again.
@@ -35,7 +36,7 @@ chroot "$tree" "$loader" --list /usr/sbin/qemu-ga |
 
 # Modules of the kernel after those that they need. What is built in has none.
 [ -s "$tree/lib/modules/$version/modules.dep" ] || PATH=/usr/sbin:/sbin:/usr/bin:/bin chroot "$tree" depmod "$version"
-for wanted in virtio_pci virtio_blk virtio_console crc32c_generic ext4; do
+for wanted in virtio_pci virtio_blk virtio_console virtio_net crc32c_generic ext4; do
     found=$(grep -E "/$wanted\.ko[^:]*:" "$tree/lib/modules/$version/modules.dep") || continue
     needs=${found#*:}
     for module in $(tr ' ' '\n' <<<"$needs" | tac) "${found%%:*}"; do
@@ -69,6 +70,7 @@ for disk in vda vdb; do
     mkdir -p "/mnt/$disk"
     mount -t ext4 "/dev/$disk" "/mnt/$disk"
 done
+[ ! -e /mnt/vda/start ] || sh /mnt/vda/start
 qemu-ga --method=virtio-serial --path=/dev/virtio-ports/org.qemu.guest_agent.0 -F/etc/hook -d
 echo "ready after $(cut -d ' ' -f 1 /proc/uptime) s" >/dev/ttyS0
 count=$(cat /mnt/vda/count 2>/dev/null || echo 0)

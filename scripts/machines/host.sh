@@ -30,6 +30,9 @@ if [ -e /dev/kvm ]; then
     install -m 600 /dev/null /run/no-kvm
     mount --bind /run/no-kvm /dev/kvm
 fi
+# udev lets every user open this device, and the labs of drills need it. A container may have no udev.
+mount -t tmpfs -o mode=755 net /dev/net
+mknod -m 666 /dev/net/tun c 10 200
 
 for group in libvirt libvirt-qemu; do getent group "$group" >/dev/null || groupadd --system "$group"; done
 getent passwd libvirt-qemu >/dev/null ||
@@ -37,7 +40,8 @@ getent passwd libvirt-qemu >/dev/null ||
 getent passwd tresor >/dev/null || useradd --system --user-group --home-dir /var/lib/tresor --shell /usr/sbin/nologin tresor
 install -d -o tresor -g tresor -m 750 /var/lib/tresor
 install -d -o tresor -g tresor -m 700 /run/tresor-worker
-install -d -o tresor -m 711 /var/lib/tresor-scratch
+install -d -o tresor -m 711 /var/lib/tresor-scratch /var/lib/tresor-drills
+install -d -o libvirt-qemu /var/lib/swtpm-localca
 
 mkdir -p /etc/libvirt /run/libvirt /run/lock /var/log/libvirt/qemu /var/lib/libvirt/images
 cat >/etc/libvirt/qemu.conf <<'CONF'
@@ -48,6 +52,8 @@ stdio_handler = "file"
 cgroup_controllers = []
 namespaces = []
 remember_owner = 0
+swtpm_user = "libvirt-qemu"
+swtpm_group = "libvirt-qemu"
 CONF
 cat >/etc/libvirt/libvirtd.conf <<'CONF'
 unix_sock_group = "libvirt"

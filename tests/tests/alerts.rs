@@ -176,6 +176,7 @@ fn dashboards_are_uniform_and_say_what_they_show() {
             "fleet",
             "item",
             "jobs",
+            "recovery",
             "stores",
             "throughput",
             "worker"

@@ -11,6 +11,7 @@ mod counted;
 mod damage_matrix;
 mod deferred;
 mod deploy;
+mod drills;
 mod examples;
 mod fuzz_smoke;
 mod guest_files;

@@ -17,7 +17,7 @@ const LINES_MAX: usize = 700;
 const CRATE_LINES_MAX: usize = 15_000;
 
 /// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
-const INNER: [(&str, &[&str]); 20] = [
+const INNER: [(&str, &[&str]); 21] = [
     ("tresor-cli-base", &[]),
     ("tresor-cli-commands", &["tresor-cli-base"]),
     ("tresor-coordinator-raft", &[]),
@@ -49,6 +49,7 @@ const INNER: [(&str, &[&str]); 20] = [
     ("tresor-worker-lease", &["tresor-worker-pipeline"]),
     ("tresor-worker-hypervisor", &["tresor-worker-lease"]),
     ("tresor-worker-mount", &["tresor-worker-hypervisor"]),
+    ("tresor-worker-drill", &["tresor-worker-mount"]),
     ("tresor-worker-peers", &["tresor-worker-lease"]),
     ("tresor-worker-maintenance", &["tresor-worker-lease"]),
 ];

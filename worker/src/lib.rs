@@ -50,6 +50,7 @@ use tresor_worker_pipeline::files;
 pub use tresor_worker_disk::sink;
 pub use tresor_worker_disk::source;
 pub use tresor_worker_disk::unfinished;
+pub use tresor_worker_drill as drill;
 pub use tresor_worker_host::extent;
 pub use tresor_worker_host::progress;
 pub use tresor_worker_hypervisor::live;

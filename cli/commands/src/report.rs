@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use tresor_console::report::page::Page;
 use tresor_console::report::window::{Window, end_of_second, read};
-use tresor_console::report::{Head, audit, capacity, csv, html, protection, text};
+use tresor_console::report::{Head, audit, capacity, csv, html, protection, recovery, text};
 use tresor_proto::v1::{
     self, ListAuditRequest, ListItemsRequest, ListJobsRequest, ListPointsRequest, ListVaultsRequest, VerifyAuditRequest,
 };
@@ -13,7 +13,8 @@ use tresor_worker::home::{self, KnownPoint, VaultSelector};
 
 use crate::app::App;
 use crate::args::{
-    AuditReportArgs, CapacityArgs, ProtectionArgs, ReportArgs, ReportFormat, ReportItemArgs, ReportVerb,
+    AuditReportArgs, CapacityArgs, ProtectionArgs, RecoveryReportArgs, ReportArgs, ReportFormat, ReportItemArgs,
+    ReportVerb,
 };
 use crate::cluster::{Cluster, ClusterError, WalkControl};
 use crate::error::{CliError, ResultContext as _};
@@ -30,6 +31,7 @@ const NO_SCHEDULE: &str = "no schedule";
 pub async fn run(app: &App, verb: ReportVerb) -> Result<Answer, CliError> {
     match verb {
         ReportVerb::Protection(args) => Box::pin(report_protection(app, args)).await,
+        ReportVerb::Recovery(args) => Box::pin(report_recovery(app, args)).await,
         ReportVerb::Capacity(args) => Box::pin(report_capacity(app, args)).await,
         ReportVerb::Audit(args) => Box::pin(report_audit(app, args)).await,
     }
@@ -250,6 +252,17 @@ async fn report_protection(app: &App, args: ProtectionArgs) -> Result<Answer, Cl
         }
     }
     let report = fold.finish(asked.head.clone());
+    let answer = answer(app, &args.report, &asked, &report, || report.page())?;
+    Ok(answer.with_code_if(args.check && !report.is_well(), Code::Failed))
+}
+
+async fn report_recovery(app: &App, args: RecoveryReportArgs) -> Result<Answer, CliError> {
+    let mut asked = ask(app, "recovery", &args.report, Some(&args.items))?;
+    let cluster = app.need_cluster("report recovery")?;
+    asked.head.source = source(app, Some(&cluster));
+    let mut report = recovery::Recovery::new(asked.head.clone());
+    let items = each_item(&cluster, &asked.head, &args.items, |item| report.item(item));
+    items.await.doing(|| String::from("could not report on recovery"))?;
     let answer = answer(app, &args.report, &asked, &report, || report.page())?;
     Ok(answer.with_code_if(args.check && !report.is_well(), Code::Failed))
 }

@@ -14,7 +14,7 @@ mod worker;
 
 use tresor_cli_commands::{
     audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit, login,
-    machine, man, notify, output, point, policy, reference, report, restore, serve,
+    machine, man, notify, output, point, policy, recovery, reference, report, restore, serve,
 };
 
 use std::time::Instant;
@@ -84,6 +84,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         Verb::Restore(args) => Box::pin(restore::run(app, &args)).await,
         Verb::Serve(args) => Box::pin(serve::run(app, &args)).await,
+        Verb::Recovery(verb) => Box::pin(recovery::run(app, verb)).await,
         Verb::Status { check } => Box::pin(status::run(app, check)).await,
         Verb::Vault(verb) => Box::pin(vault::run(app, verb)).await,
         Verb::Item(verb) => Box::pin(item::run(app, verb)).await,

@@ -184,6 +184,8 @@ played! {
     start_restore(StartRestoreRequest) -> Job;
     note_restore(NoteRestoreRequest) -> Empty;
     start_verify(StartVerifyRequest) -> Job;
+    start_drill(StartDrillRequest) -> Job;
+    set_item_drills(SetItemDrillsRequest) -> Item;
     plan_restore(StartRestoreRequest) -> RestorePlan;
     start_serve(StartServeRequest) -> Job;
     open_files(OpenFilesRequest) -> FilesOpened;

@@ -21,6 +21,7 @@ fn policy(version: u64, spec: PolicySpec) -> Policy {
 
 fn daily() -> PolicySpec {
     PolicySpec {
+        drills: None,
         name: text("daily"),
         schedule: text("daily 02:30"),
         zone: text("Europe/Berlin"),

@@ -16,6 +16,7 @@ use crate::draw::{self, Dot};
 use crate::frame::{Frame, Section};
 use crate::labels::{ItemStatus, count, many, url};
 use crate::reply::{PageError, Reply, page};
+use crate::report::recovery::DrillsRow;
 
 /// The timeline shows at most this many of the newest points.
 const POINTS: u32 = 1000;
@@ -108,6 +109,9 @@ struct Page {
     hold_why: Option<String>,
     remove_why: Option<String>,
     verify_why: Option<String>,
+    drill_why: Option<String>,
+    /// The evidence of drills: labels and values.
+    drills: Vec<(&'static str, String)>,
     change_why: Option<String>,
 }
 
@@ -215,13 +219,14 @@ fn alarm(item: &v1::Item, standing: ItemStatus, because: &[String], ask: &Reques
         ItemStatus::Failing => "Not safe: its last backup failed",
         ItemStatus::Late => "Not safe: its backup is late",
         ItemStatus::Never => "Not safe: it has never been backed up",
+        ItemStatus::NeedsDrill => "Not safe: its drill failed or is overdue",
         _ => return None,
     };
     let clock = &ask.frame.clock;
     let newest = item.newest_time.parse::<Timestamp>().ok();
     let lost = newest
         .map(|newest| ask.now.duration_since(newest))
-        .filter(|lost| lost.is_positive() && standing != ItemStatus::Damaged);
+        .filter(|lost| lost.is_positive() && !matches!(standing, ItemStatus::Damaged | ItemStatus::NeedsDrill));
     Some(Alarm {
         icon: standing.icon(),
         title,
@@ -237,6 +242,16 @@ fn alarm(item: &v1::Item, standing: ItemStatus, because: &[String], ask: &Reques
             )
         }),
     })
+}
+
+fn drills(drills: Option<v1::ItemDrills>, clock: &Clock) -> Vec<(&'static str, String)> {
+    let details = drills
+        .into_iter()
+        .flat_map(|drills| DrillsRow::from(drills).details(""));
+    details
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(label, value)| (label, clock.sentence(&value)))
+        .collect()
 }
 
 /// `4 h 42 min`
@@ -386,6 +401,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         hold_why: who.may("HoldPoint"),
         remove_why: who.may("RemovePoint"),
         verify_why: who.may("StartVerify"),
+        drill_why: who.may("StartDrill"),
+        drills: drills(item.drills.clone(), &ask.frame.clock),
         change_why: who.may("UnprotectItem"),
         frame: ask.frame.titled(spec.name.as_str(), Section::Items),
         id: item.id,

@@ -61,6 +61,7 @@ pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(ItemStatus, u64)> {
         (ItemStatus::Failing, counts.failing),
         (ItemStatus::Late, counts.late),
         (ItemStatus::Never, counts.never),
+        (ItemStatus::NeedsDrill, counts.needs_drill),
         (ItemStatus::NoSchedule, counts.no_schedule),
         (ItemStatus::Unprotected, counts.unprotected),
     ];
@@ -176,6 +177,7 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
 pub(super) fn brief_why(item: &v1::Item, standing: ItemStatus, clock: &Clock) -> String {
     let why = match standing {
         ItemStatus::Failing => clock.sentence(&item.last_failure),
+        ItemStatus::NeedsDrill => clock.sentence(item.drills.as_ref().map_or("", |drills| &drills.why)),
         ItemStatus::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
         ItemStatus::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),
         _ => String::new(),

@@ -7,6 +7,7 @@ use tresor_vocabulary::human;
 use super::vaults::StatusBadge;
 use crate::clock::Clock;
 use crate::labels::{many, url};
+use crate::report::recovery::DrillRow;
 
 /// Seconds that a job must run before its rate is estimated.
 const BEGUN: i64 = 10;
@@ -92,6 +93,10 @@ pub(super) fn sign(job: &v1::Job) -> StatusBadge {
 pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     let counts = job.counts.unwrap_or_default();
     match (job.state.as_str(), job.kind.as_str()) {
+        ("done", "drill") => job
+            .drill
+            .clone()
+            .map_or_else(|| String::from("passed"), |drill| DrillRow::from(drill).summary()),
         ("done", "verify") => match job.findings {
             0 => String::from("no errors"),
             findings => format!("{} found", many(findings, "verify error")),

@@ -235,6 +235,7 @@ fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<RestoreE
     let job = jobs.first()?;
     let about = match job.kind.as_str() {
         "restore" => format!("{}, {}", subject(job), place(job)),
+        "drill" => format!("{} {}", subject(job), result(job, clock)),
         _ => result(job, clock),
     };
     Some(RestoreEvidence {
@@ -263,11 +264,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         ..v1::ListVaultsRequest::default()
     };
     let api = &ask.api;
-    let (status, running, verified, restored, vaults) = try_join!(
+    let (status, running, verified, restored, drilled, vaults) = try_join!(
         api.get_status(v1::GetStatusRequest { brief: true }),
         api.list_jobs(running),
         api.list_jobs(newest("verify")),
         api.list_jobs(newest("restore")),
+        api.list_jobs(newest("drill")),
         api.list_vaults(vaults),
     )?;
     if status.counts.is_none() && status.items > 0 {
@@ -286,6 +288,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let proofs = [
         proof("Verified", &verified.jobs, clock),
         proof("Restored", &restored.jobs, clock),
+        proof("Drilled", &drilled.jobs, clock),
     ];
     let running_rows = running.jobs.iter().map(|job| Running {
         subject: subject(job),

@@ -61,6 +61,15 @@ pub(crate) async fn verify(ask: RequestContext) -> Result<Reply, PageError> {
     Ok(Reply::Go(job_url(&job)))
 }
 
+pub(crate) async fn drill(ask: RequestContext) -> Result<Reply, PageError> {
+    let request = v1::StartDrillRequest {
+        idempotency_key: ask.key()?,
+        point: name(&ask),
+        ..Default::default()
+    };
+    Ok(Reply::Go(job_url(&ask.api.start_drill(request).await?)))
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {

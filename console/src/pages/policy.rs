@@ -69,6 +69,7 @@ fn spec_of(fields: &Fields) -> v1::PolicySpec {
         priority: fields.get("priority").trim().parse().unwrap_or_default(),
         late_after: text("late_after"),
         together: text("together"),
+        drills: None,
     }
 }
 

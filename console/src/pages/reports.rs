@@ -1,4 +1,4 @@
-//! Downloads of the protection, capacity and audit reports.
+//! Downloads of the protection, recovery, capacity and audit reports.
 
 use askama::Template;
 use axum::body::Body;
@@ -10,7 +10,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{PageError, Reply, page};
 use crate::report::page::Page as Report;
 use crate::report::window::{Window, end_of_second, read};
-use crate::report::{Head, audit, capacity, csv, html, protection};
+use crate::report::{Head, audit, capacity, csv, html, protection, recovery};
 
 /// Rows per call.
 const ROWS: u32 = 1000;
@@ -21,7 +21,7 @@ struct Page {
     frame: Frame,
     vaults: Vec<String>,
     /// Name, title and description.
-    reports: [(&'static str, &'static str, &'static str); 3],
+    reports: [(&'static str, &'static str, &'static str); 4],
     audit_why: Option<String>,
 }
 
@@ -34,6 +34,11 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
                 "protection",
                 "Protection",
                 "Was everything backed up, and what RPO did each item achieve?",
+            ),
+            (
+                "recovery",
+                "Recovery",
+                "Which items have booted from their backups, and how long did that take?",
             ),
             (
                 "capacity",
@@ -72,6 +77,7 @@ pub(crate) async fn save(ask: RequestContext) -> Result<Reply, PageError> {
     let window = window.map_err(|why| PageError::refused(Kind::Invalid, why, "choose another time range"))?;
     let name = match fields.get("report") {
         "protection" => "protection",
+        "recovery" => "recovery",
         "capacity" => "capacity",
         "audit" => "audit",
         _ => return Err(PageError::Missing(String::from("there is no such report"))),
@@ -91,6 +97,11 @@ pub(crate) async fn save(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let report = match name {
         "protection" => of_protection(&ask, &mut head).await?,
+        "recovery" => {
+            let mut report = recovery::Recovery::new(head.clone());
+            each!(ask, list_items(items_of(&head)).items, |item| report.item(item));
+            report.page()
+        }
         "capacity" => of_capacity(&ask, &mut head).await?,
         _ => of_audit(&ask, &mut head).await?,
     };
@@ -220,7 +231,7 @@ mod tests {
             let page = Page {
                 frame: frame(),
                 vaults: vec![name.to_owned()],
-                reports: [("audit", "Audit", "Who?"); 3],
+                reports: [("audit", "Audit", "Who?"); 4],
                 audit_why: None,
             };
             page.render().unwrap()

@@ -1,4 +1,4 @@
-//! The protection, capacity and audit reports. Pure.
+//! The protection, recovery, capacity and audit reports. Pure.
 //!
 //! `protection`, `capacity` and `audit` aggregate rows as they arrive, so memory depends on items and days, not on points, jobs or entries.
 //! Each yields a value for `--json`, and a [`page::Page`] of key figures, charts and tables, which `text`, `csv` and `html` render.
@@ -10,6 +10,7 @@ pub mod csv;
 pub mod html;
 pub mod page;
 pub mod protection;
+pub mod recovery;
 #[cfg(test)]
 mod testing;
 pub mod text;
@@ -22,7 +23,7 @@ use window::Window;
 /// The metadata that all reports share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Head {
-    /// `protection`, `capacity` or `audit`.
+    /// `protection`, `recovery`, `capacity` or `audit`.
     pub report: &'static str,
     /// The creation time, in RFC 3339.
     pub made: String,

@@ -13,11 +13,12 @@ use super::{Head, percent};
 mod layout;
 
 /// Item states as in `tresor status` and the metrics, worst first, each with its bar's CSS class.
-const STATES: [(&str, &str, Tone); 7] = [
+const STATES: [(&str, &str, Tone); 8] = [
     ("damaged", "worst", Tone::Bad),
     ("failing", "bad", Tone::Bad),
     ("never", "four", Tone::Bad),
     ("late", "warn", Tone::Warn),
+    ("needs drill", "three", Tone::Bad),
     ("no schedule", "two", Tone::Warn),
     (UNPROTECTED, "five", Tone::Dim),
     ("ok", "good", Tone::Good),
@@ -96,6 +97,7 @@ struct Totals {
     ok: u64,
     damaged: u64,
     late: u64,
+    needs_drill: u64,
     failing: u64,
     never: u64,
     no_schedule: u64,
@@ -392,6 +394,7 @@ fn totals(items: &[ItemRow]) -> Totals {
         ok: in_state("ok"),
         damaged: in_state("damaged"),
         late: in_state("late"),
+        needs_drill: in_state("needs drill"),
         failing: in_state("failing"),
         never: in_state("never"),
         no_schedule: in_state("no schedule"),

@@ -8,6 +8,7 @@
 //! - [`pass`]: the periodic scan for due backups, expired points and vault maintenance;
 //! - `placement`: which job a worker gets, and why another does not get it;
 //! - `detached`: what becomes of processes that outlive their workers;
+//! - [`drills`]: when and where items are drilled;
 //! - `limits`: the limits in force now;
 //! - `shares`: how a limit is divided among the workers that use it;
 //! - `retries`: when a failed attempt is tried again;
@@ -40,6 +41,7 @@ pub mod certificates;
 pub mod checks;
 pub mod copies;
 pub mod detached;
+pub mod drills;
 pub mod group_barrier;
 pub mod hosts;
 pub(crate) mod index_warmup;

@@ -247,7 +247,7 @@ fn unfit_for_disks(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
     lacks_label(worker, item)
 }
 
-fn lacks_label(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
+pub(crate) fn lacks_label(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
     let lacks = |(key, value): &(&String, &String)| worker.facts.labels.get(*key) != Some(*value);
     item.worker_labels
         .iter()
@@ -369,7 +369,13 @@ fn has_failed_there(id: WorkerId, job_id: JobId, job: &Job) -> bool {
 type Rank = ((Reverse<Urgency>, u64, u64), Time, JobId);
 
 /// Why a worker cannot begin a detached job now. A user waits for such a job, so it ignores permits and concurrency limits.
-fn unfit_apart(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
+pub(crate) fn unfit_apart(
+    state: &State,
+    presence: &Presence,
+    id: WorkerId,
+    worker: &Worker,
+    now_ms: u64,
+) -> Option<Unfit> {
     match unfit_now(state, presence, id, worker, now_ms) {
         None | Some(Unfit::Busy) if state.running_on(id).apart >= DETACHED_MAX => Some(Unfit::Busy),
         Some(Unfit::Busy) => None,

@@ -7,6 +7,7 @@ use tresor_vocabulary::ids::PolicyId;
 use tresor_vocabulary::zone;
 
 use super::limits::LimitPlans;
+use crate::schedule::window::OpenHours;
 use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Retention, RetentionError, Schedule, Windows};
 use crate::state::State;
 use crate::state::command::PolicySpec;
@@ -47,6 +48,8 @@ pub struct Plan {
     pub retention: Option<Retention>,
     /// The time zone that defines its days and weeks.
     pub zone: TimeZone,
+    /// When drills may start. None: always.
+    drill_hours: Option<OpenHours>,
 }
 
 impl Plan {
@@ -64,7 +67,16 @@ impl Plan {
             calendar,
             retention,
             zone,
+            drill_hours: None,
         })
+    }
+
+    /// The first time from `at` on at which a drill may start.
+    pub(crate) fn next_drill_start(&self, at: Time) -> Option<Time> {
+        match &self.drill_hours {
+            Some(hours) => hours.next_open(&self.zone, at.timestamp()).map(Time::from),
+            None => Some(at),
+        }
     }
 }
 
@@ -102,13 +114,19 @@ impl Plans {
         self.of.retain(|id, _| state.policies().contains(id));
         for (id, policy) in state.policies().iter() {
             if self.of.get(id).is_none_or(|(version, _)| *version != policy.version) {
-                self.of.insert(*id, (policy.version, Self::compile(policy)));
+                self.of.insert(*id, (policy.version, Self::compile(state, *id, policy)));
             }
         }
     }
 
-    fn compile(policy: &Policy) -> Result<Plan, PlanError> {
-        let plan = Plan::of(&policy.spec, policy.since);
+    fn compile(state: &State, id: PolicyId, policy: &Policy) -> Result<Plan, PlanError> {
+        // The windows of drills were validated, and must never stop backups.
+        let windows = state
+            .policy_drills(id)
+            .map(|row| &row.schedule.windows)
+            .filter(|windows| !windows.is_empty());
+        let drill_hours = windows.and_then(|windows| OpenHours::new(&windows.join("; ").parse().ok()?).ok());
+        let plan = Plan::of(&policy.spec, policy.since).map(|plan| Plan { drill_hours, ..plan });
         if let Err(error) = &plan {
             // The policy was validated when set, but a newer time zone database may lack the zone.
             tracing::error!(policy = policy.spec.name, %error, "a policy has errors");

@@ -114,6 +114,7 @@ pub struct Presence {
     /// Free space in stores.
     pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
+    pub drills: super::drills::Drills,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
     /// Each worker's features, with the incarnation that reported them.

@@ -34,6 +34,10 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     if matches!(row.spec.work, Work::Keys(_)) {
         return None;
     }
+    // A drill is bound to its worker. The schedule queues a new one, which may go elsewhere.
+    if matches!(row.spec.work, Work::Drill(_)) {
+        return None;
+    }
     // The caller waits for a check and can ask again. Garbage collection in a full store has deleted what it can,
     // and must end before a new run can find more.
     let is_check = matches!(

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::outages::{self, Outages};
-use super::text::{OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
+use super::text::{DRILLS_FAILED, OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
 use crate::lead::plans::Plans;
 use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Schedule};
 use crate::state::channels::{
@@ -273,7 +273,7 @@ fn look_at_outages(
     gone
 }
 
-/// Finds restores and verifies that failed for good. No per-job record is kept. Instead, each time range is scanned once: from a minute
+/// Finds restores, verifies and drills that failed for good. No per-job record is kept. Instead, each time range is scanned once: from a minute
 /// before the last failure message up to a minute ago. A job's end has its proposal time, and may be applied less than a minute late.
 ///
 /// Catalogue jobs are skipped because the cluster repeats them. Claim jobs are skipped because the vault's creator waits for them.
@@ -291,6 +291,7 @@ fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, PendingNo
         let (kind, counted) = match job.spec.work.profile().notice {
             Some(Notice::RestoreFailed) => ("restore", RESTORES_FAILED),
             Some(Notice::VerifyFailed) => ("verify", VERIFIES_FAILED),
+            Some(Notice::DrillFailed) => ("drill", DRILLS_FAILED),
             None => continue,
         };
         let Some(vault) = state.vaults().get(&job.spec.vault) else {

@@ -19,6 +19,7 @@ const CHAT_MAX: usize = 3500;
 pub(crate) const RESTORES_FAILED: &str = "restores failed";
 /// The same for verifies.
 pub(crate) const VERIFIES_FAILED: &str = "verifies failed";
+pub(crate) const DRILLS_FAILED: &str = "drills failed";
 pub(crate) const OUTAGES: &str = "outages";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -118,20 +119,24 @@ pub(crate) fn title(message: &Message) -> String {
 }
 
 fn failed(message: &Message, all: u64, only: Option<&MessageEntry>) -> String {
-    let [restores, verifies] = [RESTORES_FAILED, VERIFIES_FAILED].map(|word| number(message, word));
+    let [restores, verifies, drills] =
+        [RESTORES_FAILED, VERIFIES_FAILED, DRILLS_FAILED].map(|word| number(message, word));
     let Some(only) = only else {
         let outages = number(message, OUTAGES);
-        return match all.saturating_sub(restores + verifies) {
+        return match all.saturating_sub(restores + verifies + drills) {
             _ if outages == all => format!("{all} workers, coordinators or stores are lost"),
             _ if outages > 0 => format!("{all} failures, {outages} of them of workers, coordinators or stores"),
-            0 if verifies == 0 => format!("{all} restores failed"),
-            0 if restores == 0 => format!("{all} verifies failed"),
+            0 if drills == all => format!("{all} drills failed"),
+            0 if verifies + drills == 0 => format!("{all} restores failed"),
+            0 if restores + drills == 0 => format!("{all} verifies failed"),
             backups if backups == all => format!("backups of {all} items failed"),
             _ => format!("{all} jobs failed"),
         };
     };
     let name = &only.name;
     match (only.thing, restores, verifies) {
+        (NotifiedKind::Vault, ..) if drills > 0 => format!("drill in vault {name} failed"),
+        (NotifiedKind::Item, ..) if drills > 0 => format!("drill of {name} failed"),
         // The point is gone, so nobody knows its item.
         (NotifiedKind::Vault, 1.., _) => format!("restore from vault {name} failed"),
         (NotifiedKind::Vault, ..) => format!("verify of vault {name} failed"),

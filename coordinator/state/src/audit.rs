@@ -7,7 +7,7 @@
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
-use super::command::{Command, StoreChange, StoreFinding, SweepKind};
+use super::command::{Command, StoreChange, StoreFinding, SweepKind, Work};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
 use super::reply::Reply;
@@ -57,6 +57,8 @@ impl AuditDescription {
             Command::DatePoints { points } => !points.is_empty(),
             // A note exists only for the audit trail, so it is recorded for every actor.
             Command::Note { .. } => true,
+            // A scheduled drill gets one entry, which has its result.
+            Command::Enqueue(job) if matches!(job.work, Work::Drill(_)) => false,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
             // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } => true,
@@ -277,6 +279,33 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
             };
             ("note store", format!("{}{what}", store_name(state, *vault, *store)))
         }
+        Command::SetPolicy {
+            version, spec, drills, ..
+        } => {
+            let action = if version.is_some() {
+                "change policy"
+            } else {
+                "create policy"
+            };
+            let drills = if drills.is_some() { "with" } else { "without" };
+            (action, format!("{}, {drills} drills", spec.name))
+        }
+        Command::SetItemDrills {
+            item,
+            checks,
+            is_exempt,
+        } => {
+            let exempt = if *is_exempt { ", exempt" } else { "" };
+            (
+                "set drills",
+                format!(
+                    "{}{exempt}, checks [{}]",
+                    item_name(state, *item),
+                    checks.checks.join(", ")
+                ),
+            )
+        }
+        Command::RecordDrill { job, .. } => ("record drill", format!("job {job}")),
         Command::ConfirmKeyCopy => ("confirm copy of cluster.key", String::new()),
         Command::NoteCopied { job, .. } => ("note copied", format!("job {job}")),
         Command::NoteDeleted { points, .. } => ("note deleted", points.len().to_string()),

@@ -174,6 +174,7 @@ impl State {
                 back(put_at);
             }
         });
+        self.turn_drills_back(to);
         self.sweeps.change_all(|row| row.turn_back(to));
         self.stores.change_all(|row| row.turn_back(to));
         self.owed.change_all(|row| back(&mut row.at));

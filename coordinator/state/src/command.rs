@@ -11,6 +11,7 @@ use tresor_vocabulary::ids::{
 
 use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
+use super::drills::DRILLS_FORM;
 use super::entry::Time;
 use super::hosts::HOSTS_FORM;
 use super::left_out::LEFT_OUT_FORM;
@@ -20,6 +21,7 @@ use super::sign_ins::VISITS_FORM;
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};
 pub use super::conditions::{Fault, Lifecycle, StoreFinding};
+pub use super::drills::{DrillChecks, DrillReport, DrillSchedule};
 pub use super::groups::{GroupBackupResult, GroupQuiesce, MachinePoint, PointNote};
 pub use super::items::{DiskSpec, ItemSpec};
 pub use super::machines::{Hook, MachineSpec, QuiesceMode, VmLocator};
@@ -420,6 +422,26 @@ pub enum Command {
     },
     /// A user confirms that the cluster key has a copy outside the coordinators.
     ConfirmKeyCopy,
+    /// As `SetTogether`, and also replaces the policy's drills.
+    SetPolicy {
+        policy: PolicyId,
+        version: Option<u64>,
+        spec: PolicySpec,
+        together: Option<GroupQuiesce>,
+        drills: Option<DrillSchedule>,
+    },
+    /// Replaces an item's drill settings.
+    SetItemDrills {
+        item: ItemId,
+        checks: DrillChecks,
+        is_exempt: bool,
+    },
+    /// Records the result of a running drill.
+    RecordDrill {
+        job: JobId,
+        epoch: Epoch,
+        report: DrillReport,
+    },
 }
 
 impl Command {
@@ -440,7 +462,7 @@ impl Command {
     /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
-        const FIRSTS: [(CommandKind, u16); 10] = [
+        const FIRSTS: [(CommandKind, u16); 11] = [
             (CommandKind::AddChannel, 2),
             (CommandKind::NoteTested, 3),
             (CommandKind::NoteCertificates, 4),
@@ -451,6 +473,7 @@ impl Command {
             (CommandKind::NoteHosts, HOSTS_FORM),
             (CommandKind::LeaveOut, LEFT_OUT_FORM),
             (CommandKind::NoteStore, CONDITIONS_FORM),
+            (CommandKind::SetPolicy, DRILLS_FORM),
         ];
         match self {
             Self::Complete(completion) => completion.outcome.form(),

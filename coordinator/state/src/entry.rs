@@ -8,7 +8,7 @@ use super::error::EntryError;
 
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
-pub const LOG_VERSION: u16 = 12;
+pub const LOG_VERSION: u16 = 13;
 
 /// The cluster's clock: milliseconds since 1970 in UTC, as the leader stamped them. Never goes back within a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

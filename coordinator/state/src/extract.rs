@@ -27,6 +27,9 @@ pub enum RowSelector {
     Sweep(VaultId),
     /// A vault's replicas.
     Stores(VaultId),
+    PolicyDrills(PolicyId),
+    /// An item's own drill settings, if it has any. Its records would crowd out points.
+    ItemDrills(ItemId),
 }
 
 impl State {
@@ -69,6 +72,11 @@ impl State {
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),
             RowSelector::Stores(id) => self.stores.stored(29, &id),
+            RowSelector::PolicyDrills(id) => self.policy_drills.stored(37, &id),
+            RowSelector::ItemDrills(id) => Some(RowChange {
+                value: Some(super::table::encode_row(&self.item_drills(id)?.settings()?)),
+                ..self.item_drills.stored(38, &id)?
+            }),
         }
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct SecondaryIndexes {
     pub(super) restore_to: BTreeMap<(String, String), JobId>,
     /// Open jobs that read a point, except backups.
     pub(super) readers_of: BTreeMap<PointId, BTreeSet<JobId>>,
+    /// Each item's queued or running drill.
+    pub(super) drill_of: BTreeMap<ItemId, JobId>,
     /// The number of queued or running jobs per vault.
     pub(super) open_in: BTreeMap<VaultId, u64>,
     pub(super) leases_of: BTreeMap<WorkerId, BTreeSet<JobId>>,
@@ -168,6 +170,9 @@ impl SecondaryIndexes {
         count(&mut self.open_in, vault, change);
         for item in job.spec.work.items() {
             set(&mut self.backup_of, *item, id, change);
+        }
+        if let Work::Drill(drill) = &job.spec.work {
+            set(&mut self.drill_of, drill.item, id, change);
         }
         if let Work::Catalogue | Work::Claim = job.spec.work {
             let claims = job.spec.work == Work::Claim;

@@ -20,6 +20,7 @@
 //! 17. A vault's main store has the URL in the vault's row. A backlog row belongs to a vault with several stores, and at least one lacks it.
 //! 18. A browser's sign-in refers to an existing token.
 //! 19. A left-out point exists, and so does its store, in a vault with several stores.
+//! 20. Drill schedules and records belong to existing policies and items.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -185,6 +186,7 @@ impl State {
         self.check_deleted()?;
         self.check_visits()?;
         self.check_hosts()?;
+        self.check_drills()?;
         self.check_left_out()?;
         if self.marks.get(&()).is_some_and(|marks| *marks != self.clock) {
             return Err(String::from("the clock and its row differ"));

@@ -210,6 +210,7 @@ impl State {
             self.views.note_item(Change::Goes, id, &item);
             self.put_machine(id, None);
             self.hosts.remove(&id);
+            self.item_drills.remove(&id);
         }
     }
 }

@@ -89,6 +89,10 @@ impl State {
         };
         self.views.note_job(Comes, id, &job, needs!(self));
         self.jobs.insert(id, job);
+        if let Work::Drill(drill) = &spec.work {
+            let now = self.clock.now;
+            self.change_drills(drill.item, |row| row.queued = Some(now));
+        }
         let last = spec.occurrence;
         let last = last.filter(|_| holds(Rule::Occurrence));
         if spec.occurrence.is_some() {
@@ -104,7 +108,7 @@ impl State {
     pub(super) fn cancel(&mut self, id: JobId) -> Result<Reply, Refusal> {
         let job = self.job(id)?;
         // ◆ A detached process survives between attempts, and a VM may run on it. So its worker decides whether to end it. A second cancel forces it.
-        let goes_on = job.spec.work.is_detached() && job.attempts_made > 0 && !job.cancel_requested;
+        let goes_on = job.spec.work.outlives_attempts() && job.attempts_made > 0 && !job.cancel_requested;
         match job.state {
             JobState::Queued { .. } if goes_on => {
                 self.change_job(id, |job| job.cancel_requested = true);

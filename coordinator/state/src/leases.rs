@@ -203,7 +203,7 @@ impl State {
             return;
         };
         // Only its worker can report that a detached job has ended.
-        let is_wanted = !job.cancel_requested || job.spec.work.is_detached();
+        let is_wanted = !job.cancel_requested || job.spec.work.outlives_attempts();
         let cancelled = !is_wanted || failure.is_some_and(|failure| failure.kind == failure::Kind::Cancelled);
         let mut work = job.spec.work.clone();
         let all = work.items().to_vec();

@@ -22,6 +22,7 @@
 //! | 10 | the hosts of items whose jobs are forgotten |
 //! | 11 | points that a store lacks |
 //! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
+//! | 13 | drills |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -56,6 +57,7 @@ mod cluster;
 pub mod conditions;
 mod dates;
 mod deleted;
+pub mod drills;
 mod extract;
 pub mod groups;
 mod hosts;
@@ -213,6 +215,8 @@ pub struct State {
     conditions: Table<VaultId, Conditions>,
     /// When a person confirmed that the cluster key has a copy.
     key_copy: Table<(), Time>,
+    policy_drills: Table<PolicyId, drills::PolicyDrills>,
+    item_drills: Table<ItemId, drills::ItemDrills>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -222,7 +226,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 37;
+const TABLES: u8 = 39;
 
 /// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
 macro_rules! each_table {
@@ -233,7 +237,8 @@ macro_rules! each_table {
             (16, channels) (17, outbox) (18, told) (20, examined) (21, certificates)
             (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
-            (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy))
+            (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
+            (37, policy_drills) (38, item_drills))
     };
     (@each $borrow:tt $state:expr, $table:ident, $number:ident, $body:expr, $(($n:literal, $field:ident))*) => {
         $({
@@ -425,6 +430,24 @@ impl State {
             Command::NoteHosts { hosts } => self.note_hosts(hosts),
             Command::LeaveOut { job, epoch, points } => self.leave_out(actor, (*job, *epoch), points),
             Command::NoteStore { vault, store, finding } => self.note_store(*vault, *store, finding),
+            Command::SetPolicy {
+                policy,
+                version,
+                spec,
+                together,
+                drills,
+            } => {
+                drills.iter().try_for_each(drills::DrillSchedule::validate)?;
+                let reply = self.set_together(index, *policy, *version, spec, *together)?;
+                self.set_policy_drills(*policy, drills.as_ref());
+                Ok(reply)
+            }
+            Command::SetItemDrills {
+                item,
+                checks,
+                is_exempt,
+            } => self.set_item_drills(*item, checks, *is_exempt),
+            Command::RecordDrill { job, epoch, report } => self.record_drill(actor, (*job, *epoch), report),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)
@@ -498,6 +521,8 @@ impl State {
             left_out: self.left_out.clone(),
             conditions: self.conditions.clone(),
             key_copy: self.key_copy.clone(),
+            policy_drills: self.policy_drills.clone(),
+            item_drills: self.item_drills.clone(),
             logs: logs::Logs::default(),
             views: SecondaryIndexes::default(),
             clock: self.clock.clone(),

@@ -14,14 +14,16 @@ use super::{State, VAULTS_MAX};
 /// The most windows per policy: one for each hour of a week.
 const WINDOWS_MAX: usize = 168;
 
+pub(super) fn check_windows(windows: &[String]) -> Result<(), Refusal> {
+    check_count("windows", windows.len(), WINDOWS_MAX)?;
+    windows.iter().try_for_each(|window| check_line("windows", window))
+}
+
 fn check_policy(spec: &PolicySpec) -> Result<(), Refusal> {
     check_name(&spec.name)?;
     check_long_line("schedule", &spec.schedule, LONG_LINE_MAX)?;
     check_line("zone", &spec.zone)?;
-    check_count("windows", spec.windows.len(), WINDOWS_MAX)?;
-    for window in &spec.windows {
-        check_line("windows", window)?;
-    }
+    check_windows(&spec.windows)?;
     check_long_line("retention", &spec.retention, LONG_LINE_MAX)
 }
 
@@ -102,6 +104,7 @@ impl State {
         self.views.policy_names.remove(&name);
         self.policies.remove(&id);
         self.together.remove(&id);
+        self.policy_drills.remove(&id);
         Ok(Reply::Done)
     }
 }

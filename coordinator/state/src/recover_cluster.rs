@@ -173,9 +173,11 @@ impl State {
         let points = &self.points;
         self.machines.retain(|id, _| items.contains(id));
         self.hosts.retain(|id, _| items.contains(id));
+        self.item_drills.retain(|id, _| items.contains(id));
         self.notes.retain(|id, _| points.contains(id));
         self.left_out.retain(|(_, id), _| points.contains(id));
         self.together.retain(|id, _| policies.contains(id));
+        self.policy_drills.retain(|id, _| policies.contains(id));
         self.rules
             .retain(|_, rule| vaults.contains(&rule.spec.vault) && policies.contains(&rule.spec.policy));
     }
@@ -225,7 +227,10 @@ impl State {
                 }
             });
             let work = self.jobs.get(job).map(|job| job.spec.work.clone());
-            let point = work.as_ref().filter(|work| work.is_detached()).and_then(Work::point);
+            let point = work
+                .as_ref()
+                .filter(|work| work.outlives_attempts())
+                .and_then(Work::point);
             if point.is_some_and(|point| self.points.contains(&point)) {
                 self.change_job(*job, |job| job.state = JobState::Queued { not_before: now });
                 continue;

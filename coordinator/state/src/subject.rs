@@ -44,6 +44,7 @@ impl Subject {
             Command::CreatePolicy { policy, .. }
             | Command::UpdatePolicy { policy, .. }
             | Command::RemovePolicy { policy }
+            | Command::SetPolicy { policy, .. }
             | Command::SetTogether { policy, .. } => Self::Policy(*policy),
             Command::Protect { item, .. } | Command::ProtectMachine { item, .. } => Self::Item(match reply {
                 Reply::Item(id) => *id,
@@ -51,6 +52,7 @@ impl Subject {
             }),
             Command::UpdateItem { item, .. }
             | Command::SetMachine { item, .. }
+            | Command::SetItemDrills { item, .. }
             | Command::Unprotect { item }
             | Command::DeclineMachine { item, .. } => Self::Item(*item),
             Command::Hold { point, .. } | Command::Release { point } | Command::ShowPoint { point } => {

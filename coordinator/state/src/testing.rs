@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tresor_proto::damage::Damage;
+use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -13,6 +14,7 @@ use crate::command::{
     BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, Failure, ItemSpec, JobSpec, MemberSpec, Outcome,
     VaultClaim, VaultOrigin, VaultSpec, VerifyOutcome, Work, WorkerCapabilities, WorkerSpec,
 };
+use crate::drills::{DrillChecks, DrillReport, DrillSchedule};
 use crate::entry::{Actor, Entry, IdempotencyKey, Time};
 use crate::reply::Reply;
 use crate::work::{BackupJob, VerifyJob};
@@ -81,6 +83,35 @@ pub fn examined(findings: u64, harmed: &[PointId]) -> Outcome {
         damage: Damage::default(),
         damage_is_all: true,
     })
+}
+
+pub fn drill_schedule(every: i64) -> DrillSchedule {
+    DrillSchedule {
+        every,
+        windows: Vec::new(),
+        checks: DrillChecks {
+            checks: vec![String::from("port:22")],
+            timeout: Some(60_000),
+        },
+    }
+}
+
+/// The report on a VM of 4 GiB.
+pub fn drill_report(result: DrillResult) -> DrillReport {
+    DrillReport {
+        result,
+        reason: String::from(if result == DrillResult::Passed {
+            ""
+        } else {
+            "port 22 does not answer"
+        }),
+        checks: vec![(String::from("port:22"), result)],
+        recovery_ms: 40_000,
+        memory: 4 << 30,
+        machine: String::from("tresor-drill-1"),
+        screenshot: String::from("/screenshots/1.png"),
+        screenshot_hash: String::from("ab"),
+    }
 }
 
 /// Whatever commands can be given to.

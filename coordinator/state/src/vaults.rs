@@ -225,6 +225,7 @@ impl State {
                 self.views.note_item(Goes, item, &row);
                 self.put_machine(item, None);
                 self.hosts.remove(&item);
+                self.item_drills.remove(&item);
                 left -= 1;
             }
         }

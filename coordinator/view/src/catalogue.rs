@@ -251,7 +251,8 @@ impl Encoder {
             if policy.is_some_and(|policy| !self.write_policy(state, policy)) {
                 return;
             }
-            if !self.write(state, RowSelector::Item(item)) || !self.write(state, RowSelector::Machine(item)) {
+            let rows = [RowSelector::Item, RowSelector::Machine, RowSelector::ItemDrills];
+            if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;
             }
         }
@@ -310,7 +311,9 @@ impl Encoder {
     /// Writes a policy once.
     fn write_policy(&mut self, state: &State, policy: PolicyId) -> bool {
         !self.policies.insert(policy)
-            || self.write(state, RowSelector::Policy(policy)) && self.write(state, RowSelector::Together(policy))
+            || self.write(state, RowSelector::Policy(policy))
+                && self.write(state, RowSelector::Together(policy))
+                && self.write(state, RowSelector::PolicyDrills(policy))
     }
 
     fn write_point(&mut self, state: &State, point: PointId) -> bool {

@@ -11,6 +11,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId};
 
 use super::policy::span_in_words;
+use crate::lead::drills::proof;
 use crate::lead::plans::Plans;
 use crate::schedule::{CalendarInstant, CompiledCalendar, Decision};
 use crate::state::State;
@@ -32,17 +33,20 @@ pub enum ItemState {
     /// The item has no point yet.
     Never,
     Late,
+    /// The item's drill failed or is overdue.
+    NeedsDrill,
     NoSchedule,
     Ok,
 }
 
 impl ItemState {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Unprotected,
         Self::Damaged,
         Self::Failing,
         Self::Never,
         Self::Late,
+        Self::NeedsDrill,
         Self::NoSchedule,
         Self::Ok,
     ];
@@ -54,6 +58,7 @@ impl ItemState {
             Self::Failing => "failing",
             Self::Never => "never",
             Self::Late => "late",
+            Self::NeedsDrill => "needs drill",
             Self::NoSchedule => "no schedule",
             Self::Ok => "ok",
         }
@@ -78,6 +83,8 @@ pub struct ItemCompliance {
     pub unscheduled: bool,
     /// The item is protected, and its newest job failed.
     pub failing: bool,
+    /// The item is protected, and its drill failed or is overdue.
+    pub needs_drill: bool,
 }
 
 impl ItemCompliance {
@@ -89,6 +96,7 @@ impl ItemCompliance {
             ItemState::Failing => self.failing,
             ItemState::Never => protected && self.newest.is_none(),
             ItemState::Late => self.late_since.is_some(),
+            ItemState::NeedsDrill => self.needs_drill,
             ItemState::NoSchedule => self.unscheduled,
             ItemState::Ok | ItemState::Damaged => self.state == state,
         }
@@ -102,6 +110,7 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
         ItemState::Failing => &mut counts.failing,
         ItemState::Never => &mut counts.never,
         ItemState::Late => &mut counts.late,
+        ItemState::NeedsDrill => &mut counts.needs_drill,
         ItemState::NoSchedule => &mut counts.no_schedule,
         ItemState::Ok => &mut counts.ok,
     } += items;
@@ -112,7 +121,7 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
 pub struct ComplianceEvaluator<'p> {
     plans: &'p Plans,
     standings: BTreeMap<PolicyId, CalendarInstant<'p>>,
-    now: Time,
+    pub(crate) now: Time,
 }
 
 impl<'p> ComplianceEvaluator<'p> {
@@ -137,6 +146,7 @@ impl<'p> ComplianceEvaluator<'p> {
             late_since: None,
             unscheduled: false,
             failing: false,
+            needs_drill: false,
         };
         if !item.protected {
             return standing;
@@ -153,6 +163,7 @@ impl<'p> ComplianceEvaluator<'p> {
         });
         standing.late_since = self.late_at(state, item).filter(|at| *at <= self.now);
         standing.failing = item.failures > 0;
+        standing.needs_drill = proof(state, id, item, self.now).is_unsafe();
         let is_damaged = newest.is_some_and(|(point, _)| state.points().get(&point).is_some_and(|row| row.harmed));
         standing.state = match () {
             () if is_damaged => ItemState::Damaged,
@@ -161,6 +172,7 @@ impl<'p> ComplianceEvaluator<'p> {
             () if newest.is_none() && standing.unscheduled => ItemState::NoSchedule,
             () if newest.is_none() => ItemState::Never,
             () if standing.late_since.is_some() => ItemState::Late,
+            () if standing.needs_drill => ItemState::NeedsDrill,
             () if standing.unscheduled => ItemState::NoSchedule,
             () => ItemState::Ok,
         };

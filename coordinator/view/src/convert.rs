@@ -6,11 +6,11 @@ use tresor_proto::v1;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 
-use super::compliance::{ComplianceEvaluator, ItemCompliance};
+use super::compliance::ComplianceEvaluator;
 use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
-use super::{machine, resolve, stores, sweep};
+use super::{drills, machine, resolve, stores, sweep};
 use crate::lead::placement;
 use crate::lead::presence::{JobProgress, Presence};
 use crate::state::channels::{Channel, Target};
@@ -105,11 +105,14 @@ pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
     let together = state.together().get(&id).copied();
     let mut words = words(&policy.spec);
     words.extend(together.map(|together| together_words(together).to_owned()));
+    let schedule = state.policy_drills(id).map(|row| &row.schedule);
+    words.extend(schedule.map(drills::words));
     v1::Policy {
         id: id.to_string(),
         version: policy.version,
         spec: Some(v1::PolicySpec {
             together: together.map(|together| together.word().to_owned()).unwrap_or_default(),
+            drills: schedule.map(drills::schedule_message),
             ..spec_message(&policy.spec)
         }),
         items: state.items_under(id),
@@ -126,9 +129,8 @@ fn together_words(together: GroupQuiesce) -> &'static str {
 }
 
 pub fn item(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item) -> v1::Item {
-    let standing = board.item(state, id, item);
     let points = state.points_of(id).count() as u64;
-    item_standing(state, id, item, &standing, points)
+    item_standing(state, board, id, item, points)
 }
 
 /// An item that was just dropped, because it is unprotected and has no points.
@@ -137,11 +139,11 @@ pub fn gone_item(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         protected: false,
         ..item.clone()
     };
-    let standing = board.item(state, id, &item);
-    item_standing(state, id, &item, &standing, 0)
+    item_standing(state, board, id, &item, 0)
 }
 
-fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemCompliance, points: u64) -> v1::Item {
+fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item, points: u64) -> v1::Item {
+    let standing = board.item(state, id, item);
     let machine = state.machines().get(&id);
     v1::Item {
         id: id.to_string(),
@@ -171,6 +173,7 @@ fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemComplian
         // The item search fills these in on request.
         days: String::new(),
         bytes: None,
+        drills: drills::of_item(state, id, item, board.now),
         last_host: state.noted_host(id).unwrap_or_default().to_owned(),
     }
 }
@@ -338,6 +341,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         report: None,
         machines: machines_of_job(state, job),
         served: progress.served,
+        drill: drills::of_job(state, id, job),
     }
 }
 

@@ -19,6 +19,7 @@
 pub mod catalogue;
 pub mod compliance;
 pub mod convert;
+pub mod drills;
 pub mod error;
 pub mod explain;
 pub mod fields;

@@ -53,6 +53,7 @@ pub fn read(message: Option<&v1::PolicySpec>, home: &str) -> Result<PolicySpec, 
         name: String::from(BUILT_IN),
         zone: message.zone.clone(),
         together: message.together.clone(),
+        drills: message.drills.clone(),
         ..v1::PolicySpec::default()
     };
     if *message == says_nothing {
@@ -171,8 +172,9 @@ pub(crate) fn spec_message(spec: &PolicySpec) -> v1::PolicySpec {
         retention: spec.retention.clone(),
         priority: spec.priority,
         late_after: span_text(spec.late_after),
-        // The policy's row does not have this setting.
+        // The policy's row does not have these settings.
         together: String::new(),
+        drills: None,
     }
 }
 
@@ -289,6 +291,7 @@ pub fn preview(
             .map(verdict)
             .collect(),
         points_held: held.map_or(0, |held| held.points_max),
+        has_drills: false,
         zone: spec.zone.clone(),
     })
 }

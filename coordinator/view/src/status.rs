@@ -15,6 +15,7 @@ use tresor_vocabulary::ids::{ItemId, JobId};
 
 use super::compliance::{ComplianceEvaluator, ItemCompliance};
 use super::convert;
+use super::drills::unproven_because;
 use super::error::shown;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
@@ -49,6 +50,7 @@ struct Items {
     never: Notes,
     late: Notes,
     failing: Notes,
+    needs_drill: Notes,
     /// Items whose newest point is damaged.
     harmed: Notes,
     /// Items whose disks are on a host without a worker.
@@ -97,6 +99,7 @@ impl Census {
             unscheduled: self.items.unscheduled.named.clone(),
             never: self.items.never.named.clone(),
             late: self.items.late.named.clone(),
+            needs_drill: self.items.needs_drill.named.clone(),
             failing: self.items.failing.named.clone(),
             running: running(seen),
             workers: workers(seen),
@@ -176,6 +179,10 @@ impl Items {
         }
         if standing.failing {
             self.failing.add(|| note(failing_because(item)));
+        }
+        if standing.needs_drill {
+            self.needs_drill
+                .add(|| note(unproven_because(state, id, item, seen.now)));
         }
         let host = item.spec.host.as_str();
         if !host.is_empty() && !hosts.contains(host) {

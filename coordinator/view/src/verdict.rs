@@ -1,6 +1,6 @@
 //! The one answer to "is it safe?". The console, `status`, reports, metrics and notifications all show what [`verdict`] says. Pure.
 //!
-//! Damage comes first. Then come items without a current point, and stores at risk. Warnings about the cluster itself, such as an offline
+//! Damage comes first. Then come items without a current point or drill, and stores at risk. Warnings about the cluster itself, such as an offline
 //! worker, change the verdict only when an item becomes late.
 
 use tresor_proto::v1;
@@ -88,7 +88,7 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
         damaged += usize::from(is_damaged(state, id));
         stores += dangers(state, id).len();
     }
-    let unsafe_items = items.damaged + items.failing + items.never + items.late;
+    let unsafe_items = items.damaged + items.failing + items.never + items.late + items.needs_drill;
     let protected = unsafe_items + items.ok + items.no_schedule;
     let are = |count: usize| if count == 1 { "is" } else { "are" };
     let mut parts = Vec::new();

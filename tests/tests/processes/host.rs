@@ -119,12 +119,17 @@ pub(super) fn said(command: &mut Command) -> String {
 
 impl Host {
     pub(super) fn or_skipped(story: &str) -> Option<Self> {
+        Self::in_namespaces(story, &[])
+    }
+
+    /// `more` are further options of `unshare`.
+    pub(super) fn in_namespaces(story: &str, more: &[&str]) -> Option<Self> {
         let guest = match guest() {
             Ok(_) if !rustix::process::geteuid().is_root() => Err(String::from("only root can play a host")),
             found => found,
         };
         match guest {
-            Ok(guest) => Some(Self::start(&guest)),
+            Ok(guest) => Some(Self::start(&guest, more)),
             Err(why) => {
                 let required = std::env::var("TRESOR_REQUIRE_MACHINES").is_ok_and(|value| value == "1");
                 assert!(!required, "machines cannot run here: {why}");
@@ -137,12 +142,13 @@ impl Host {
         }
     }
 
-    fn start(guest: &Path) -> Self {
+    fn start(guest: &Path, more: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/machines/host.sh");
         let mut unshare = Command::new("unshare");
         unshare
             .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
+            .args(more)
             .arg(script.canonicalize().unwrap())
             .arg(folder.path())
             .arg(program())
@@ -182,6 +188,7 @@ impl Host {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--mount={spaces}/mnt"))
+            .arg(format!("--net={spaces}/net"))
             .arg(format!("--pid={spaces}/pid_for_children"))
             .arg(program)
             .args(arguments)
@@ -189,6 +196,11 @@ impl Host {
             .env("LC_ALL", "C")
             .env("LIBVIRT_DEFAULT_URI", "qemu:///system");
         command
+    }
+
+    /// Runs a script as root, in the folder of the images.
+    pub(super) fn sh(&self, script: &str) -> String {
+        said(&mut self.inside("sh", &["-ec", &format!("cd {IMAGES}; {script}")]))
     }
 
     pub(super) fn virsh(&self, arguments: &[&str]) -> String {

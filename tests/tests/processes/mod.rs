@@ -21,6 +21,7 @@ mod at_once;
 mod chaos;
 mod console;
 mod damage;
+mod drills;
 mod files;
 mod full_disk;
 mod killed_leader;

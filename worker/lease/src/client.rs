@@ -279,6 +279,14 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, note_files(message)).map(|v1::NoteFilesResponse {}| ())
     }
 
+    async fn report_drill(&self, lease: LeaseId, report: &v1::DrillReport) -> Result<(), CallError> {
+        let message = v1::ReportDrillRequest {
+            id: wire::some_id(lease),
+            report: Some(report.clone()),
+        };
+        one_try!(self, CALL, report_drill(message)).map(|v1::ReportDrillResponse {}| ())
+    }
+
     async fn complete(&self, completion: &Completion) -> Result<(), CallError> {
         let message = wire::complete(completion);
         one_try!(self, CALL, complete(message)).map(|v1::CompleteResponse {}| ())
@@ -424,8 +432,9 @@ impl<C: Channels> Coordinator for Client<C> {
         &self,
         life: Life,
         machines: &[DiscoveredVm],
+        drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
-        let message = wire::machine::report_machines(life, machines);
+        let message = wire::machine::report_machines(life, machines, drill_memory);
         wire::machine::forget(one_try!(self, CALL, report_machines(message))?)
     }
 

@@ -64,6 +64,8 @@ pub enum JobError {
     Unable(&'static str),
     #[error("the process that serves the point {0}")]
     Server(String),
+    #[error("{0}")]
+    DrillFailed(String),
     #[error("the job crashed: {0}")]
     Panicked(String),
 }
@@ -79,6 +81,7 @@ impl JobError {
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,
             Self::LaterCatalogue { .. } => Kind::Fenced,
             Self::IndexBusy | Self::NoMap(_) | Self::Slow(_) | Self::Undecided(_) | Self::Server(_) => Kind::Retry,
+            Self::DrillFailed(_) => Kind::Invalid,
             Self::Panicked(_) => Kind::Bug,
         }
     }

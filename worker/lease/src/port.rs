@@ -564,6 +564,7 @@ pub trait Coordinator: Send + Sync + 'static {
         &self,
         life: Life,
         machines: &[DiscoveredVm],
+        drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError>;
 
     /// Waits at the consistency group's barrier. None: other members have not arrived yet, and the caller must repeat the call.
@@ -579,4 +580,7 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Records in the audit trail who reads which files of the lease's point. No file is served before this returns `Ok`.
     /// The call is fenced if the lease has ended.
     async fn note_files(&self, lease: LeaseId, by: &str, paths: Vec<String>) -> Result<(), CallError>;
+
+    /// Records the result of a drill. The call is idempotent, and fenced if the lease has ended.
+    async fn report_drill(&self, lease: LeaseId, report: &v1::DrillReport) -> Result<(), CallError>;
 }

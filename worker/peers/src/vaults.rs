@@ -156,6 +156,13 @@ impl Meter {
         stores.any(|(counters, before)| counters.snapshot().errors.archived > before.errors.archived)
     }
 
+    pub fn bytes_read(&self) -> u64 {
+        let stores = self.0.iter();
+        stores
+            .map(|(counters, before)| counters.snapshot().bytes_got - before.bytes_got)
+            .sum()
+    }
+
     pub fn requests(&self) -> Requests {
         let mut requests = Requests::default();
         for (counters, before) in &self.0 {

@@ -9,6 +9,7 @@ use super::lease_stores::Reach;
 use super::port::Facts;
 use crate::backup::Effort;
 use crate::detached::DetachedLauncher;
+use crate::drill::DrillConfig;
 use crate::live::LiveConfig;
 use crate::metrics::Metrics;
 use crate::slots::{Slots, SlotsConfig};
@@ -47,6 +48,8 @@ pub struct AgentConfig {
     pub machines: Option<LiveConfig>,
     /// How to spawn processes that outlive the worker. With `None` the worker does no detached work that needs one.
     pub apart: Option<DetachedLauncher>,
+    /// Settings for drills. With `None` the worker runs none.
+    pub drills: Option<DrillConfig>,
 }
 
 impl AgentConfig {
@@ -67,6 +70,7 @@ impl AgentConfig {
             metrics: Arc::default(),
             machines: None,
             apart: None,
+            drills: None,
         }
     }
 

@@ -68,6 +68,7 @@ pub(crate) struct Job {
     pub(crate) processes: Arc<Processes>,
     /// Points that jobs have opened for file-level restores.
     pub(crate) open_points: crate::guest_files::PointRegistry,
+    pub(crate) drills: Option<Arc<crate::drill::Drills>>,
     pub(crate) life: Life,
     pub(crate) begun: Instant,
     pub(crate) activity: Arc<Activity>,

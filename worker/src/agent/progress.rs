@@ -35,6 +35,10 @@ pub(crate) enum Stage {
     Deleting,
     /// Clients read the point.
     Serving,
+    /// A drill's guest boots, and is checked.
+    Booting,
+    /// A drill keeps its VM for a person.
+    Keeping,
     Reporting,
 }
 
@@ -53,6 +57,8 @@ impl Stage {
             Self::Copying => "copying",
             Self::Deleting => "deleting",
             Self::Serving => "serving",
+            Self::Booting => "booting",
+            Self::Keeping => "keeping",
             Self::Reporting => "reporting",
         }
     }

@@ -33,6 +33,7 @@ use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, 
 use super::progress::StopCause;
 use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
+use crate::drill::Drills;
 use crate::guest_files;
 use crate::helpers::PermitPool;
 use crate::limits::{Limits, PENDING_PAUSE};
@@ -95,6 +96,7 @@ pub(super) struct Agent {
     /// The detached processes of jobs on this host, including those without a lease.
     processes: Arc<Processes>,
     open_points: guest_files::PointRegistry,
+    drills: Option<Arc<Drills>>,
     life: Life,
     terms: Option<Registered>,
     is_drained: bool,
@@ -127,7 +129,7 @@ impl Agent {
         vaults: Arc<Vaults>,
         limits: Arc<Limits>,
         slots: Option<Arc<Slots>>,
-        (desk, open_points): (PermitPool, guest_files::PointRegistry),
+        (desk, open_points, drills): (PermitPool, guest_files::PointRegistry, Option<Arc<Drills>>),
         processes: Arc<Processes>,
     ) -> Self {
         let (backoff, now) = (Backoff::new(PAUSES), Instant::now());
@@ -142,6 +144,7 @@ impl Agent {
             desk,
             processes,
             open_points,
+            drills,
             life: Life::random(),
             terms: None,
             is_drained: false,
@@ -355,7 +358,8 @@ impl Agent {
                 {
                     let coordinator = Arc::clone(&self.coordinator);
                     let metrics = Arc::clone(&self.config.metrics);
-                    let reporting = discover::report(hypervisor, coordinator, self.life, move |states| {
+                    let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
+                    let reporting = discover::report(hypervisor, coordinator, self.life, memory, move |states| {
                         metrics.machines.seen.set(states.into_iter());
                     });
                     self.seeing = Some(AbortOnDropHandle::new(tokio::spawn(reporting)));
@@ -481,6 +485,7 @@ impl Agent {
             apart: self.config.apart.clone(),
             processes: Arc::clone(&self.processes),
             open_points: self.open_points.clone(),
+            drills: self.drills.clone(),
             life: self.life,
             begun: now,
             activity: Arc::clone(&running.activity),

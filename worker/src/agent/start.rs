@@ -8,12 +8,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tresor_proto::v1::files_server::FilesServer;
+use tresor_proto::v1::labs_server::LabsServer;
 
 use super::config::{AgentConfig, PERMITS_MAX};
 use super::error::AgentError;
 use super::port::Coordinator;
 use super::runner::Agent;
 use super::vaults::Vaults;
+use crate::drill::Drills;
 use crate::files;
 use crate::guest_files::{self, FilesService};
 use crate::helpers::PermitPool;
@@ -64,6 +66,13 @@ pub async fn run(
     let desk = PermitPool::new(if config.jobs { config.permits } else { 0 });
     let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
     let open_points = guest_files::PointRegistry::default();
+    let drills = config
+        .drills
+        .clone()
+        .map(|drills| Arc::new(Drills::new(drills, &config.folder)));
+    if let Some(drills) = &drills {
+        beside.spawn(Arc::clone(drills).remove_orphans(stop.clone()));
+    }
     let slots = match &config.slots {
         None => None,
         Some(slots) => {
@@ -76,6 +85,8 @@ pub async fn run(
             let services = Routes::new(FilesServer::new(FilesService {
                 desk: open_points.clone(),
             }));
+            let labs = drills.as_ref().map(|drills| drills.labs.clone());
+            let services = services.add_service(LabsServer::new(labs.unwrap_or_default()));
             let started = Slots::start(slots, &config.folder, works, services, &mut beside, &stop).await;
             Some(Arc::new(started.map_err(AgentError::Slots)?))
         }
@@ -95,7 +106,7 @@ pub async fn run(
         vaults,
         limits,
         slots,
-        (desk, open_points),
+        (desk, open_points, drills),
         processes,
     );
     Box::pin(agent.run(shutdown)).await;

@@ -86,7 +86,7 @@ pub struct ItemListArgs {
 
     /// Show only those in this state
     #[arg(long, value_name = "STATE")]
-    #[arg(value_parser = ["ok", "late", "failing", "never", "no-schedule", "unprotected"])]
+    #[arg(value_parser = ["ok", "late", "failing", "never", "needs-drill", "no-schedule", "unprotected"])]
     pub state: Option<String>,
 
     #[command(flatten)]

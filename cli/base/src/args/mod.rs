@@ -24,6 +24,7 @@ mod notify;
 mod point;
 mod policy;
 mod process;
+mod recovery;
 mod report;
 mod restore;
 mod serve;
@@ -55,6 +56,7 @@ pub use notify::*;
 pub use point::*;
 pub use policy::*;
 pub use process::*;
+pub use recovery::*;
 pub use report::*;
 pub use restore::*;
 pub use serve::*;
@@ -175,6 +177,9 @@ pub enum Verb {
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Serve(ServeArgs),
+    /// Proves that VMs boot from their backups
+    #[command(subcommand)]
+    Recovery(RecoveryVerb),
     /// Shows whether everything is protected, and which problems need attention
     ///
     /// The first line is the verdict. Without --check, the exit code is 0 even if there are problems. The text lists them,
@@ -263,6 +268,7 @@ impl Verb {
             Self::Node(NodeVerb::Start(_)) => Some("tresor-node"),
             Self::Worker(WorkerVerb::Guard) => Some("tresor-guard"),
             Self::Worker(WorkerVerb::Serve) => Some("tresor-serve"),
+            Self::Worker(WorkerVerb::Lab) => Some("tresor-lab"),
             Self::Console(args) if args.is_for_team() => Some("tresor-console"),
             _ => None,
         }
@@ -298,6 +304,7 @@ impl Verb {
             // The console serves all vaults of the home, and creates the first one itself.
             Self::Console(_) => Needs::WORKER.named("console").founds(NodeCreation::ByTheWay),
             Self::Status { .. } => Needs::STATE.vaults(VaultScope::All).or_reads(),
+            Self::Recovery(verb) => verb.needs(),
             Self::Item(verb) => verb.needs(),
             Self::Policy(verb) => verb.needs(),
             Self::Vault(verb) => verb.needs(),

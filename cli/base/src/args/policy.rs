@@ -64,6 +64,23 @@ pub struct PolicyOptions {
     /// file systems; suspend: the VMs are paused; none: each VM is backed up separately
     #[arg(long, value_name = "HOW", value_parser = ["freeze", "suspend", "none"])]
     pub together: Option<String>,
+
+    /// Boot each item from its newest point this often, to prove that it can be recovered: 7d; off removes all drill
+    /// settings of the policy
+    #[arg(long, value_name = "TIME")]
+    pub drill_every: Option<String>,
+
+    /// Start drills only in these hours: "sat-sun 08:00-18:00", or always; may be repeated
+    #[arg(long = "drill-window", value_name = "TEXT")]
+    pub drill_windows: Vec<String>,
+
+    /// A check for items that have none of their own: agent, port:22, hook:NAME, or default; may be repeated
+    #[arg(long = "drill-check", value_name = "CHECK")]
+    pub drill_checks: Vec<String>,
+
+    /// How long a guest has to pass its checks: 10m
+    #[arg(long, value_name = "TIME")]
+    pub drill_timeout: Option<String>,
 }
 
 /// Makes a policy, and first explains it in plain words

@@ -12,6 +12,7 @@ use super::needs::{Needs, VaultScope};
 #[derive(Debug, Subcommand)]
 pub enum ReportVerb {
     Protection(ProtectionArgs),
+    Recovery(RecoveryReportArgs),
     Capacity(CapacityArgs),
     Audit(AuditReportArgs),
 }
@@ -92,6 +93,23 @@ pub struct ProtectionArgs {
     pub check: bool,
 }
 
+/// Reports the proof of recovery: each item's last passed drill, with point, checks and time to recover
+///
+/// The report shows the present state. An item counts as proven if its last pass lies in the time window, and no drill
+/// has failed since or is overdue.
+#[derive(Debug, Args)]
+pub struct RecoveryReportArgs {
+    #[command(flatten)]
+    pub report: ReportArgs,
+
+    #[command(flatten)]
+    pub items: ReportItemArgs,
+
+    /// End with exit code 0 only if an item is proven, and all other protected items are proven or exempt; else with 1
+    #[arg(long)]
+    pub check: bool,
+}
+
 /// Reports how much backups read, and how much they write to stores, by vault, item and day
 ///
 /// The numbers count the data that jobs write to stores. They do not shrink when points expire. The report says which
@@ -130,7 +148,7 @@ impl ReportVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Protection(_) | Self::Capacity(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
-            Self::Audit(_) => Needs::STATE,
+            Self::Recovery(_) | Self::Audit(_) => Needs::STATE,
         }
     }
 }

@@ -48,6 +48,10 @@ pub enum WorkerVerb {
     /// Its standard input is the worker's socket. It keeps running when the worker stops, because a VM may run from its
     /// NBD export. It ends with its job.
     Serve,
+    /// Runs the isolated network of a drill. Workers start it themselves, or systemd does
+    ///
+    /// Its standard input is the worker's socket. It ends when the worker closes that socket, or dies.
+    Lab,
 }
 
 /// Removes Tresor's changed block tracking (dirty bitmaps and checkpoints) from a VM or from images on this host
@@ -101,7 +105,7 @@ pub struct WorkerRemoveArgs {
 impl WorkerVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Start(_) | Self::Clean(_) | Self::Hook | Self::Guard | Self::Serve => Needs::NOTHING,
+            Self::Start(_) | Self::Clean(_) | Self::Hook | Self::Guard | Self::Serve | Self::Lab => Needs::NOTHING,
             _ => Needs::STATE,
         }
     }

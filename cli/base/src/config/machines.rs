@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tresor_worker::detached::DetachedLauncher;
+use tresor_worker::drill::{DrillConfig, host};
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::live::virsh::Virsh;
 use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
@@ -16,6 +17,11 @@ use super::{Picker, Setting, SettingRow};
 const GUARD_SOCKET: &str = "/run/tresor-guard/socket";
 /// The corresponding socket for processes that serve recovery points.
 const SERVE_SOCKET: &str = "/run/tresor-serve/socket";
+/// The corresponding socket for the labs of drills.
+const LAB_SOCKET: &str = "/run/tresor-lab/socket";
+/// QEMU cannot enter a home, so the overlays of drills are beside it.
+const DRILLS: &str = "/var/lib/tresor-drills";
+const DRILL_MEMORY: u64 = 25;
 /// The URI of the system libvirt, and the sockets of its monolithic and modular daemons.
 const SYSTEM: &str = "qemu:///system";
 const SYSTEM_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
@@ -43,6 +49,10 @@ pub struct MachinesTable {
     bitmaps: Option<String>,
     /// The hook directory.
     hooks: Option<PathBuf>,
+    /// The directory for the overlays of drills.
+    drills: Option<PathBuf>,
+    /// The memory that the VMs of drills may use together, in percent of the host's.
+    drill_memory: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -54,6 +64,8 @@ pub struct Machines {
     freeze_max: Setting<Option<Duration>>,
     bitmaps: Setting<Bitmaps>,
     hooks: Setting<PathBuf>,
+    drills: Setting<PathBuf>,
+    drill_memory: Setting<u64>,
 }
 
 fn parse_percent(text: &str) -> Result<u64, String> {
@@ -111,7 +123,9 @@ impl MachinesTable {
             freeze.map(|why| ("machines.freeze_max", why)),
             bitmaps.map(|why| ("machines.bitmaps", why)),
         );
-        [free, longest, freeze, bitmaps].into_iter().flatten()
+        let memory = self.drill_memory.as_deref().and_then(|text| parse_percent(text).err());
+        let memory = memory.map(|why| ("machines.drill_memory", why));
+        [free, longest, freeze, bitmaps, memory].into_iter().flatten()
     }
 }
 
@@ -125,6 +139,8 @@ impl Machines {
         let bitmaps = file.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).ok());
         let folder = file.hooks.map(|path| home.join(path));
         let folder = picker.pick_path(None, "TRESOR_MACHINES_HOOKS", folder);
+        let drills = picker.pick_path(None, "TRESOR_MACHINES_DRILLS", file.drills.map(|path| home.join(path)));
+        let memory = file.drill_memory.as_deref().and_then(|text| parse_percent(text).ok());
         Self {
             uri: picker.pick(None, "TRESOR_MACHINES_URI", given, file.uri.map(Some), || None),
             scratch: picker.pick_path(
@@ -141,10 +157,14 @@ impl Machines {
                 Bitmaps::Auto
             }),
             hooks: Setting::new(folder.value.unwrap_or_else(|| hooks::FOLDER.into()), folder.origin),
+            drills: Setting::new(drills.value.unwrap_or_else(|| DRILLS.into()), drills.origin),
+            drill_memory: picker.pick(None, "TRESOR_MACHINES_DRILL_MEMORY", parse_percent, memory, || {
+                DRILL_MEMORY
+            }),
         }
     }
 
-    pub(super) fn shown(&self) -> [SettingRow; 7] {
+    pub(super) fn shown(&self) -> [SettingRow; 9] {
         let path = |path: &PathBuf| path.display().to_string();
         [
             self.uri.shown("machines.uri", Clone::clone),
@@ -162,6 +182,9 @@ impl Machines {
                 known.map(|(_, word)| (*word).to_owned())
             }),
             self.hooks.shown("machines.hooks", |hooks| Some(path(hooks))),
+            self.drills.shown("machines.drills", |drills| Some(path(drills))),
+            self.drill_memory
+                .shown("machines.drill_memory", |percent| Some(format!("{percent}%"))),
         ]
     }
 
@@ -192,6 +215,18 @@ impl Machines {
 
     pub fn hooks(&self) -> &Path {
         &self.hooks.value
+    }
+
+    /// The worker's configuration for drills. `None` without libvirt.
+    pub fn drills(&self, home: &Path) -> Option<DrillConfig> {
+        Some(DrillConfig {
+            host: Arc::new(self.hypervisor()?),
+            labs: apart(LAB_SOCKET, "lab", home),
+            folder: std::path::absolute(&self.drills.value).ok()?,
+            libvirt: FOLDERS.into(),
+            hooks: self.hooks.value.clone(),
+            memory: host::memory("MemTotal").unwrap_or(0) / 100 * self.drill_memory.value,
+        })
     }
 
     /// The worker's configuration for the VMs on its host.

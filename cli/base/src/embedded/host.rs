@@ -259,6 +259,7 @@ impl Host {
             effort: settings.effort(),
             metrics: Arc::clone(&self.metrics),
             machines: Some(settings.machines.of_home().live(&settings.home.value)),
+            drills: settings.machines.of_home().drills(&settings.home.value),
             apart: Some(servers(&settings.home.value)),
             ..AgentConfig::new(place.worker())
         };

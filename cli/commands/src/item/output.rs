@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_console::report::recovery::DrillsRow;
 use tresor_proto::v1;
 
 use crate::human::{self, Table};
@@ -47,6 +48,8 @@ pub(super) struct ItemOutput {
     pub(super) next_due: Option<String>,
     failures: u32,
     last_failure: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drills: Option<DrillsRow>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
@@ -88,6 +91,7 @@ impl From<v1::Item> for ItemOutput {
             next_due: some(item.next_due),
             failures: item.failures,
             last_failure: some(item.last_failure),
+            drills: item.drills.map(DrillsRow::from),
             zone: item.zone,
         }
     }
@@ -159,6 +163,10 @@ impl ItemOutput {
             ("labels", labels(&self.labels)),
             ("allowed", allowed.join(", ")),
         ]);
+        if let Some(drills) = &self.drills {
+            shown.push_str("\n\n");
+            shown.push_str(&human::pairs(&drills.details(&self.zone)));
+        }
         if !self.disks.is_empty() {
             let mut table = Table::new(&["disk", "path", "format"]);
             for disk in &self.disks {

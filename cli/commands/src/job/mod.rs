@@ -23,7 +23,7 @@ pub use output::{JobOutput, table};
 pub use testing::running_job;
 pub use wait::{
     UNBEGUN, done, ends_with_command, give_up, has_ended, is_put_off, put_off_text, unbegun_text, wait, wait_done,
-    wait_new,
+    wait_new, wait_until,
 };
 
 #[derive(Serialize)]

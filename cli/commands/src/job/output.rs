@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_console::report::recovery::DrillRow;
 use tresor_proto::v1;
 
 use super::wait::SERVING;
@@ -33,6 +34,8 @@ pub struct JobOutput {
     disks: Option<Vec<DiskOutput>>,
     /// The point's disks that are currently exported.
     served: Vec<ServedOutput>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drill: Option<DrillRow>,
     attempts: Vec<AttemptOutput>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
@@ -146,6 +149,7 @@ impl From<v1::Job> for JobOutput {
                 .filter(|counts| *counts != v1::JobCounts::default())
                 .map(CountsOutput::from),
             findings: job.findings,
+            drill: job.drill.map(DrillRow::from),
             disks: job
                 .report
                 .map(|report| report.disks.into_iter().map(DiskOutput::from).collect()),
@@ -247,6 +251,7 @@ impl JobOutput {
             ("job", format!("{}, {}", self.job, self.about())),
             ("state", state),
             ("why", text(&self.why)),
+            ("drill", self.drill.as_ref().map(DrillRow::summary).unwrap_or_default()),
             ("vault", self.vault.clone()),
             ("point", text(&self.point)),
             ("target", text(&self.target)),

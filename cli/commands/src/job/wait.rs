@@ -45,7 +45,17 @@ enum WatchExit {
 }
 
 /// Waits until a job has ended, successfully or not. Fails with [`CliError::Interrupted`] if a signal ends the wait.
-pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliError> {
+pub async fn wait(app: &App, cluster: &Cluster, job: Job) -> Result<Job, CliError> {
+    wait_until(app, cluster, job, has_ended).await
+}
+
+/// As [`wait`], until `is_ready` holds. It must hold for an ended job.
+pub async fn wait_until(
+    app: &App,
+    cluster: &Cluster,
+    mut job: Job,
+    is_ready: impl Fn(&Job) -> bool,
+) -> Result<Job, CliError> {
     let mut signals = Interrupts::listen()?;
     app.awaits(job.id);
     let item = Some(job.item.as_str()).filter(|item| !item.is_empty());
@@ -59,7 +69,8 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
     let gives_up = |job: &Job| nobody_tries_again(app, job, known);
     let (mut told, mut is_told) = (known, false);
     let mut silent_until = Some(Instant::now() + UNBEGUN);
-    while !has_ended(&job) {
+    let stops = |job: &Job| is_ready(job) || gives_up(job);
+    while !is_ready(&job) {
         job = give_up(app, cluster, job, known).await?;
         if has_ended(&job) {
             return Ok(job);
@@ -74,8 +85,8 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
                 app.screen.say(&text);
             }
         };
-        let came = match follow(cluster, &bar, &mut job, &mut signals, silent_until, &gives_up, heard).await? {
-            WatchExit::Ended if has_ended(&job) || gives_up(&job) => continue,
+        let came = match follow(cluster, &bar, &mut job, &mut signals, silent_until, &stops, heard).await? {
+            WatchExit::Ended if stops(&job) => continue,
             WatchExit::Ended => {
                 sleep(PAUSE).await;
                 continue;
@@ -100,7 +111,11 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
             }
             InterruptChoice::Cancel => {
                 if app.is_node() {
-                    app.screen.note(STOPPING);
+                    app.screen.note(if job.kind == "drill" {
+                        "stopping the drill"
+                    } else {
+                        STOPPING
+                    });
                     tokio::spawn(end_at_next(signals));
                 }
                 cluster.cancel_job(job.id).await?;
@@ -203,7 +218,7 @@ async fn follow(
     job: &mut Job,
     signals: &mut Interrupts,
     silent_until: Option<Instant>,
-    gives_up: &impl Fn(&Job) -> bool,
+    stops: &impl Fn(&Job) -> bool,
     mut heard: impl FnMut(&Job),
 ) -> Result<WatchExit, CliError> {
     show(bar, job);
@@ -224,7 +239,7 @@ async fn follow(
                 *job = now;
                 show(bar, job);
                 heard(job);
-                if has_ended(job) || gives_up(job) {
+                if stops(job) {
                     return Ok(WatchExit::Ended);
                 }
             }

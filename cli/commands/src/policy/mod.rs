@@ -96,6 +96,14 @@ async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed:
     };
     let preview = cluster.preview_policy(request).await;
     let preview = preview.doing(|| format!("policy {} has errors", human::plain(&spec.name)))?;
+    // An older coordinator ignores the unknown field, and would report success.
+    let wants_drills = spec.drills.as_ref().is_some_and(|drills| drills.every != "off");
+    if wants_drills && !preview.has_drills {
+        return Err(CliError::usage_hint(
+            "the cluster does not know drills",
+            "upgrade its coordinators first",
+        ));
+    }
     let text = PreviewOutput::new(some(spec.name.clone()), preview).text();
     if confirmed {
         app.screen.note(&text);

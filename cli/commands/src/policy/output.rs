@@ -23,6 +23,10 @@ pub(super) struct PolicyOutput {
     late_after: Option<String>,
     /// For a consistency group: how its guests are quiesced (`freeze` or `suspend`).
     together: Option<String>,
+    drill_every: Option<String>,
+    drill_windows: Vec<String>,
+    drill_checks: Vec<String>,
+    drill_timeout: Option<String>,
     items: u64,
     words: Vec<String>,
 }
@@ -51,6 +55,8 @@ struct VerdictOutput {
 impl From<v1::Policy> for PolicyOutput {
     fn from(policy: v1::Policy) -> Self {
         let spec = policy.spec.unwrap_or_default();
+        let drills = spec.drills.unwrap_or_default();
+        let checks = drills.checks.unwrap_or_default();
         Self {
             policy: spec.name,
             policy_id: policy.id,
@@ -63,6 +69,10 @@ impl From<v1::Policy> for PolicyOutput {
             priority: spec.priority,
             late_after: some(spec.late_after),
             together: some(spec.together),
+            drill_every: some(drills.every),
+            drill_windows: drills.windows,
+            drill_checks: checks.checks,
+            drill_timeout: some(checks.timeout),
             items: policy.items,
             words: policy.words,
         }
@@ -86,6 +96,10 @@ impl PolicyOutput {
             ("priority", self.priority.to_string()),
             ("late after", text(&self.late_after)),
             ("together", text(&self.together)),
+            ("drill every", text(&self.drill_every)),
+            ("drill windows", self.drill_windows.join("; ")),
+            ("drill checks", self.drill_checks.join(", ")),
+            ("drill timeout", text(&self.drill_timeout)),
         ]);
         format!("{shown}\n\n{}", sentences(&self.words))
     }
@@ -169,6 +183,7 @@ mod tests {
 
     fn preview() -> v1::PreviewPolicyResponse {
         v1::PreviewPolicyResponse {
+            has_drills: false,
             words: vec![
                 String::from("Backs up every day at 02:30 in Europe/Berlin."),
                 String::from("Keeps the last 3 points, and one for each of 14 days."),
@@ -228,6 +243,7 @@ mod tests {
                 priority: -1,
                 late_after: String::from("26h"),
                 together: String::new(),
+                drills: None,
             }),
             items: 812,
             words: preview().words,

@@ -1,6 +1,6 @@
 //! Reads a policy from the options. Pure.
 
-use tresor_proto::v1::PolicySpec;
+use tresor_proto::v1::{DrillChecks, DrillSchedule, PolicySpec};
 
 use crate::args::PolicyOptions;
 
@@ -30,6 +30,23 @@ pub(super) fn changed(mut spec: PolicySpec, options: &PolicyOptions) -> PolicySp
     if !options.windows.is_empty() {
         spec.windows.clone_from(&options.windows);
     }
+    let mut drills = spec.drills.clone().unwrap_or_default();
+    let mut checks = drills.checks.take().unwrap_or_default();
+    let set_list = |list: &mut Vec<String>, given: &[String], empty: &str| match given {
+        [] => {}
+        [only] if only == empty => list.clear(),
+        given => *list = given.to_vec(),
+    };
+    set(&mut drills.every, &options.drill_every);
+    set(&mut checks.timeout, &options.drill_timeout);
+    set_list(&mut drills.windows, &options.drill_windows, "always");
+    set_list(&mut checks.checks, &options.drill_checks, "default");
+    if drills != DrillSchedule::default() || checks != DrillChecks::default() || options.drill_every.is_some() {
+        spec.drills = Some(DrillSchedule {
+            checks: Some(checks),
+            ..drills
+        });
+    }
     spec.priority = options.priority.unwrap_or(spec.priority);
     spec
 }
@@ -49,6 +66,10 @@ mod tests {
             priority: None,
             late_after: None,
             together: None,
+            drill_every: None,
+            drill_windows: Vec::new(),
+            drill_checks: Vec::new(),
+            drill_timeout: None,
         };
         let first = PolicyOptions {
             retention: Some(String::from("last 3")),

@@ -3,6 +3,7 @@
 pub(super) mod coordinator;
 pub(super) mod guard;
 pub(super) mod init;
+pub(super) mod lab;
 pub(super) mod node;
 pub(super) mod serve;
 pub(super) mod worker;

@@ -168,6 +168,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         effort: app.settings.effort(),
         metrics: Arc::clone(&metrics),
         machines: Some(app.settings.machines.live(&app.settings.home.value)),
+        drills: app.settings.machines.drills(&app.settings.home.value),
         apart: Some(servers(&app.settings.home.value)),
         ..AgentConfig::new(&data)
     };

@@ -69,6 +69,8 @@ pub(super) struct StatusOutput {
     /// Items whose newest job failed.
     failing: Vec<NoteOutput>,
     late: Vec<NoteOutput>,
+    /// Items whose drill failed or is overdue.
+    needs_drill: Vec<NoteOutput>,
     /// Protected items without any point.
     never: Vec<NoteOutput>,
     /// Protected items without a policy.
@@ -114,6 +116,7 @@ impl From<v1::StatusReport> for StatusOutput {
             protected: report.protected,
             failing: notes(report.failing),
             late: notes(report.late),
+            needs_drill: notes(report.needs_drill),
             never: notes(report.never),
             no_schedule: notes(report.unscheduled),
             running: report.running.into_iter().map(JobOutput::from).collect(),
@@ -188,6 +191,7 @@ pub(super) fn attention(shown: &StatusOutput, no_schedule: &[NoteOutput], now: j
         ("failing", &shown.failing[..]),
         ("late", &shown.late),
         ("never", &shown.never),
+        ("needs-drill", &shown.needs_drill),
         ("no-schedule", no_schedule),
     ] {
         for note in notes.iter().take(ROWS_SHOWN) {

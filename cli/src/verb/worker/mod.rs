@@ -84,6 +84,7 @@ pub(crate) async fn run(app: &App, verb: WorkerVerb) -> Result<Answer, CliError>
         WorkerVerb::Clean(args) => Box::pin(super::machine::clean(app, &args)).await,
         WorkerVerb::Hook => Box::pin(super::machine::hook(app)).await,
         WorkerVerb::Guard => Box::pin(super::process::guard::run(app)).await,
+        WorkerVerb::Lab => Box::pin(super::process::lab::run(app)).await,
         WorkerVerb::Serve => Box::pin(super::process::serve::run(app)).await,
     }
 }

@@ -94,6 +94,14 @@ fn fleet() -> Cluster {
         ended: String::from("2026-12-18T09:20:00Z"),
         ..verify.clone()
     };
+    let drills = v1::ListJobsRequest {
+        kind: String::from("drill"),
+        ..newest.clone()
+    };
+    let drill = v1::Job {
+        kind: String::from("drill"),
+        ..restore.clone()
+    };
     let vault = |(name, tib): (&str, u64)| v1::Vault {
         name: name.to_owned(),
         state: String::from("ready"),
@@ -110,6 +118,7 @@ fn fleet() -> Cluster {
         .answers("ListJobs", &list(backups.map(backup).into()))
         .answers_to("ListJobs", &newest, &list(vec![verify]))
         .answers_to("ListJobs", &restores, &list(vec![restore]))
+        .answers_to("ListJobs", &drills, &list(vec![drill]))
 }
 
 #[test]
@@ -123,6 +132,7 @@ fn a_fleet_shows_its_verdict_its_jobs_and_its_last_restore() {
         "9 of 2,418 items are not safe",
         "erp-db-01",
         "Verified",
+        "wiki passed",
         "wiki, to kvm-03:/vm/wiki",
         "61.0 TiB",
     ] {

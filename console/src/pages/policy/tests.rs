@@ -24,6 +24,7 @@ fn preview() -> v1::PreviewPolicyResponse {
         ..v1::PointVerdict::default()
     };
     v1::PreviewPolicyResponse {
+        has_drills: false,
         words: vec![String::from("Backs up every 4 hours.")],
         runs: vec![String::from("2026-12-21T05:30:00Z")],
         points: vec![

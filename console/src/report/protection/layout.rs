@@ -26,6 +26,7 @@ impl Protection {
             (totals.failing, "failing"),
             (totals.never, "never backed up"),
             (totals.late, "late"),
+            (totals.needs_drill, "with a failed or overdue drill"),
             (totals.no_schedule, "without a schedule"),
         ] {
             if count > 0 {
@@ -45,9 +46,13 @@ impl Protection {
                 human::count(protected)
             ),
         };
-        let must =
-            totals.failing + totals.never + totals.late + totals.harmed + (unread + self.vaults_unsafe.len()) as u64
-                > 0;
+        let must = totals.failing
+            + totals.never
+            + totals.late
+            + totals.needs_drill
+            + totals.harmed
+            + (unread + self.vaults_unsafe.len()) as u64
+            > 0;
         let tone = match must {
             true => Tone::Bad,
             false if self.is_well() => Tone::Good,

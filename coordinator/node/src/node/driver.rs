@@ -435,6 +435,7 @@ impl<T: Tables> Driver<T> {
                     let expired = pass::expired_points(state, plans, cursor, at);
                     commands.extend(pass::spare_read(presence, expired));
                     commands.extend(rules::due(state, presence, at));
+                    commands.extend(crate::lead::drills::due(state, plans, presence, at, now.ms));
                 }
                 commands.extend(pass::catalogues_due(state, presence.lent(), at));
                 commands.extend(certificates::used_certificates(state, presence, at));

@@ -1,5 +1,6 @@
 //! Who asks for random commands: what is late, doubled or of somebody else comes as what is in time does.
 
+mod drills;
 mod machines;
 mod stores;
 mod sweeps;
@@ -625,6 +626,7 @@ impl Player {
                 }
             },
             97 => self.machine_command(),
+            98 if self.dice.one_in(2) => self.drill_command(),
             // Whatever, by whomever.
             _ => {
                 let kind = u8::try_from(self.dice.below(u64::from(KINDS))).unwrap();

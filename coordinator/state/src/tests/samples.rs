@@ -12,12 +12,14 @@ use crate::channels::{
 };
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::rules::RuleSpec;
+use crate::testing::{drill_report, drill_schedule};
 use tresor_proto::damage::{Damage, FrameAt, Span};
+use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 77;
+pub(super) const KINDS: u8 = 80;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -632,6 +634,23 @@ impl Dice {
             },
             74 | 75 => self.store_command(kind, vault),
             76 => Command::ConfirmKeyCopy,
+            77 => Command::SetPolicy {
+                policy,
+                version: self.maybe(Self::next),
+                spec: self.policy_spec(),
+                together: None,
+                drills: self.maybe(|dice| drill_schedule(dice.time().0)),
+            },
+            78 => Command::SetItemDrills {
+                item: ItemId(self.bytes()),
+                checks: drill_schedule(0).checks,
+                is_exempt: self.one_in(2),
+            },
+            79 => Command::RecordDrill {
+                job: JobId(self.next()),
+                epoch: Epoch(self.next()),
+                report: drill_report(DrillResult::of(&self.text())),
+            },
             _ => panic!("there are {KINDS} kinds"),
         }
     }

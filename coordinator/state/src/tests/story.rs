@@ -3,6 +3,7 @@
 mod conditions;
 mod copies;
 mod detached;
+mod drills;
 mod hosts;
 mod left_out;
 mod sign_ins;
@@ -10,6 +11,7 @@ mod sign_ins;
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;
 pub(super) use detached::apart;
+pub(super) use drills::drills;
 pub(super) use hosts::hosts;
 pub(super) use left_out::left_out;
 pub(super) use sign_ins::visits;

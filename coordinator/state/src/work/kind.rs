@@ -69,6 +69,7 @@ pub enum Mode {
 pub enum Notice {
     RestoreFailed,
     VerifyFailed,
+    DrillFailed,
 }
 
 /// Which stores of a replicated vault a job needs.

@@ -4,6 +4,7 @@ mod backup;
 mod catalogue;
 mod claim;
 mod delete;
+mod drill;
 mod files;
 mod keys;
 mod kind;
@@ -19,6 +20,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use super::entry::Time;
 
 pub use backup::{BackupJob, GroupBackupJob, MemberBackupCounts};
+pub use drill::DrillJob;
 pub use files::FilesJob;
 pub use keys::KeysJob;
 pub(crate) use kind::{AttemptEnding, Completed};
@@ -42,6 +44,7 @@ pub const WORDS: &[&str] = &[
     "copy",
     "serve",
     "files",
+    "drill",
 ];
 
 /// The queue order of jobs: the greater one goes first.
@@ -98,6 +101,7 @@ pub enum Work {
     Serve(ServeJob),
     Files(FilesJob),
     StartMachine(InstantRestoreJob),
+    Drill(DrillJob),
 }
 
 impl Work {
@@ -117,6 +121,7 @@ impl Work {
             Self::Serve(job) => job,
             Self::Files(job) => job,
             Self::StartMachine(job) => job,
+            Self::Drill(job) => job,
         }
     }
 
@@ -127,6 +132,11 @@ impl Work {
     /// Whether the job runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].
     pub fn is_detached(&self) -> bool {
         matches!(self.profile().mode, Mode::Detached | Mode::Export)
+    }
+
+    /// Whether a detached process may still run between the job's attempts. A drill ends with its worker.
+    pub fn outlives_attempts(&self) -> bool {
+        self.is_detached() && !matches!(self, Self::Drill(_))
     }
 
     /// Whether a user waits for the data. After the loss of a host, hundreds of backups may be queued, and none is as urgent as one restore.

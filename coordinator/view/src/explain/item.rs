@@ -38,6 +38,11 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, id: ItemId) -> Result<Explanat
         let why = board.late_because(state, item, since);
         say(format!("It is late since {since}: {why}."));
     }
+    if let Some(why) =
+        crate::drills::of_item(state, id, item, seen.now).and_then(|drills| tresor_proto::some(drills.why))
+    {
+        say(format!("Its recovery is not proven: {why}."));
+    }
     if let Some(since) = state.machines().get(&id).and_then(|machine| machine.distrusted) {
         say(format!(
             "Since {since} each backup reads all of its disks, because the dirty bitmap had missed some changes."

@@ -189,6 +189,9 @@ fn failed(job: &Job) -> Vec<String> {
         because.push(format!("What to do: {}.", shown(&failure.hint).trim_end_matches('.')));
     }
     because.push(match failure.kind {
+        _ if matches!(job.spec.work, crate::state::command::Work::Drill(_)) => {
+            String::from("A drill has one attempt. A policy with drills repeats it later.")
+        }
         failure::Kind::Invalid => {
             String::from("Another attempt would fail in the same way, so change the request first.")
         }

@@ -80,6 +80,7 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Cluster, &|said| unfinished::sentences(seen, said));
     tell(WarningTopic::Wait, &|said| waiting(seen, said));
     tell(WarningTopic::Cluster, &|said| policies(seen, said));
+    tell(WarningTopic::Cluster, &|said| drill_hosts(seen, said));
     tell(WarningTopic::Cluster, &|said| channels(seen, said));
     tell(WarningTopic::Cluster, &|said| bounds(seen, said));
     tell(WarningTopic::Cluster, &|said| key_copy(seen, said));
@@ -92,6 +93,7 @@ pub(super) fn sentences(told: Vec<(WarningTopic, String)>, items: &Items) -> Vec
         ("late", &items.late),
         ("never", &items.never),
         ("failing", &items.failing),
+        ("needs-drill", &items.needs_drill),
         ("no-schedule", &items.unscheduled),
     ] {
         let unnamed = notes.count - notes.named.len() as u64;
@@ -414,6 +416,16 @@ fn policies(seen: ClusterView<'_>, said: &mut Vec<String>) {
                 "Policy {name} has an error, so its items are not backed up by schedule, and none of their points expires: {error}"
             ));
         }
+    }
+}
+
+fn drill_hosts(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let presence = seen.presence;
+    let is_known = !presence.is_of_one_command() && presence.knows_machines(seen.now_ms);
+    if is_known && seen.state.has_drill_schedules() && presence.drills.memory.values().all(|memory| *memory == 0) {
+        said.push(String::from(
+            "A policy has drills, but no worker can run them. A worker needs libvirt, and machines.drill_memory above 0%",
+        ));
     }
 }
 

@@ -111,7 +111,11 @@ impl<'s> Causes<'s> {
             return;
         }
         let job = self.waiting(id);
-        let why = self.why(id, item, standing, job);
+        let why = match standing.state {
+            // Its backups work, so their host and their queue are not the cause.
+            ItemState::NeedsDrill => CauseKey::Own(id),
+            _ => self.why(id, item, standing, job),
+        };
         let group = self.groups.entry(why).or_insert_with(|| Group {
             state: standing.state,
             items: 0,
@@ -344,6 +348,7 @@ impl<'s> Causes<'s> {
         let standing = self.board.item(state, id, item);
         match (standing.state, standing.late_since) {
             (ItemState::Failing, _) => failing_because(item),
+            (ItemState::NeedsDrill, _) => crate::drills::unproven_because(state, id, item, self.seen.now),
             (ItemState::Late, Some(since)) => self.board.late_because(state, item, since),
             _ => never_because(state, id, item, &standing),
         }

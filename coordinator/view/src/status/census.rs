@@ -135,17 +135,18 @@ pub(super) fn rank(state: ItemState) -> usize {
         ItemState::Failing => 1,
         ItemState::Never => 2,
         ItemState::Late => 3,
-        ItemState::NoSchedule => 4,
-        ItemState::Ok => 5,
-        ItemState::Unprotected => 6,
+        ItemState::NeedsDrill => 4,
+        ItemState::NoSchedule => 5,
+        ItemState::Ok => 6,
+        ItemState::Unprotected => 7,
     }
 }
 
-/// Whether an item lacks an intact point that is as recent as its policy requires.
+/// Whether an item lacks an intact point that is as recent as its policy requires, or the proof that it boots.
 pub(super) fn is_unsafe(state: ItemState) -> bool {
     matches!(
         state,
-        ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late
+        ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late | ItemState::NeedsDrill
     )
 }
 

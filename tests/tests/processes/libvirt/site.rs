@@ -6,7 +6,7 @@ use std::path::Path;
 use tresor_worker::live::domain::Domain;
 
 use crate::processes::cluster::Cluster;
-use crate::processes::host::{Host, IMAGES, RESTORING, said, until_the_host};
+use crate::processes::host::{Host, IMAGES, RESTORING, until_the_host};
 use crate::processes::program::{Process, Ran};
 
 pub(super) const MIB: usize = 1 << 20;
@@ -101,7 +101,7 @@ impl Site {
 
     /// Runs a script as root, in the folder of the images.
     pub(super) fn sh(&self, script: &str) -> String {
-        said(&mut self.host.inside("sh", &["-ec", &format!("cd {IMAGES}; {script}")]))
+        self.host.sh(script)
     }
 
     pub(super) fn run(&self, words: &[&str]) -> Ran {

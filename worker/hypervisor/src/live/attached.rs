@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::MachineId;
 
 use super::MachineConfig;
 use super::domain::{Domain, TpmState};
@@ -18,13 +19,15 @@ pub const DEFINITION: &str = "domain.xml";
 /// The live definition, which names the whole backing chain of each disk.
 pub const RUNNING: &str = "running.xml";
 /// The firmware variables.
-pub(crate) const VARIABLES: &str = "nvram";
+pub const VARIABLES: &str = "nvram";
 /// The image of a firmware that keeps its variables in itself.
-pub(crate) const FIRMWARE: &str = "firmware";
+pub const FIRMWARE: &str = "firmware";
 /// The state of an emulated TPM: pairs of version and file name in libvirt's directory for that version.
-pub(crate) const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
+pub const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
 /// The state of an emulated TPM that keeps it in one file.
-pub(crate) const TPM_FILE: &str = "tpm.state";
+pub const TPM_FILE: &str = "tpm.state";
+/// The guest's IP addresses, if its agent answered.
+pub const ADDRESSES: &str = "addresses.txt";
 /// CBT information about an older bitmap, in points of stopped VMs.
 pub const PAST: &str = "changes.txt";
 /// Stamps of the image files, in points of stopped VMs.
@@ -80,6 +83,13 @@ impl VmAttachments {
             all.add(LEFT_OUT, lines.collect::<String>());
         }
         all
+    }
+
+    /// Adds the guest's addresses. Call this only if its agent has just answered, so that no backup waits for a silent one.
+    pub(super) async fn add_addresses(&mut self, config: &MachineConfig, machine: MachineId) {
+        if let Some(addresses) = config.hypervisor.addresses(machine).await {
+            self.add(ADDRESSES, super::addresses::text(&addresses));
+        }
     }
 
     pub(super) fn add(&mut self, name: &str, file: impl Into<Bytes>) {

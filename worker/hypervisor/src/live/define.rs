@@ -46,7 +46,7 @@ pub struct VmRestore {
 }
 
 /// Reads the VM's definition from a point, with the disks that it ran with. Also returns how its persistent and live definitions differ.
-async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain, Vec<String>), WorkerError> {
+pub async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain, Vec<String>), WorkerError> {
     let mut found = Vec::new();
     for name in [DEFINITION, RUNNING] {
         if let Some(file) = attachments::read(reader, point, name).await? {

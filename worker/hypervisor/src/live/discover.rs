@@ -30,6 +30,7 @@ pub async fn report(
     (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
     coordinator: Arc<dyn Coordinator>,
     life: Life,
+    drill_memory: u64,
     count: impl Fn(Vec<&'static str>),
 ) {
     let hypervisor = hypervisor.as_ref();
@@ -40,7 +41,7 @@ pub async fn report(
             Ok(()) => {
                 count(known.values().map(|seen| word(&seen.state)).collect());
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
-                match coordinator.report_machines(life, &machines).await {
+                match coordinator.report_machines(life, &machines, drill_memory).await {
                     Ok(useless) => {
                         for (machine, item) in useless {
                             in_images.remove(&machine);

@@ -267,7 +267,7 @@ pub(super) fn volume(image: &str) -> Option<(&str, &str)> {
     image.strip_prefix(VOLUME)?.split_once('/')
 }
 
-pub(super) fn writable_firmware(domain: &Element) -> Option<&Element> {
+pub fn writable_firmware(domain: &Element) -> Option<&Element> {
     let is_writable =
         |loader: &&Element| loader.attribute("type") == Some("pflash") && loader.attribute("readonly") != Some("yes");
     domain

@@ -26,10 +26,7 @@ const LAST_WORDS_MAX: Duration = Duration::from_millis(500);
 
 /// Runs a hook with the arguments `before` or `after` and the VM's UUID. The error is a message for the operator.
 pub async fn run(folder: &Path, name: &str, phase: &str, machine: MachineId, limit: Duration) -> Result<(), String> {
-    let mut command = Command::new(program(folder, name)?);
-    // Do not leak the worker's environment. A hook can leave state for its second run in `TMPDIR`.
-    command.env_clear().env("PATH", PATH).env("LC_ALL", "C");
-    command.env("TMPDIR", std::env::temp_dir()).current_dir("/");
+    let mut command = command(&program(folder, name)?);
     command.args([phase, &machine.to_string()]);
     match finish(command, limit).await {
         Ok(Some(output)) if output.is_success => Ok(()),
@@ -39,10 +36,18 @@ pub async fn run(folder: &Path, name: &str, phase: &str, machine: MachineId, lim
     }
 }
 
+/// A command without the worker's environment. A hook can leave state for its next run in `TMPDIR`.
+pub fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", PATH).env("LC_ALL", "C");
+    command.env("TMPDIR", std::env::temp_dir()).current_dir("/");
+    command
+}
+
 /// Waits for a hook to exit. `None` means that it timed out, and its process group was killed.
 ///
 /// This waits for the first process, not for EOF. A hook may leave a child that keeps a database quiesced and also holds the pipe open.
-async fn finish(mut command: Command, limit: Duration) -> io::Result<Option<Output>> {
+pub async fn finish(mut command: Command, limit: Duration) -> io::Result<Option<Output>> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -88,7 +93,8 @@ async fn hear(pipe: &mut Option<ChildStderr>, kept: &mut Vec<u8>) {
     }
 }
 
-fn program(folder: &Path, name: &str) -> Result<PathBuf, String> {
+/// The file of a hook, if only root can change it.
+pub fn program(folder: &Path, name: &str) -> Result<PathBuf, String> {
     if name.is_empty() || name.contains('/') || name.starts_with('.') {
         return Err(format!("{name:?} is not the name of a hook"));
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::Value;
+use tresor_proto::v1::LabAddress;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
@@ -114,7 +115,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Whether machines can be backed up while they run.
     async fn can_back_up(&self) -> Result<bool, HypervisorError>;
 
-    /// All machines, also those that are off.
+    /// All machines, also those that are off. ◆ The VMs of drills are left out: their disks must never become a point.
     async fn machines(&self) -> Result<Vec<MachineId>, HypervisorError>;
 
     /// The live definition, or the persistent one if the VM is off.
@@ -153,6 +154,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Queries the guest agent. Any flag that it does not report is false.
     async fn guest(&self, _machine: MachineId) -> Guest {
         Guest::default()
+    }
+
+    /// The guest's IPv4 addresses; `None` if its agent does not answer.
+    async fn addresses(&self, _machine: MachineId) -> Option<Vec<LabAddress>> {
+        None
     }
 
     /// Freezes the file systems at `mounts`, or all if that is empty, and returns their number.

@@ -242,7 +242,11 @@ impl PreparedVmBackup {
             hooks: None,
         });
         let (consistency, less) = claim(&held);
-        let attached = VmAttachments::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
+        let mut attached =
+            VmAttachments::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
+        if consistency != Consistency::Crash && self.running.at("devices/interface").is_some() {
+            attached.add_addresses(&self.about.config, self.domain.machine).await;
+        }
         let attended = Arc::new(JobSupervision::default());
         let (disks, sources) = disks.into_iter().unzip();
         let job = JobConnections {

@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! domain, xml       parse a VM's definition
+//! addresses         parses a guest's IP addresses
 //! plan              chooses an incremental or a full read for each disk
 //! libvirt_xml       builds the requests to libvirt
 //! room              decides when a lack of scratch space prevents or ends a job
@@ -30,6 +31,7 @@
 //! ```
 //! Begin with `job`.
 
+pub mod addresses;
 pub mod attached;
 pub mod bare_qemu;
 pub mod bitmap_cleanup;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
+use tresor_proto::drill::is_drill;
+use tresor_proto::v1::LabAddress;
 use tresor_vocabulary::ids::MachineId;
 
 use super::domain::{Domain, DomainError};
@@ -15,7 +17,7 @@ use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, St
 use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
-use super::{bitmaps, pull};
+use super::{addresses, bitmaps, pull};
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
 
@@ -58,8 +60,12 @@ impl Virsh {
         }
     }
 
+    pub fn uri(&self) -> &str {
+        &self.uri
+    }
+
     /// Without `--quiet`: `virsh` would not say how many file systems were frozen.
-    async fn run(&self, doing: &'static str, words: &[&str], limit: Duration) -> Result<String, HypervisorError> {
+    pub async fn run(&self, doing: &'static str, words: &[&str], limit: Duration) -> Result<String, HypervisorError> {
         let words = ["-c", &self.uri].into_iter().chain(words.iter().copied());
         match tool::output(self.program, words, limit).await {
             Ok(output) if output.is_success => Ok(String::from_utf8_lossy(&output.said).into_owned()),
@@ -83,7 +89,7 @@ impl Virsh {
         let uuid = machine.to_string();
         let words = [&[command, &uuid], options].concat();
         match self.run(doing, &words, self.limits.call).await {
-            Err(error @ HypervisorError::Refused { .. }) => match self.machines().await {
+            Err(error @ HypervisorError::Refused { .. }) => match self.list(&[]).await {
                 Ok(here) if !here.contains(&machine) => Err(HypervisorError::Gone { machine }),
                 _ => Err(error),
             },
@@ -217,7 +223,9 @@ impl Hypervisor for Virsh {
     }
 
     async fn machines(&self) -> Result<Vec<MachineId>, HypervisorError> {
-        self.list(&[]).await
+        let mut machines = self.list(&[]).await?;
+        machines.retain(|machine| !is_drill(*machine));
+        Ok(machines)
     }
 
     async fn domain(&self, machine: MachineId) -> Result<Element, HypervisorError> {
@@ -318,6 +326,12 @@ impl Hypervisor for Virsh {
             is_frozen: serde_json::from_str::<Value>(&status).is_ok_and(|status| status["return"] == "frozen"),
             is_windows: false,
         }
+    }
+
+    async fn addresses(&self, machine: MachineId) -> Option<Vec<LabAddress>> {
+        let words = ["domifaddr", &machine.to_string(), "--full", "--source", "agent"];
+        let table = self.run("ask the guest agent", &words, self.limits.agent).await;
+        Some(addresses::parse(&table.ok()?))
     }
 
     async fn freeze(&self, machine: MachineId, mounts: &[String], limit: Duration) -> Result<u32, HypervisorError> {

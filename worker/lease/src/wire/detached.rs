@@ -7,7 +7,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 use super::array;
 use crate::port::detached::{FilesWork, PointRead, ServeWork, TicketSecret};
 
-fn point_read(point: &Bytes, item: &Bytes, manifest: &Bytes) -> Result<PointRead, String> {
+pub fn point_read(point: &Bytes, item: &Bytes, manifest: &Bytes) -> Result<PointRead, String> {
     Ok(PointRead {
         point: PointId(array("point id", point)?),
         item: ItemId(array("item id", item)?),

@@ -81,7 +81,7 @@ pub(super) fn machines_made(done: &VmBackupResults) -> v1::MachinesMade {
     }
 }
 
-pub fn report_machines(life: Life, machines: &[DiscoveredVm]) -> v1::ReportMachinesRequest {
+pub fn report_machines(life: Life, machines: &[DiscoveredVm], drill_memory: u64) -> v1::ReportMachinesRequest {
     let seen = |seen: &DiscoveredVm| v1::SeenMachine {
         uuid: seen.machine.0.to_vec().into(),
         name: seen.name.clone(),
@@ -99,6 +99,7 @@ pub fn report_machines(life: Life, machines: &[DiscoveredVm]) -> v1::ReportMachi
     v1::ReportMachinesRequest {
         life: life.0.to_vec().into(),
         machines: machines.iter().map(seen).collect(),
+        drill_memory,
     }
 }
 

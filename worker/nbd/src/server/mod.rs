@@ -225,7 +225,8 @@ impl Server {
         permit.ok()
     }
 
-    async fn session<S>(&self, mut stream: S, stop: &CancellationToken) -> io::Result<()>
+    /// Serves one client that the caller has admitted.
+    pub async fn session<S>(&self, mut stream: S, stop: &CancellationToken) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {

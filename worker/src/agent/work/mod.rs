@@ -6,6 +6,7 @@ mod check;
 mod claim;
 mod dates;
 mod delete;
+mod drill;
 mod files;
 mod keyless_verify;
 mod keys;
@@ -92,6 +93,7 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(Message::Catalogue(work)) => (catalogue::PROFILE, runner(|job| catalogue::run(job, work.index))),
         Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, &work.name, &work.revision))),
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
+        Work::Plain(Message::Drill(work)) => (drill::PROFILE, runner(|job| drill::run(job, work))),
         // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.
         Work::Plain(
             Message::Backup(_)

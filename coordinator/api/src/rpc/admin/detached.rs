@@ -92,7 +92,7 @@ impl Services {
             let address = state.workers().get(&worker).map(|row| row.facts.serves.clone());
             let address = address.filter(|address| !address.is_empty()).ok_or_else(|| {
                 let why = format!("worker {host} has no address at which it hands files over");
-                Refused::held(why, "start it with --listen HOST:PORT")
+                Refused::held(why, "start it with --serve-address HOST:PORT")
             })?;
             let cluster = found(state.cluster(), "cluster", "")?;
             Ok(v1::FilesOpened {

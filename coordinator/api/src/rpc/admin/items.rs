@@ -106,7 +106,7 @@ impl Services {
         }
     }
 
-    fn item_of(&self, about: Subject) -> Answer<v1::Item> {
+    pub(super) fn item_of(&self, about: Subject) -> Answer<v1::Item> {
         let id = changed!(Item, about)?;
         Ok(found(self.item_now(id), "item", id)?)
     }

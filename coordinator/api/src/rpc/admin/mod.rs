@@ -7,6 +7,7 @@ mod audit;
 mod backup;
 mod channels;
 mod detached;
+mod drills;
 pub mod items;
 mod job_log;
 mod jobs;

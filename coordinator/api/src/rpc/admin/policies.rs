@@ -13,7 +13,7 @@ use crate::state::entry::Time;
 use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
-use crate::view::{convert, fields, resolve};
+use crate::view::{convert, drills, fields, resolve};
 
 /// A preview covers at most this many of an item's newest points, which gives a response of about a megabyte.
 const POINTS_MAX: usize = 5000;
@@ -24,7 +24,18 @@ impl Services {
         let spec = read(message.spec.as_ref(), &self.zone)?;
         let together = together(message.spec.as_ref())?.flatten();
         let policy = PolicyId::random();
+        let drills = drills::schedule(message.spec.as_ref())?.flatten();
         let (kind, command) = match together {
+            _ if drills.is_some() => (
+                Kind::SetPolicy,
+                Command::SetPolicy {
+                    policy,
+                    version: None,
+                    spec,
+                    together,
+                    drills,
+                },
+            ),
             None => (Kind::CreatePolicy, Command::CreatePolicy { policy, spec }),
             Some(_) => {
                 let version = None;
@@ -73,13 +84,20 @@ impl Services {
         let key = fields::key(&message.idempotency_key)?;
         let mut spec = read(message.spec.as_ref(), &self.zone)?;
         let together = together(message.spec.as_ref())?;
-        // Older clients do not know `together`, so it changes only if the request sets it.
+        let drills = drills::schedule(message.spec.as_ref())?;
+        // Older clients know neither `together` nor `drills`, so each changes only if the request sets it.
         let kind = self
             .look(|state| {
-                if let Some(before) = kind_before(state, &[Kind::UpdatePolicy, Kind::SetTogether], &key) {
+                if let Some(before) =
+                    kind_before(state, &[Kind::UpdatePolicy, Kind::SetTogether, Kind::SetPolicy], &key)
+                {
                     return Ok(before);
                 }
                 let known = resolve::policy(state, &message.name)?;
+                let schedule = state.policy_drills(known).map(|row| &row.schedule);
+                if drills.as_ref().is_some_and(|drills| drills.as_ref() != schedule) {
+                    return Ok(Kind::SetPolicy);
+                }
                 let known = state.together().get(&known).copied();
                 Ok(match together.is_some_and(|together| together != known) {
                     true => Kind::SetTogether,
@@ -94,6 +112,15 @@ impl Services {
                     keep_schedule(&mut spec, message.spec.as_ref(), &kept.spec);
                 }
                 let version = message.version;
+                if kind == Kind::SetPolicy {
+                    return Ok(Command::SetPolicy {
+                        policy,
+                        version: Some(version),
+                        spec,
+                        together: together.unwrap_or_else(|| state.together().get(&policy).copied()),
+                        drills: drills.flatten(),
+                    });
+                }
                 Ok(match together.filter(|_| kind == Kind::SetTogether) {
                     Some(together) => Command::SetTogether {
                         policy,
@@ -153,9 +180,16 @@ impl Services {
                 Ok((spec, anchor, points, now))
             })
             .await?;
+        let schedule = drills::schedule(message.spec.as_ref())?.unwrap_or_else(|| {
+            self.handle
+                .read(|state| Some(state.policy_drills(state.policy_named(&spec.name)?)?.schedule.clone()))
+        });
         // Simulating forty years takes up to a tenth of a second.
         let previewed = tokio::task::spawn_blocking(move || preview(&spec, anchor, &points, now, message.runs)).await;
-        Ok(previewed.map_err(|_| Refused::Bug("a preview panicked"))??)
+        let mut previewed = previewed.map_err(|_| Refused::Bug("a preview panicked"))??;
+        previewed.words.extend(schedule.as_ref().map(drills::words));
+        previewed.has_drills = schedule.is_some();
+        Ok(previewed)
     }
 }
 

@@ -84,17 +84,24 @@ impl AgentService {
         worker: WorkerId,
         request: v1::ReportMachinesRequest,
     ) -> Answer<v1::ReportMachinesResponse> {
-        let v1::ReportMachinesRequest { life, machines } = request;
+        let v1::ReportMachinesRequest {
+            life,
+            machines,
+            drill_memory,
+        } = request;
         let life = report_parsing::life(&life)?;
         if machines.len() > MACHINES_MAX {
             let rule = format!("must be {MACHINES_MAX} at most");
             return Err(Refused::invalid("machines", rule));
         }
         let machines = machines.iter().map(seen);
-        let machines: BTreeMap<MachineId, ReportedVm> = machines.collect::<Result<_, _>>()?;
+        let mut machines: BTreeMap<MachineId, ReportedVm> = machines.collect::<Result<_, _>>()?;
+        // ◆ An older worker on the same host reports the VMs of drills.
+        machines.retain(|machine, _| !tresor_proto::drill::is_drill(*machine));
         // ◆ A stale state would declare bitmaps obsolete that the current state needs.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
+        self.services.known().drills.memory.insert(worker, drill_memory);
         // Lock the state before the presence table, as the node's task does.
         let forget = self.services.handle.read(|state| {
             let marks = machines.iter().flat_map(|(machine, seen)| {

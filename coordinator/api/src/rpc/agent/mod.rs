@@ -177,4 +177,5 @@ calls! {
     report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
     gather(GatherRequest) -> v1::GatherResponse;
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
+    report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
 }

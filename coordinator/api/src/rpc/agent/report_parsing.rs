@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
+use tresor_proto::drill::DrillResult;
 use tresor_proto::v1;
 use tresor_proto::v1::complete_request::Outcome as OutcomeMessage;
 use tresor_vocabulary::consistency::Consistency;
@@ -18,9 +19,9 @@ use crate::lead::shares::{ReportedShare, ShareGrant, WHOLE};
 use crate::lead::unfinished::{DISKS_MAX, UnfinishedDisk};
 use crate::state::State;
 use crate::state::command::{
-    AdoptedPoint, Adoption, CommittedPoint, Completion, CondemnedBatch, Failure, FreedTotals, GroupBackupResult,
-    ListName, MachinePoint, Outcome, PackListSummary, PointNote, SweepPartResult, VaultClaim, VerifyOutcome,
-    WorkerCapabilities,
+    AdoptedPoint, Adoption, CommittedPoint, Completion, CondemnedBatch, DrillReport, Failure, FreedTotals,
+    GroupBackupResult, ListName, MachinePoint, Outcome, PackListSummary, PointNote, SweepPartResult, VaultClaim,
+    VerifyOutcome, WorkerCapabilities,
 };
 use crate::state::entry::Time;
 use crate::state::limits::LimitSubject;
@@ -83,9 +84,13 @@ pub(super) fn lease_id(id: Option<&v1::LeaseId>) -> Answer<(JobId, Epoch)> {
 
 /// Strips control characters from a worker's text, and truncates it.
 pub(super) fn cut(text: &str) -> String {
+    cut_at(text, TEXT_BYTES_MAX)
+}
+
+fn cut_at(text: &str, bytes_max: usize) -> String {
     let mut line = String::new();
     for c in text.chars().filter(|c| !c.is_control()) {
-        if line.len() + c.len_utf8() > TEXT_BYTES_MAX {
+        if line.len() + c.len_utf8() > bytes_max {
             break;
         }
         line.push(c);
@@ -332,6 +337,20 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
         outcome,
     };
     Ok((completion, harmed_after))
+}
+
+pub(super) fn drill(report: &v1::DrillReport) -> DrillReport {
+    let check = |check: &v1::CheckResult| (cut(&check.check), DrillResult::of(&check.result));
+    DrillReport {
+        result: DrillResult::of(&report.result),
+        reason: cut_at(&report.reason, 3 * TEXT_BYTES_MAX),
+        checks: report.checks.iter().map(check).collect(),
+        recovery_ms: report.recovery_ms,
+        memory: report.memory,
+        machine: cut(&report.machine),
+        screenshot: cut(&report.screenshot),
+        screenshot_hash: cut(&report.screenshot_hash),
+    }
 }
 
 pub(super) fn failure(request: &v1::FailRequest) -> Failure {

@@ -51,6 +51,22 @@ fn report_key(what: &str, worker: WorkerId, (job, epoch): (JobId, Epoch), conten
 }
 
 impl AgentService {
+    pub(super) async fn report_drill(
+        &self,
+        worker: WorkerId,
+        request: v1::ReportDrillRequest,
+    ) -> Answer<v1::ReportDrillResponse> {
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
+        let key = report_key("drill", worker, (job, epoch), &request.encode_to_vec());
+        let report = report_parsing::drill(&request.report.unwrap_or_default());
+        let command = Command::RecordDrill { job, epoch, report };
+        self.services
+            .handle
+            .change(Actor::Worker(worker), Some(key), command)
+            .await?;
+        Ok(v1::ReportDrillResponse {})
+    }
+
     pub(super) async fn complete(
         &self,
         worker: WorkerId,

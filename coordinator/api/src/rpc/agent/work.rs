@@ -208,6 +208,12 @@ impl AgentService {
                 let secret = tickets::secret(&self.key, job, point);
                 work.secret = bytes::Bytes::copy_from_slice(secret.as_ref());
             }
+            if let Some(v1::lease::Work::Drill(work)) = &mut message.work {
+                let secret = self
+                    .key
+                    .derive("tresor control v1 lab of a drill", &work.lab.to_be_bytes());
+                work.lab_secret = bytes::Bytes::copy_from_slice(secret.as_ref());
+            }
             message.limit = self.watches.limit_of(state, job, self.services.now(state));
             Ok(message)
         });

@@ -11,6 +11,7 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
+use crate::lead::drills::{Proof, proof};
 use crate::lead::placement;
 use crate::lead::plans::Plans;
 use crate::state::State;
@@ -25,9 +26,9 @@ const ITEMS: usize = 1000;
 const POINTS: usize = 10_000;
 /// Open jobs per step.
 const JOBS: usize = 10_000;
-/// Maximum policies with their own series, eight each.
+/// Maximum policies with their own series, nine each.
 const POLICIES_MAX: usize = 300;
-/// Maximum items with their own series, if enabled. Each has nine, and Prometheus needs some kilobytes of memory per series.
+/// Maximum items with their own series, if enabled. Each has thirteen, and Prometheus needs some kilobytes of memory per series.
 pub(crate) const ITEM_SERIES_MAX: usize = 10_000;
 
 /// How long an item may lack a point before it is counted, in milliseconds: a day, and the time of a nightly backup.
@@ -39,6 +40,7 @@ type ByState = [u64; ItemState::ALL.len()];
 fn label(state: ItemState) -> &'static str {
     match state {
         ItemState::NoSchedule => "no_schedule",
+        ItemState::NeedsDrill => "needs_drill",
         state => state.text(),
     }
 }
@@ -57,6 +59,14 @@ struct ItemSeries {
     state: ItemState,
     newest: Option<Time>,
     failures: u32,
+    pass: Option<DrillPass>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DrillPass {
+    time: Time,
+    point_time: Time,
+    recovery_ms: i64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -73,6 +83,9 @@ pub(crate) struct Fleet {
     items: ByState,
     late: u64,
     failing: u64,
+    /// Protected items by the word of their [`Proof`].
+    proofs: BTreeMap<&'static str, u64>,
+    recovery_ms_max: i64,
     /// The cluster's verdict: safe, not safe or damaged.
     verdict: String,
     without_point: u64,
@@ -175,6 +188,19 @@ impl<'p> FleetScan<'p> {
                     policy.oldest = Some(policy.oldest.map_or(newest, |oldest| oldest.min(newest)));
                 }
             }
+            let passed = state.item_drills(*id).and_then(|row| row.passed.as_deref());
+            let pass = passed.map(|record| DrillPass {
+                time: record.time,
+                point_time: record.point_time,
+                recovery_ms: record.report.recovery_ms.cast_signed(),
+            });
+            if item.protected {
+                *fleet
+                    .proofs
+                    .entry(proof(state, *id, item, fleet.at).word())
+                    .or_default() += 1;
+                fleet.recovery_ms_max = fleet.recovery_ms_max.max(pass.map_or(0, |pass| pass.recovery_ms));
+            }
             if !self.shows_items || (!item.protected && newest.is_none()) {
                 continue;
             }
@@ -188,6 +214,7 @@ impl<'p> FleetScan<'p> {
                 state: standing.state,
                 newest,
                 failures: item.failures,
+                pass,
             });
         }
         ScanCursor::Jobs(None)
@@ -245,7 +272,7 @@ impl Fleet {
         );
         page.gauges(
             "tresor_coordinator_items_by_state",
-            "Items by state: ok; damaged (the newest point is); late; failing (the newest job failed); never (it has a schedule, but no point yet); no_schedule; unprotected. An item counts once, for the first true state in the order damaged, failing, never, late, no_schedule.",
+            "Items by state: ok; damaged (the newest point is); late; failing (the newest job failed); never (it has a schedule, but no point yet); needs_drill (its drill failed or is overdue); no_schedule; unprotected. An item counts once, for the first true state in the order damaged, failing, never, late, needs_drill, no_schedule.",
             ["state"],
             ItemState::ALL.map(|state| ([label(state)], float(self.items[state as usize]))),
         );
@@ -309,6 +336,45 @@ impl Fleet {
         );
         self.show_policies(page);
         self.show_items(page);
+        self.show_drills(page);
+    }
+
+    fn show_drills(&self, page: &Page) {
+        page.gauges(
+            "tresor_coordinator_items_by_drill",
+            "Protected items by their drills: failed, overdue, unproven (none has passed yet), passed or exempt.",
+            ["state"],
+            Proof::WORDS.map(|word| ([word], float(self.proofs.get(word).copied().unwrap_or(0)))),
+        );
+        page.gauge(
+            "tresor_coordinator_drill_longest_recovery_seconds",
+            "The longest time to recover among the last passed drills of protected items.",
+            seconds(self.recovery_ms_max),
+        );
+        let of_passes = |name, help, value: fn(DrillPass) -> i64| {
+            let series = self.of_items.iter().map(|item| {
+                (
+                    [item.name.as_str(), item.vault.as_str()],
+                    seconds(item.pass.map_or(0, value)),
+                )
+            });
+            page.gauges(name, help, ["item", "vault"], series);
+        };
+        of_passes(
+            "tresor_item_drill_pass_timestamp_seconds",
+            "When an item last passed a drill, or 0 without a pass; only with --item-metrics.",
+            |pass| pass.time.0,
+        );
+        of_passes(
+            "tresor_item_drill_point_timestamp_seconds",
+            "The time of the point that last passed a drill, or 0 without a pass; only with --item-metrics.",
+            |pass| pass.point_time.0,
+        );
+        of_passes(
+            "tresor_item_drill_recovery_seconds",
+            "The time to recover in an item's last passed drill, or 0 without a pass; only with --item-metrics.",
+            |pass| pass.recovery_ms,
+        );
     }
 
     fn show_policies(&self, page: &Page) {
@@ -550,5 +616,31 @@ mod tests {
             shown.contains(r#"tresor_coordinator_series_left_out{what="items"} 7"#),
             "{shown}"
         );
+    }
+
+    #[test]
+    fn an_overdue_drill_changes_the_verdict() {
+        let mut story = Story::new();
+        let spec = PolicySpec {
+            name: String::from("gold"),
+            zone: String::from("UTC"),
+            ..PolicySpec::default()
+        };
+        let drills = Some(crate::testing::drill_schedule(24 * HOUR));
+        story.does(Command::SetPolicy {
+            policy: GOLD,
+            version: None,
+            spec,
+            together: None,
+            drills,
+        });
+        let item = story.protect("web", Some(GOLD));
+        story.backs_up(item);
+        for (hours, proof, verdict) in [(29, "unproven", "safe"), (30, "overdue", "not safe")] {
+            let plans = Plans::default();
+            let mut scan = FleetScan::begin(&story.state, &plans, story.now.plus(hours * HOUR), false);
+            let fleet = (0..3).find_map(|_| scan.step(&story.state)).unwrap_or_default();
+            assert_eq!((fleet.proofs, fleet.verdict.as_str()), ([(proof, 1)].into(), verdict));
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::overlay::RECONNECT;
 use crate::live::xml::{Element, Node};
 
 /// Backs each of `targets` with the NBD export of the same name at `socket`. I/O errors pause the VM, so the guest never sees a server outage.
-pub(super) fn stand(domain: &mut Element, socket: &str, targets: &[&str]) {
+pub fn stand(domain: &mut Element, socket: &str, targets: &[&str]) {
     let devices = domain.child_mut("devices");
     for disk in devices.into_iter().flat_map(|devices| devices.children_mut("disk")) {
         let target = disk.child("target").and_then(|target| target.attribute("dev"));

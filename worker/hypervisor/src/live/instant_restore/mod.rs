@@ -4,9 +4,9 @@
 //! `plan` chooses the next step from the current state, and [`InstantRestore`] executes it. `overlay` writes the images, and `definition` names their
 //! backing stores for libvirt. `existing_images` determines who owns existing images.
 
-mod definition;
+pub mod definition;
 mod existing_images;
-mod overlay;
+pub mod overlay;
 mod plan;
 
 use std::collections::BTreeMap;

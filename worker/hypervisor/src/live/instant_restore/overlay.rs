@@ -34,7 +34,7 @@ const SEGMENTS_AT_ONCE: u64 = 4096;
 pub(super) const RECONNECT: u32 = 3600;
 
 /// QEMU's backing file name for a disk served at `socket`.
-pub(super) fn below(socket: &str, disk: &str) -> String {
+pub fn below(socket: &str, disk: &str) -> String {
     let server = json!({ "type": "unix", "path": socket });
     let served = json!({ "driver": "nbd", "server": server, "export": disk, "reconnect-delay": RECONNECT });
     format!("json:{}", json!({ "driver": "raw", "file": served }))
@@ -126,7 +126,7 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
 }
 
 /// Writes an overlay of `size` bytes into an empty file. Holes become zero clusters, and the rest stays unallocated.
-pub(super) fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::Result<()> {
+pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::Result<()> {
     let clusters = size.div_ceil(CLUSTER);
     let tables = clusters.div_ceil(ENTRIES);
     let layout = Layout::of(tables);

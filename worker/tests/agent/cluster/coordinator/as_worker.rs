@@ -112,6 +112,10 @@ impl Coordinator for AsWorker {
         }
     }
 
+    async fn report_drill(&self, _: LeaseId, _: &tresor_proto::v1::DrillReport) -> Result<(), CallError> {
+        Ok(())
+    }
+
     async fn note_files(&self, _: LeaseId, _: &str, _: Vec<String>) -> Result<(), CallError> {
         Ok(())
     }
@@ -351,7 +355,12 @@ impl Coordinator for AsWorker {
     }
 
     /// Every checkpoint is needed.
-    async fn report_machines(&self, life: Life, _: &[DiscoveredVm]) -> Result<Vec<(MachineId, ItemId)>, CallError> {
+    async fn report_machines(
+        &self,
+        life: Life,
+        _: &[DiscoveredVm],
+        _: u64,
+    ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
         self.check_life(life)?;
         Ok(Vec::new())
     }

@@ -73,6 +73,7 @@ impl Story {
     /// Has a worker tell of all its machines; the checkpoints that it may forget.
     async fn sees(&self, worker: WorkerId, machines: Vec<v1::SeenMachine>) -> Vec<v1::Mark> {
         let request = v1::ReportMachinesRequest {
+            drill_memory: 0,
             life: LIFE.to_vec().into(),
             machines,
         };
@@ -233,4 +234,12 @@ async fn workers_of_a_group_wait_for_each_other_at_each_step() {
     assert_eq!(kind(story.gathers(story.w1, &leases[1], "held").await), "denied");
     let alone = story.backup("files").await;
     assert_eq!(kind(story.gathers(story.w1, &alone, "ready").await), "invalid");
+}
+
+#[tokio::test]
+async fn the_vm_of_a_drill_enters_no_inventory() {
+    let story = Story::with_vault().await;
+    let drill = tresor_proto::drill::mark_as_drill(WEB);
+    story.sees(story.w1, vec![seen(WEB, &[]), seen(drill, &[])]).await;
+    assert!(story.service.services.presence().machines().on(story.w1).eq([WEB]));
 }

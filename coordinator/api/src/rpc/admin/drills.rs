@@ -1,0 +1,62 @@
+//! Starts drills, and changes the drill settings of items.
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::JobId;
+
+use super::jobs::vault_of_point;
+use super::points::point_named;
+use crate::lead::drills::choose_host;
+use crate::rpc::caller::Caller;
+use crate::rpc::context::Services;
+use crate::rpc::refused::{Answer, Refused};
+use crate::state::State;
+use crate::state::command::{Command, CommandKind, Work};
+use crate::state::work::DrillJob;
+use crate::view::error::found;
+use crate::view::{convert, drills, fields, resolve};
+
+impl Services {
+    pub(crate) async fn start_drill(&self, caller: &Caller, message: v1::StartDrillRequest) -> Answer<v1::Job> {
+        let key = fields::key(&message.idempotency_key)?;
+        let (checks, keep) = (drills::checks(message.checks.as_ref())?, drills::keep(&message.keep)?);
+        let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        let build =
+            |state: &State| {
+                let point = point_named(state, &message.point)?;
+                let item = found(state.points().get(&point), "point", point)?.item;
+                let named = resolve::named(&message.host, |name| resolve::worker(state, name))?;
+                let worker = named.or_else(|| choose_host(state, &presence, item, now_ms)).ok_or_else(|| {
+                let hint = "a worker needs libvirt, the vault's store and the item's worker labels; --worker names one";
+                Refused::held("no worker can run the drill now", hint)
+            })?;
+                let host = convert::worker_name(state, worker);
+                let lab = (message.lab != 0).then_some(JobId(message.lab));
+                Ok((
+                    vault_of_point(state, point)?,
+                    Work::Drill(DrillJob {
+                        item,
+                        point,
+                        host,
+                        checks,
+                        keep,
+                        lab,
+                    }),
+                ))
+            };
+        self.job_of(self.enqueue(caller, key, None, 0, build).await?, "drill")
+    }
+
+    pub(crate) async fn set_item_drills(&self, caller: &Caller, message: v1::SetItemDrillsRequest) -> Answer<v1::Item> {
+        let checks = drills::checks(message.checks.as_ref())?;
+        let build = |state: &State| {
+            let item = resolve::item(state, &message.name, &message.vault)?;
+            Ok(Command::SetItemDrills {
+                item,
+                checks,
+                is_exempt: message.exempt,
+            })
+        };
+        let made = self.change(caller, CommandKind::SetItemDrills, &message.idempotency_key, build);
+        self.item_of(made.await?)
+    }
+}
