@@ -375,8 +375,11 @@ async fn results_reach_the_verdict_and_the_audit_trail() {
         }
     )
     .unwrap();
+    // The leader writes catalogues whenever they are due.
+    let objects = || ["packs", "index", "points", "cluster"].map(|kind| files(&site.cluster.path("store").join(kind)));
+    let before = objects();
     let job = site.end(site.start(None, "").await).await;
-    assert_eq!(job.counts.map(|counts| counts.puts + counts.deletes), Some(0));
+    assert_eq!(objects(), before);
     assert_eq!(site.verdict().await, "safe");
     let pass = call!(site, get_item, GetItemRequest { name: "web".into() })
         .unwrap()

@@ -7,7 +7,7 @@ use tresor_proto::v1::LabAddress;
 /// The guest decides what its agent says, so the list is bounded.
 const ADDRESSES_MAX: usize = 64;
 
-/// Parses lines that have a MAC address and end with `ADDRESS/PREFIX`: those of [`text`], and of `virsh domifaddr --full`.
+/// Parses lines that have a MAC address and end with `ADDRESS/PREFIX`: those of a point, and of `virsh domifaddr --full`.
 pub fn parse(text: &str) -> Vec<LabAddress> {
     let address = |line: &str| {
         let mut words = line.split_whitespace().rev();
