@@ -30,11 +30,17 @@ impl Cluster {
                 self.kill(&worker);
             }
         }
-        self.settle();
-        // Else the others would elect a leader while the first one ends.
-        self.pause(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        for name in &names {
-            self.kill(name);
+        // The leader writes entries of its own, and one may come just before the kill. Rows compare only at the same entry, so try again then.
+        for tries_left in (0..3).rev() {
+            self.settle();
+            // Else the others would elect a leader while the first one ends.
+            self.pause(&names.iter().map(String::as_str).collect::<Vec<_>>());
+            names.iter().for_each(|name| self.kill(name));
+            let applied: Vec<_> = names.iter().map(|name| store(&self.path(name)).applied()).collect();
+            if tries_left == 0 || applied.iter().all(|position| *position == applied[0]) {
+                break;
+            }
+            names.iter().for_each(|name| self.restart(name));
         }
         let mut replicas = names.iter().map(|name| {
             let store = store(&self.path(name));
