@@ -152,6 +152,7 @@ machines() {
     # Drills need a DHCP server. Their tests need a boot loader, UEFI firmware, an emulated TPM and a packet capture.
     command_from dnsmasq dnsmasq-base
     command_from syslinux
+    command_from jq
     command_from mcopy mtools
     path_from /usr/share/OVMF ovmf
     command_from swtpm_setup swtpm-tools

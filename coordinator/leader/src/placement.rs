@@ -286,6 +286,10 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     {
         return Some(Unfit::Old);
     }
+    // ◆ A released worker would write manifests and catalogues without their term.
+    if state.sites().contains(&job.spec.vault) && presence.without_checks.contains(&id) {
+        return Some(Unfit::Old);
+    }
     unreached_for(state, worker, job).or_else(|| match (job.spec.work.items().first(), job.spec.work.host()) {
         // In a group the first VM decides. The VMs share a host, or the job continues where the others are.
         (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
@@ -386,9 +390,11 @@ pub(crate) fn unfit_apart(
 /// The next detached job for a worker, if any.
 pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time, now_ms: u64) -> Option<JobId> {
     let worker = state.workers().get(&id).filter(|worker| !worker.removed)?;
-    if unfit_apart(state, presence, id, worker, now_ms).is_some() {
-        return None;
-    }
+    let is_full = match unfit_apart(state, presence, id, worker, now_ms) {
+        None => false,
+        Some(Unfit::Busy) => true,
+        Some(_) => return None,
+    };
     let may_begin = |job: &JobId| {
         let job = state.jobs().get(job);
         // In standalone mode, the requesting command runs such a job itself. The job only pins the point.
@@ -396,7 +402,8 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
         job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
     };
     for (kind, line) in state.waiting_at(&JobLocation::Worker(worker.name.clone())) {
-        if !kind.is_detached || presence.lacks_key(state, kind.vault) {
+        if !kind.is_detached || is_full && !state.sites().contains(&kind.vault) || presence.lacks_key(state, kind.vault)
+        {
             continue;
         }
         let mut due = line.take_while(|(not_before, _)| *not_before <= now);

@@ -50,8 +50,8 @@ impl RunningAttempt {
         let mode = work.map(|work| JobProfile::of(work).mode);
         Self {
             clock,
-            needs_lease: mode == Some(Mode::NeedsLease),
-            is_detached: matches!(mode, Some(Mode::Reader | Mode::Detached)),
+            needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
+            is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

@@ -64,7 +64,11 @@ pub(super) fn sort(points: &mut [KnownPoint], now: Timestamp) {
     let ahead: HashMap<PointId, Timestamp> = ahead.collect();
     points.sort_by_cached_key(|point| {
         let time = ahead.get(&point.manifest.point).copied();
-        Reverse(point.age(time.unwrap_or_else(|| point.time())))
+        // ◆ A fenced site may have made a later point.
+        Reverse((
+            point.manifest.lineage.term,
+            point.age(time.unwrap_or_else(|| point.time())),
+        ))
     });
 }
 

@@ -323,12 +323,12 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     };
     let claim = |row: &Vault| match row.state {
         VaultState::Ready(claim) => Some(claim),
-        VaultState::Claiming | VaultState::Removing | VaultState::Deleting { .. } => None,
+        VaultState::Claiming | VaultState::Standby | VaultState::Removing | VaultState::Deleting { .. } => None,
     };
     each(
         "tresor_coordinator_vault_ready",
         "1 if this cluster holds the claim on the vault.",
-        &|_, row| Some(fact(claim(row).is_some())),
+        &|id, row| (!state.is_standby(id)).then(|| fact(claim(row).is_some())),
     );
     each(
         "tresor_coordinator_vault_claim",

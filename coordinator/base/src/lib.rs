@@ -1,0 +1,12 @@
+//! What the replicated state is built from: tables, time, replies and checked texts.
+
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod admission;
+pub mod error;
+pub mod reply;
+pub mod table;
+pub mod texts;
+mod time;
+
+pub use time::Time;
