@@ -226,6 +226,7 @@ mod tests {
             helpers: Vec::new(),
             machine: None,
             together: Vec::new(),
+            lineage: Default::default(),
         }
     }
 
