@@ -107,3 +107,7 @@ action!(fail_over, start_failover, |ask| v1::StartFailoverRequest {
     at: ask.fields.get("at").to_owned(),
     ..Default::default()
 });
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -416,3 +416,7 @@ pub fn parse(state: &State, text: &str, zone: &str) -> Result<(VaultId, Plan), R
         RequestError::invalid(format!("line {line}"), why)
     })
 }
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

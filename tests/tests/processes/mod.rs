@@ -10,6 +10,7 @@ mod gate;
 mod host;
 mod items;
 mod network;
+mod plan;
 mod program;
 mod receiver;
 mod replicas;
