@@ -131,6 +131,9 @@ long() {
     command_from fio
     # Rules and dashboards are tested with a Prometheus of the tests' own.
     command_from promtool prometheus
+    # The hook dns-update is tested with a BIND of the test's own.
+    command_from named bind9
+    command_from nsupdate bind9-dnsutils
     # What the plugin for Proxmox VE reads answers with.
     path_from /usr/share/perl5/JSON.pm libjson-perl
     flush
