@@ -20,7 +20,7 @@ pub enum SiteTask {
     Replicate,
     /// Forgets warm replicas. `force`: also deletes their images.
     Discard,
-    /// Starts one VM from its replica or from the store. It ends when the disks are complete.
+    /// Starts one VM from its replica or from the store. It ends when the disks are complete. Without `force`, the VM stays off.
     Start,
     /// Defines one VM with the disks that it had here. `force`: also starts it.
     Restart,

@@ -59,7 +59,6 @@ impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::PointI
     }
 }
 
-/// The key of a single-row table.
 impl RowKey for String {
     fn to_bytes(&self) -> Vec<u8> {
         self.as_bytes().to_vec()
@@ -69,6 +68,7 @@ impl RowKey for String {
     }
 }
 
+/// The key of a single-row table.
 impl RowKey for () {
     fn to_bytes(&self) -> Vec<u8> {
         Vec::new()

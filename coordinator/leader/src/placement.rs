@@ -262,7 +262,12 @@ pub fn machine_of(state: &State, item: ItemId) -> Option<MachineId> {
 
 fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, item: ItemId) -> Option<Unfit> {
     let spec = &state.items().get(&item)?.spec;
+    let site = state.sites().get(&spec.vault);
     match machine_of(state, item) {
+        // ◆ That host may have an old copy, whose disks must not become the newest point.
+        Some(_) if site.is_some_and(|site| site.unfenced.contains(&worker.name) && site.fenced.contains(&item)) => {
+            Some(Unfit::Machine)
+        }
         Some(machine) if !presence.has_machine(id, machine) => Some(Unfit::Machine),
         Some(_) => lacks_label(worker, spec),
         None => unfit_for_disks(worker, spec),

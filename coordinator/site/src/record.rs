@@ -1,6 +1,6 @@
 //! What the primary site tells the standby through the vault's catalogue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::Time;
@@ -34,6 +34,8 @@ pub struct Record {
     pub forks: BTreeMap<ItemId, Vec<Fork>>,
     /// ◆ The last points of VMs that the primary has stopped and undefined.
     pub release: Option<BTreeMap<ItemId, PointId>>,
+    /// The VMs that were off before the last release.
+    pub were_off: BTreeSet<ItemId>,
     /// The regions of the vault's stores, by URL.
     pub stores: BTreeMap<String, String>,
 }

@@ -1,6 +1,6 @@
 //! One run of a plan. The row has all that a new leader needs to go on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::Time;
@@ -53,6 +53,8 @@ pub enum Action {
     Retire,
     Copy,
     Confirm,
+    /// ◆ Reads the other store before a cancelled release starts its VMs. The other site may have failed over meanwhile.
+    Survey,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +105,8 @@ pub struct Run {
     pub since: Time,
     pub steps: Vec<Step>,
     pub machines: BTreeMap<ItemId, RunMachine>,
+    /// ◆ The hosts whose workers have restarted since a person last started or continued the run. They boot no VM.
+    pub restarted: BTreeSet<String>,
 }
 
 impl RunKind {
@@ -177,10 +181,11 @@ impl Run {
         }
     }
 
-    /// ◆ No step can be skipped that keeps two sites from running a VM, or that saves writes. Skipping the fence hook is a person's confirmation.
+    /// ◆ No step can be skipped that keeps two sites from running a VM, or that saves writes.
+    /// Skipping the fence hook or the survey is a person's confirmation.
     pub fn is_skippable(&self, action: Action) -> bool {
         match action {
-            Action::Plan(_) | Action::FenceHook => true,
+            Action::Plan(_) | Action::FenceHook | Action::Survey => true,
             Action::Choose => self.kind == RunKind::Failover,
             _ => false,
         }
@@ -201,6 +206,7 @@ impl Run {
             Action::Backup => "make the last points",
             Action::Retire => "undefine the VMs",
             Action::Copy => "copy the last points to the other site",
+            Action::Survey => "check that the other site has not failed over",
             Action::Confirm => "confirm that the other site has the release",
         })
     }
@@ -274,6 +280,7 @@ impl Run {
             .action()
             .filter(|_| is_open && step.is_none_or(|step| step == self.at));
         let action = action.ok_or_else(|| Refusal::held("the run is not halted at this step"))?;
+        self.restarted.clear();
         match skips {
             true if !self.is_skippable(action) => {
                 return Err(Refusal::held(format!(

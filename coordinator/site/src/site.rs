@@ -16,6 +16,8 @@ pub struct Site {
     /// This site's name. A new standby learns it from the record.
     pub name: String,
     pub record: Record,
+    /// The last earlier term in which this site ran the VMs.
+    pub last_term: u64,
     pub files: BTreeMap<u64, String>,
     pub run: Option<Run>,
     pub drill: Option<Run>,
@@ -216,6 +218,7 @@ impl Site {
             RunKind::Restart if is_outranked => {
                 return held("the other site has taken the VMs over; fail back instead");
             }
+            RunKind::Restart if self.run.as_ref().is_some_and(|run| !run.machines.is_empty()) => vec![Settle, Survey],
             RunKind::Restart => vec![Settle],
             RunKind::Failover if lacks_points && !is_again => vec![Choose],
             RunKind::Failover if options.is_planned && is_standby => vec![AwaitRelease, Claim, Record, Choose],
@@ -247,6 +250,7 @@ impl Site {
             since: now,
             steps: Vec::new(),
             machines: before.map(|run| run.machines.clone()).unwrap_or_default(),
+            restarted: BTreeSet::new(),
         };
         run.add_steps(actions);
         run.follow(plan, self.record.version);
@@ -271,7 +275,7 @@ impl Site {
                 self.replica_problems
                     .insert(host.to_owned(), result.host.problems.clone()),
             ),
-            SiteTask::Fence => drop(self.unfenced.remove(host)),
+            SiteTask::Fence if result.host.problems.is_empty() => drop(self.unfenced.remove(host)),
             SiteTask::Discard => self
                 .replicas
                 .retain(|item, replica| replica.host != host || !items.contains(item)),
@@ -313,6 +317,13 @@ impl Site {
             {
                 (known.old_addresses, known.addresses) = (machine.old_addresses.clone(), machine.addresses.clone());
             }
+        }
+    }
+
+    /// Notes that a host's worker has restarted.
+    pub fn note_restart(&mut self, host: &str) {
+        if let Some(run) = &mut self.run {
+            run.restarted.insert(host.to_owned());
         }
     }
 

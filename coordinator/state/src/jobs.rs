@@ -141,7 +141,7 @@ impl State {
         }
         // Something else may have happened in between. So make the same checks as for a new job, except the one for the
         // scheduled time, which belongs to this job.
-        if job.spec.work.site().is_some() {
+        if job.spec.work.site().is_some_and(|work| work.task != SiteTask::Start) {
             return Err(Refusal::held(
                 "the plan repeats its jobs; `tresor recovery continue` resumes a run",
             ));

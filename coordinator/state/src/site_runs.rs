@@ -81,6 +81,8 @@ impl State {
         let (now, at) = (self.clock.now, (self.clock.applied, self.clock.now));
         let role = (self.is_standby(vault), self.check_not_fenced(vault).is_err());
         let is_released = !role.0 && site.record.release.is_some();
+        let is_open = |drill: &Run| drill.is_active() || drill.jobs().any(|job| self.is_open(job));
+        let has_drill = site.drill.as_ref().is_some_and(is_open);
         match (change, site.run.clone()) {
             (SiteChange::Start(kind, options), _) => {
                 let run = site.new_run((*kind, *options), role, at)?;
@@ -119,6 +121,8 @@ impl State {
                 }
                 site.run = Some(run);
             }
+            // ◆ The drill goes first. Cancelling it must not take a release back.
+            (SiteChange::Cancel { .. }, _) if has_drill && site.active_run().is_none() => self.end_drill(site),
             (SiteChange::Cancel { nonce }, Some(run))
                 if run.kind == RunKind::Release && run.is_active() || is_released && !run.is_active() =>
             {
@@ -133,8 +137,10 @@ impl State {
                 site.run = Some(restart);
             }
             (SiteChange::Cancel { .. }, Some(mut run)) if run.is_active() => {
+                // ◆ A claim may have succeeded after its step timed out.
+                let has_term = site.record.stamp.serial > run.id && site.record.primary == site.name && !role.0;
                 let is_early = matches!(run.action(), Some(Action::AwaitRelease | Action::FenceHook))
-                    || (run.action(), run.state) == (Some(Action::Claim), Progress::Halted);
+                    || (run.action(), run.state) == (Some(Action::Claim), Progress::Halted) && !has_term;
                 if !is_early && !matches!(run.action(), Some(Action::Plan(_))) {
                     return Err(Refusal::held(
                         "the other site may already be fenced, so the run must first choose its points",
@@ -143,14 +149,6 @@ impl State {
                 self.cancel_step(site);
                 run.end(Progress::Cancelled, now);
                 site.run = Some(run);
-            }
-            (SiteChange::Cancel { .. }, _)
-                if site
-                    .drill
-                    .as_ref()
-                    .is_some_and(|drill| drill.is_active() || drill.jobs().any(|job| self.is_open(job))) =>
-            {
-                self.end_drill(site);
             }
             (SiteChange::Commit, Some(run)) if run.is_uncommitted() => {
                 site.check_idle()?;
@@ -227,6 +225,8 @@ impl State {
             (StepEvent::Done, Action::Copy, _) => {
                 let points = run.machines.iter().filter_map(|(item, vm)| Some((*item, vm.point?.0)));
                 site.record.release = Some(points.collect());
+                let off = run.machines.iter().filter(|(_, vm)| vm.stays_off);
+                site.record.were_off = off.map(|(item, _)| *item).collect();
                 self.publish(vault, site);
             }
             (StepEvent::Done, Action::Retire, RunKind::Failover) => {

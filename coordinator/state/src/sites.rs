@@ -197,6 +197,7 @@ impl State {
         moved.retain(|_, forks| forks.iter().any(|fork| fork.term > site.term()));
         site.fenced = moved.keys().chain(record.members.keys()).copied().collect();
         site.unfenced.append(&mut site.used);
+        site.last_term = site.term();
         for id in self.items_of(vault).collect::<Vec<_>>() {
             if self.set_protected(id, false) && !site.fenced.contains(&id) {
                 site.suspended.insert(id);

@@ -67,6 +67,7 @@ impl State {
         spec: &StoreSpec,
         at: crate::entry::Time,
     ) -> Result<Reply, Refusal> {
+        self.check_room_for_job()?;
         let reply = self.add_store(id, spec)?;
         let (store, task) = (self.stores.get(&id).map_or(0, |row| row.next - 1), StoreTask::Copy);
         let copy = crate::command::JobSpec::at_once(id, Work::Store(StoreJob { store, task }), at);

@@ -68,6 +68,9 @@ pub enum JobError {
     DrillFailed(String),
     #[error("{0}")]
     Recovery(String),
+    /// ◆ A VM reads its disks from the point, so its job must go on.
+    #[error("{0}")]
+    Streaming(String),
     #[error("the job crashed: {0}")]
     Panicked(String),
 }
@@ -83,6 +86,7 @@ impl JobError {
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,
             Self::LaterCatalogue { .. } => Kind::Fenced,
             Self::IndexBusy | Self::NoMap(_) | Self::Slow(_) | Self::Undecided(_) | Self::Server(_) => Kind::Retry,
+            Self::Streaming(_) => Kind::Retry,
             Self::DrillFailed(_) | Self::Recovery(_) => Kind::Invalid,
             Self::Panicked(_) => Kind::Bug,
         }

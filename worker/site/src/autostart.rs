@@ -2,6 +2,8 @@
 //!
 //! ◆ libvirt must not do that. Power may return before the link does, and the other site may run the VMs by then.
 
+use std::path::Path;
+
 use tresor_proto::v1;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -9,6 +11,26 @@ use tresor_vocabulary::rule::{Rule, holds};
 use crate::live::hypervisor::VmAction;
 use crate::notes::{self, Autostart};
 use crate::{Result, SiteHost, Vm};
+
+/// Warns if the service libvirt-guests boots VMs, which it does whatever their autostart flag says.
+pub fn guests_service(root: &Path) -> Option<String> {
+    // The script has the default, and the later files override it.
+    const FILES: [&str; 4] = [
+        "usr/libexec/libvirt-guests.sh",
+        "usr/lib/libvirt/libvirt-guests.sh",
+        "etc/sysconfig/libvirt-guests",
+        "etc/default/libvirt-guests",
+    ];
+    let unit = root.join("etc/systemd/system/multi-user.target.wants/libvirt-guests.service");
+    let text = FILES.map(|file| std::fs::read_to_string(root.join(file)).unwrap_or_default());
+    let text = text.join("\n");
+    let setting = text
+        .lines()
+        .rev()
+        .find_map(|line| line.trim().strip_prefix("ON_BOOT="))?;
+    (unit.is_symlink() && setting.trim_start_matches(['"', '\'']).starts_with("start"))
+        .then(|| String::from("the service libvirt-guests can boot a second copy of a VM; set ON_BOOT=ignore for it"))
+}
 
 impl SiteHost<'_> {
     pub(crate) fn started_now(&self, vm: &Vm) -> Autostart {
@@ -107,5 +129,28 @@ impl SiteHost<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_enabled_guests_service_that_starts_vms_gives_a_warning() {
+        let root = tempfile::tempdir().unwrap();
+        let place = |file: &str| {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            path
+        };
+        std::fs::write(place("usr/libexec/libvirt-guests.sh"), "ON_BOOT=\"start\"").unwrap();
+        assert_eq!(guests_service(root.path()), None);
+        let unit = place("etc/systemd/system/multi-user.target.wants/libvirt-guests.service");
+        std::os::unix::fs::symlink("unit", unit).unwrap();
+        assert!(guests_service(root.path()).is_some());
+        std::fs::write(place("etc/default/libvirt-guests"), "ON_BOOT=ignore\n#ON_BOOT=start").unwrap();
+        assert_eq!(guests_service(root.path()), None);
     }
 }

@@ -136,6 +136,18 @@ impl SiteHost<'_> {
         locked.save().map(|()| report)
     }
 
+    /// The copies of earlier terms that are still defined here, after an attempt to fence them.
+    pub async fn unfenced(&self, vms: &[Vm]) -> Result<Vec<String>> {
+        let (defined, mut left) = (self.config.hypervisor.machines().await?, Vec::new());
+        for vm in vms.iter().filter(|vm| defined.contains(&vm.uuid)) {
+            let start = notes::read(self.worker, vm.item)?.start;
+            if start.is_none_or(|start| start.term != self.work.term) {
+                left.push(format!("{} may be an old copy", vm.name));
+            }
+        }
+        Ok(left)
+    }
+
     pub(crate) async fn fence(&self, vm: &Vm) -> Result<SiteMachineReport> {
         let mut locked = self.lock(vm.item).await?;
         let is_live = locked
@@ -143,7 +155,8 @@ impl SiteHost<'_> {
             .start
             .as_ref()
             .is_some_and(|start| start.term == self.work.term);
-        if is_live || !self.work.force && !self.is_off(vm).await? {
+        let is_spared = self.work.arguments.contains(&vm.item.to_string());
+        if is_live || is_spared || !self.work.force && !self.is_off(vm).await? {
             return Ok(vm.report());
         }
         self.end_copy(vm, &mut locked, self.work.term.saturating_sub(1)).await?;
@@ -297,6 +310,7 @@ impl SiteHost<'_> {
         });
         locked.save()?;
         if self.work.force && self.is_off(vm).await? {
+            self.check_confirmed()?;
             hypervisor.start(vm.uuid).await?;
         }
         Ok(SiteMachineReport {

@@ -27,6 +27,7 @@ use tresor_worker_hypervisor::live::{self, MachineConfig};
 use tresor_worker_lease::job_error::JobError;
 use tresor_worker_pipeline::control::manifests::read_logged;
 
+pub use autostart::guests_service;
 pub use checks::run_hook;
 pub use promote::{Promotion, started_from};
 
@@ -145,6 +146,14 @@ impl SiteHost<'_> {
         } else {
             fail(failures.join("; "))
         }
+    }
+
+    /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.
+    fn check_confirmed(&self) -> Result<()> {
+        if self.work.unconfirmed {
+            return fail("the worker restarted during the run; continue if the other site does not run the VM");
+        }
+        Ok(())
     }
 
     async fn is_defined(&self, vm: &Vm) -> Result<bool> {

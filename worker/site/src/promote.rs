@@ -98,7 +98,10 @@ impl<'a> Promotion<'a> {
                     )
                     .await?;
             }
-            return this.start().await.map(|()| None);
+            if host.work.force {
+                this.start().await?;
+            }
+            return Ok(None);
         }
         if start.is_paused && !host.is_off(vm).await? {
             this.start().await?;
@@ -137,7 +140,10 @@ impl<'a> Promotion<'a> {
         }
         host.undefine(vm, &mut locked, host.work.term.saturating_sub(1)).await?;
         let mut replica = None;
-        if locked
+        if !host.work.force {
+            // Only a running VM can stream its disks, so one that stays off is restored in full.
+            replica = Some(host.update(vm, &mut locked, reader, &self.point).await?);
+        } else if locked
             .notes
             .replica
             .as_ref()
@@ -160,7 +166,7 @@ impl<'a> Promotion<'a> {
             replica,
             ..Start::default()
         });
-        locked.notes.autostart = Some(host.started_now(vm));
+        locked.notes.autostart = host.work.force.then(|| host.started_now(vm));
         locked.save()
     }
 
@@ -180,6 +186,7 @@ impl<'a> Promotion<'a> {
         let (hypervisor, vm) = (&self.host.config.hypervisor, self.vm);
         let mut locked = self.host.lock(vm.item).await?;
         if self.host.is_off(vm).await? {
+            self.host.check_confirmed()?;
             let start = locked.notes.start.get_or_insert_default();
             let is_first = self.is_fresh.load(Ordering::Relaxed) && !start.has_run;
             (start.has_run, start.is_paused) = (true, true);

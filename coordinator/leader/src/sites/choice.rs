@@ -211,17 +211,18 @@ impl<'s> SiteView<'s> {
                 .keys()
                 .rfind(|(of, ..)| *of == item)
                 .filter(|_| options.uses_old_disks);
+            let newest_until = |term| {
+                let points = state.points_of(item).filter(|id| state.tag(*id).lineage.term <= term);
+                points.max_by_key(|id| state.rank(*id))
+            };
             let (host, point) = match (stays, old) {
                 (false, _) if !points.contains_key(&item) => continue,
                 (false, _) => (hosts.get(&item).copied(), points.get(&item).copied()),
                 // The new term continues the old disks, so all points of the other site become branch points.
-                (true, Some((_, term, host))) if seen.is_none_or(|(at, _)| at == host) => (
-                    Some(host.as_str()),
-                    state
-                        .points_of(item)
-                        .filter(|id| state.tag(*id).lineage.term <= *term)
-                        .max_by_key(|id| state.rank(*id)),
-                ),
+                (true, Some((_, term, host))) if seen.is_none_or(|(at, _)| at == host) => {
+                    (Some(host.as_str()), newest_until((*term).min(site.last_term)))
+                }
+                (true, _) if options.uses_old_disks => (seen.map(|(host, _)| host), newest_until(site.last_term)),
                 (true, _) => (seen.map(|(host, _)| host), None),
             };
             let Some(host) = host else {
@@ -237,7 +238,11 @@ impl<'s> SiteView<'s> {
                 gaps.push(format!("the released point of {} is gone", member.name));
                 continue;
             }
-            let stays_off = kind == RunKind::Release && seen.is_some_and(|(_, power)| power == PowerState::Off);
+            let stays_off = match kind {
+                RunKind::Release => seen.is_some_and(|(_, power)| power == PowerState::Off),
+                RunKind::Failover => options.is_planned && site.record.were_off.contains(&item),
+                RunKind::Restart | RunKind::Drill => false,
+            };
             machines.insert(
                 item,
                 RunMachine {

@@ -108,6 +108,7 @@ impl<'s> SiteView<'s> {
                 .map_or(beat, |plan| (plan.every / 3).min(MINUTE) * beat / (10 * SECOND)),
             () if action == Some(Action::Confirm) => SECOND,
             () if is_fenced || !self.is_primary() || !site.detached.is_empty() => beat,
+            () if site.hosts.values().any(|host| host.result.waits) => beat,
             () if site.record.plan.is_none() => return Vec::new(),
             () => HOUR,
         };
@@ -142,26 +143,24 @@ impl<'s> SiteView<'s> {
             .flat_map(|item| self.sightings(*item))
             .map(|(host, _)| (host, MINUTE));
         let hosts: BTreeMap<&str, i64> = seen
-            .chain(site.unfenced.iter().map(|host| (host.as_str(), 0)))
+            .chain(site.unfenced.iter().map(|host| (host.as_str(), 10 * SECOND)))
             .collect();
-        let is_stale =
-            |item: &&_, host| self.is_standby() || self.sightings(**item).iter().any(|(other, _)| *other != host);
         let job = |(host, pause)| {
-            (
-                SiteJob {
-                    force: self.is_standby(),
-                    ..self.job(
-                        SiteTask::Fence,
-                        host,
-                        site.fenced
-                            .iter()
-                            .filter(|item| is_stale(item, host))
-                            .map(|item| (*item, None))
-                            .collect(),
-                    )
-                },
-                pause,
-            )
+            // A VM that no other host has may be the live one. The worker spares it, and its host stays unfenced.
+            let may_be_live =
+                |item: &&_| !self.is_standby() && self.sightings(**item).iter().all(|(other, _)| *other == host);
+            let machines = site.fenced.iter().map(|item| (*item, None)).collect();
+            let job = SiteJob {
+                force: self.is_standby(),
+                arguments: site
+                    .fenced
+                    .iter()
+                    .filter(may_be_live)
+                    .map(ToString::to_string)
+                    .collect(),
+                ..self.job(SiteTask::Fence, host, machines)
+            };
+            (job, pause)
         };
         hosts
             .into_iter()

@@ -76,7 +76,7 @@ impl SiteView<'_> {
                 .record
                 .members
                 .keys()
-                .filter(|_| task == SiteTask::Hook)
+                .filter(|item| task == SiteTask::Hook && run.machines.get(item).is_none_or(|vm| !vm.stays_off))
                 .map(|item| (*item, None))
                 .collect();
             let lab = self.lab(run).map_or(0, |(lab, _)| lab.0);
@@ -203,6 +203,17 @@ impl SiteView<'_> {
                     once(SiteTask::Record, self.any_worker(), false, &[])?;
                 }
                 wait_for(self.is_confirmed(), "the other site's store")?;
+            }
+            Action::Survey => {
+                once(SiteTask::Read, self.any_worker(), false, &[])?;
+                let why = match peer(state, self.vault, site).and_then(|(_, store)| site.stores.get(&store.url)) {
+                    Some(store) if !store.outranks => return Ok(StepEvent::Done),
+                    Some(_) => "the other site has claimed the vault",
+                    None => "the other site's store is silent",
+                };
+                return Err(Pending::Failed(format!(
+                    "{why}; skip this step only if that site runs none of the VMs"
+                )));
             }
             Action::Plan(number) => {
                 let step = &run.plan.steps[number];

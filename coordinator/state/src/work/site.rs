@@ -116,6 +116,7 @@ impl JobKind for SiteJob {
             },
             nonce: self.nonce,
             lab: self.lab,
+            unconfirmed: site.run.as_ref().is_some_and(|run| run.restarted.contains(&self.host)),
             ..site.plan().map(|plan| plan.mappings(&site.name)).unwrap_or_default()
         }))
     }
@@ -167,6 +168,7 @@ impl JobKind for SiteJob {
                 site.detached
                     .retain(|url, region| *region != site.name && state.vault_at(url).is_none());
                 if let Some(record) = state.site_record(vault).filter(|_| !is_periodic) {
+                    site.last_term = before.map_or(site.last_term, |_| site.term());
                     site.released = site.record.release.clone().unwrap_or_default();
                     site.record.begin_term(&site.name, record.stamp.claim);
                 }

@@ -56,8 +56,15 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
     let vms = work.machines.iter().map(Vm::of).collect::<Result<Vec<_>, _>>()?;
     match (task, vms.as_slice()) {
         (SiteTask::Start, [vm]) => {
+            let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
+            let streams = process.is_some_and(|process| job.processes.need_of(&process).is_some());
+            job.stop.set_needed(streams);
             let (host, reader) = (host(job, work)?, job.open_vault().await?.reader(None));
-            match Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader).boxed())).await? {
+            let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader).boxed())).await;
+            match begun.map_err(|error| match error {
+                JobError::Recovery(why) if streams => JobError::Streaming(why),
+                other => other,
+            })? {
                 Some((promotion, restore)) => start::run(job, &restore, Some(&promotion)).boxed().await,
                 None => Ok(done(Outcome::Nothing)),
             }
@@ -119,6 +126,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
         SiteTask::Autostart => {
             let host = host(job, work)?;
             let waiting = host.take_autostart(vms).await?;
+            report.warnings.extend(crate::site::guests_service(Path::new("/")));
             if !waiting.is_empty() {
                 let stores = standby::survey(job, &job.open_vault().await?, &work.stores).await;
                 let stores = stores.into_iter().map(|(mut store, term)| {
@@ -132,7 +140,11 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
         SiteTask::Check | SiteTask::Retire => {
             report.machines = Box::pin(host(job, work)?.each(task, vms, Some(&reader().await?))).await?;
         }
-        // Fencing needs no store.
+        SiteTask::Fence => {
+            let host = host(job, work)?;
+            report.machines = Box::pin(host.each(task, vms, None)).await?;
+            report.problems = host.unfenced(vms).await?;
+        }
         _ => report.machines = Box::pin(host(job, work)?.each(task, vms, None)).await?,
     }
     Ok(report)

@@ -358,7 +358,7 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     each(
         "tresor_coordinator_vault_added_timestamp_seconds",
         "When the vault was added to the cluster.",
-        &|_, row| Some(seconds(row.added.0)),
+        &|id, row| (!state.is_standby(id)).then(|| seconds(row.added.0)),
     );
     each(
         "tresor_coordinator_vault_verified_timestamp_seconds",
