@@ -40,6 +40,7 @@ mod replaced;
 mod rest;
 mod reupload;
 mod rolling;
+mod sites;
 mod stores;
 mod sweeps;
 mod together;
