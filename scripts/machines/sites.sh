@@ -1,6 +1,8 @@
-# shellcheck shell=bash
+#!/usr/bin/env bash
 # Plays two sites, a and b, on this machine. Each has its own libvirt, cluster and store, in its own mount and PID namespace.
 # Source it as root in a new network namespace, with WORK (an empty directory) and TRESOR (the program) set.
+
+set -euo pipefail
 
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 images=/var/lib/libvirt/images

@@ -72,13 +72,15 @@ pub(super) fn run(plan: &RecoveryPlan, run: &RecoveryRun) -> String {
             text += &format!("\n            {}", plain(&step.note));
         }
     }
-    let (verb, effect) = match (&*run.kind, &*run.state) {
-        (_, "halted") => ("continue", "at that site goes on"),
-        ("failover", "done") => ("commit", "accepts the failover"),
-        ("release", "done") if plan.role == "released" => ("failover", "at the other site starts the VMs"),
+    let (command, effect) = match (&*run.kind, &*run.state) {
+        (_, "halted") => ("tresor recovery continue", "at that site goes on"),
+        ("failover", "done") => ("tresor recovery commit", "accepts the failover"),
+        ("release", "done") if plan.role == "released" => {
+            ("tresor recovery failover", "at the other site starts the VMs")
+        }
         _ => return text,
     };
-    format!("{text}\n`tresor recovery {verb} {}` {effect}", plan.name)
+    format!("{text}\n`{command} {}` {effect}", plan.name)
 }
 
 pub(super) fn plan(plan: &RecoveryPlan) -> String {
