@@ -55,9 +55,8 @@ for unit in tresor-{guard,serve,lab}{.socket,@.service}; do
     put 644 "$deploy/systemd/$unit" "usr/lib/systemd/system/$unit"
 done
 put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
-# The hooks of items, drills and recovery plans. Only root may write here.
-put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
-put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
+# Programs that speak to applications of guests. Only root may write here.
+mkdir "$root/etc/tresor/hooks"
 put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
 put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
 for example in "$deploy"/systemd/examples/*; do
@@ -97,7 +96,7 @@ Maintainer: Tresor maintainers <maintainers@localhost>
 Installed-Size: $size
 Depends: $depends, systemd | systemd-standalone-sysusers | systemd-sysusers, systemd | systemd-standalone-tmpfiles | systemd-tmpfiles
 Recommends: ca-certificates, qemu-utils
-Suggests: bind9-dnsutils, dnsmasq-base, iproute2, python3
+Suggests: dnsmasq-base, iproute2
 Section: admin
 Priority: optional
 Description: backup of virtual machines for large clusters

@@ -113,12 +113,6 @@ pub struct Host {
     guards: Mutex<Vec<AbortHandle>>,
     bitmaps: Bitmaps,
     saved: Mutex<Vec<MachineId>>,
-    /// The VMs that libvirt starts at boot.
-    pub autostart: Mutex<BTreeSet<MachineId>>,
-    /// Undefined VMs that still run.
-    transient: Mutex<BTreeSet<MachineId>>,
-    /// Whether every new definition becomes a played VM.
-    pub plays_all: AtomicBool,
 }
 
 impl Host {
@@ -168,9 +162,6 @@ impl Host {
             guards: Mutex::default(),
             bitmaps,
             saved: Mutex::default(),
-            autostart: Mutex::default(),
-            transient: Mutex::default(),
-            plays_all: AtomicBool::new(false),
         })
     }
 
@@ -362,8 +353,7 @@ impl Host {
     }
 
     /// Where guards look for hooks.
-    /// The directory of hooks.
-    pub fn hooks(&self) -> PathBuf {
+    fn hooks(&self) -> PathBuf {
         self.folder.path().join("hooks")
     }
 

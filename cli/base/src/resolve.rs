@@ -138,7 +138,6 @@ mod tests {
             bytes_read: 0,
             bytes_new: 0,
             bytes_stored: 0,
-            lineage: Default::default(),
         };
         KnownPoint {
             manifest,

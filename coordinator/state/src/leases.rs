@@ -59,8 +59,7 @@ impl State {
             true => (running.apart, DETACHED_MAX),
             false => (running.permits, u64::from(row.facts.permits)),
         };
-        // Memory bounds the VMs of a plan.
-        if taken >= max && !(job.spec.work.is_detached() && self.sites.contains(&job.spec.vault)) {
+        if taken >= max {
             let why = format!("worker {} has no free permit", row.name);
             return Err(Refusal::held(why));
         }
@@ -369,8 +368,6 @@ impl State {
             held: None,
             harmed: false,
         };
-        let term = self.term_of(item);
-        self.change_tag(point.point, |tag| tag.lineage.term = term);
         self.enter_point(point.point, row);
         self.note_lacking(&point.slots_missing);
         self.items.change(&item, |item| {

@@ -434,7 +434,6 @@ impl State {
         if is_there {
             self.given_up.remove(&point);
             self.deleted.remove(&point);
-            self.tags.remove(&point);
             self.views.note_given_up(Goes, id);
         }
         is_there

@@ -177,7 +177,7 @@ pub enum Verb {
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Serve(ServeArgs),
-    /// Drills, recovery plans, and failover to another site
+    /// Proves that VMs boot from their backups
     #[command(subcommand)]
     Recovery(RecoveryVerb),
     /// Shows whether everything is protected, and which problems need attention

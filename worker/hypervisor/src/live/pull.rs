@@ -13,7 +13,7 @@ use super::hypervisor::StreamProgress;
 pub(super) type QmpCommand = (&'static str, Value);
 
 /// The id of a disk's streaming job.
-pub(super) fn job(target: &str) -> String {
+fn job(target: &str) -> String {
     format!("tresor-pull-{target}")
 }
 

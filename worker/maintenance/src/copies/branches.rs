@@ -170,7 +170,6 @@ impl Copier<'_> {
             allow_live: true,
             effort: Effort::default(),
             when_read: None,
-            lineage: branch.lineage,
         })
     }
 

@@ -35,7 +35,6 @@ mod unfinished;
 mod write_pipeline;
 
 use std::sync::Arc;
-use tresor_vocabulary::lineage::Lineage;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -152,7 +151,6 @@ pub struct BackupRequest {
     pub allow_live: bool,
     pub effort: Effort,
     pub when_read: Option<Arc<dyn WhenRead>>,
-    pub lineage: Lineage,
 }
 
 /// The CPU budget of a job.

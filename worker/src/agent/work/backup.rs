@@ -74,7 +74,6 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
         point: PointId::random(),
         files: Vec::new(),
         when_read: None,
-        lineage: work.lineage,
         item: work.item,
         item_name: work.item_name.clone(),
         disks,
@@ -226,7 +225,6 @@ mod tests {
             helpers: Vec::new(),
             machine: None,
             together: Vec::new(),
-            lineage: Default::default(),
         }
     }
 

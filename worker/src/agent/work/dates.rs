@@ -68,6 +68,5 @@ async fn read(vault: &Vault, logged: &LoggedPoint) -> Result<Option<AdoptedPoint
         consistency: manifest.consistency,
         hidden_at: None,
         session: None,
-        lineage: manifest.lineage,
     }))
 }

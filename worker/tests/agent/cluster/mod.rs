@@ -84,7 +84,6 @@ impl Cluster {
         let worker = cluster.start("worker");
         let job = cluster.fake.enqueue(Work::Claim {
             make: Some(FirstSlot::Cluster),
-            term: 0,
         });
         cluster.fake.done(job).await;
         (cluster, worker)
@@ -150,7 +149,6 @@ impl Cluster {
             helpers: Vec::new(),
             machine: None,
             together: Vec::new(),
-            lineage: Default::default(),
         })
     }
 

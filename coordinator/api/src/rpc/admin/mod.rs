@@ -22,7 +22,6 @@ mod policies;
 mod removal_checks;
 mod search;
 mod sign_ins;
-mod sites;
 mod stores;
 mod sweeps;
 mod tokens;

@@ -825,7 +825,6 @@ fn found(point: u16) -> v1::AdoptedPoint {
         hidden_at: String::new(),
         held: String::new(),
         session: 0,
-        lineage: None,
     }
 }
 

@@ -323,12 +323,12 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     };
     let claim = |row: &Vault| match row.state {
         VaultState::Ready(claim) => Some(claim),
-        VaultState::Claiming | VaultState::Standby | VaultState::Removing | VaultState::Deleting { .. } => None,
+        VaultState::Claiming | VaultState::Removing | VaultState::Deleting { .. } => None,
     };
     each(
         "tresor_coordinator_vault_ready",
         "1 if this cluster holds the claim on the vault.",
-        &|id, row| (!state.is_standby(id)).then(|| fact(claim(row).is_some())),
+        &|_, row| Some(fact(claim(row).is_some())),
     );
     each(
         "tresor_coordinator_vault_claim",
@@ -358,7 +358,7 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     each(
         "tresor_coordinator_vault_added_timestamp_seconds",
         "When the vault was added to the cluster.",
-        &|id, row| (!state.is_standby(id)).then(|| seconds(row.added.0)),
+        &|_, row| Some(seconds(row.added.0)),
     );
     each(
         "tresor_coordinator_vault_verified_timestamp_seconds",

@@ -27,8 +27,7 @@ impl Dice {
     }
 
     pub(super) fn job_spec(&mut self) -> JobSpec {
-        let work = match self.below(13) {
-            12 => self.site_work(),
+        let work = match self.below(12) {
             10 => self.store_work(),
             6 => Work::Sweep(SweepJob {
                 begin: self.next(),

@@ -552,7 +552,6 @@ impl Fleet {
                 cores: 1,
                 compression_level: Some(1),
             },
-            lineage: Default::default(),
         };
         Box::pin(backup::run(&engine, request, Steering::default())).await
     }

@@ -9,7 +9,6 @@ mod nodes;
 mod points;
 mod policies;
 mod search;
-mod sites;
 mod stores;
 mod sweeps;
 mod tokens;
