@@ -25,7 +25,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("tresor.v1.bin"), set.encode_to_vec())?;
     let pool = DescriptorPool::from_file_descriptor_set(set.clone())?;
     std::fs::write(out.join("calls.rs"), macros(&pool)?)?;
-    tonic_prost_build::configure()
+    // The command line prints these messages as they are.
+    let printed = [
+        "RecoveryPlan",
+        "RecoveryMachine",
+        "RecoveryRun",
+        "RecoveryStep",
+        "ApplyRecoveryPlanResponse",
+    ];
+    printed
+        .into_iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.type_attribute(format!(".tresor.v1.{name}"), "#[derive(serde::Serialize)]")
+        })
         .btree_map(".")
         .bytes(".")
         .compile_fds(set)?;

@@ -93,7 +93,7 @@ debian_package() { # binary
         usr/share/doc/tresor/docs/runbooks/TresorNoLeader.md usr/share/doc/tresor/deploy/prometheus/tresor-alerts.yaml \
         usr/share/doc/tresor/deploy/grafana/dashboards/fleet.json \
         usr/share/bash-completion/completions/tresor usr/lib/systemd/system/tresor-{worker,console,guard@,serve@,lab@}.service etc/tresor/worker.env \
-        etc/tresor/hooks/; do
+        etc/tresor/hooks/dns-update{,.conf}; do
         grep -q " \./$path\$" "$work/contents" || { echo "the package lacks $path"; return 1; }
     done
     # What reads and writes every image that is not raw; apt does not install what is only suggested.
@@ -206,6 +206,7 @@ else
 fi
 if [ -n "$binary" ]; then check 'Proxmox plugin' deploy/proxmox/check.sh "$binary"; else skip 'Proxmox plugin' 'no binary'; fi
 if [ -n "$binary" ]; then check 'scripts of the image' image_scripts "$binary"; else skip 'scripts of the image' 'no binary'; fi
+check 'DNS hook' deploy/hooks/check.sh
 with hadolint Dockerfile dockerfile
 with docker-compose compose.yaml compose
 if python3 -c 'import helm_python, kubernetes_validate' 2>/dev/null; then

@@ -213,6 +213,7 @@ impl Machine {
             consistency_reason: String::new(),
             allow_live: false,
             effort: Effort::default(),
+            lineage: Default::default(),
         };
         let made = Box::pin(backup::run(engine, request, Steering::default())).await;
         let made = made.expect("the backup is made");

@@ -91,6 +91,7 @@ pub async fn back_up(engine: &Engine, path: &Path) -> Manifest {
 pub async fn back_up_with(engine: &Engine, path: &Path, effort: Effort, steering: Steering) -> Manifest {
     let source = source::open(&SourceSpec::new(path)).await.expect("it can be read");
     let request = BackupRequest {
+        lineage: Default::default(),
         point: PointId::random(),
         files: Vec::new(),
         when_read: None,

@@ -17,17 +17,19 @@ pub(crate) enum Section {
     Jobs,
     Policies,
     Vaults,
+    Recovery,
     Cluster,
     Audit,
 }
 
 impl Section {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Overview,
         Self::Items,
         Self::Jobs,
         Self::Policies,
         Self::Vaults,
+        Self::Recovery,
         Self::Cluster,
         Self::Audit,
     ];
@@ -38,6 +40,7 @@ impl Section {
             Self::Items => "Items",
             Self::Jobs => "Jobs",
             Self::Policies => "Policies",
+            Self::Recovery => "Recovery",
             Self::Vaults => "Vaults",
             Self::Cluster => "Cluster",
             Self::Audit => "Audit",
@@ -50,6 +53,7 @@ impl Section {
             Self::Items => "/items",
             Self::Jobs => "/jobs",
             Self::Policies => "/policies",
+            Self::Recovery => "/plans",
             Self::Vaults => "/vaults",
             Self::Cluster => "/cluster",
             Self::Audit => "/audit",

@@ -4,8 +4,8 @@ use futures::future::BoxFuture;
 
 use crate::ask::RequestContext;
 use crate::pages::{
-    audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, point, policies, policy, protect,
-    reports, restore, restore_many, vault, vaults, worker,
+    audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, plans, point, policies, policy,
+    protect, reports, restore, restore_many, vault, vaults, worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -60,6 +60,15 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/job/limit" SetLimit job::limit),
     route!(POST "/job/retry" RetryJob job::retry),
     route!(GET "/jobs" ListJobs jobs::show),
+    route!(GET "/plan" GetRecoveryPlan plans::show),
+    route!(POST "/plan/cancel" CancelRecoveryRun plans::cancel),
+    route!(POST "/plan/check" CheckRecoveryPlan plans::check),
+    route!(POST "/plan/commit" CommitFailover plans::commit),
+    route!(POST "/plan/continue" ContinueRecoveryRun plans::resume),
+    route!(POST "/plan/drill" DrillRecoveryPlan plans::drill),
+    route!(POST "/plan/failover" StartFailover plans::fail_over),
+    route!(POST "/plan/release" ReleaseRecoveryPlan plans::release),
+    route!(GET "/plans" ListRecoveryPlans plans::list),
     route!(POST "/point/hold" HoldPoint point::hold),
     route!(POST "/point/release" ReleasePoint point::release),
     route!(POST "/point/remove" RemovePoint point::remove),

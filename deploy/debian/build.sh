@@ -55,8 +55,9 @@ for unit in tresor-{guard,serve,lab}{.socket,@.service}; do
     put 644 "$deploy/systemd/$unit" "usr/lib/systemd/system/$unit"
 done
 put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
-# Programs that speak to applications of guests. Only root may write here.
-mkdir "$root/etc/tresor/hooks"
+# The hooks of items, drills and recovery plans. Only root may write here.
+put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
+put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
 put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
 put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
 for example in "$deploy"/systemd/examples/*; do
@@ -96,7 +97,7 @@ Maintainer: Tresor maintainers <maintainers@localhost>
 Installed-Size: $size
 Depends: $depends, systemd | systemd-standalone-sysusers | systemd-sysusers, systemd | systemd-standalone-tmpfiles | systemd-tmpfiles
 Recommends: ca-certificates, qemu-utils
-Suggests: dnsmasq-base, iproute2
+Suggests: bind9-dnsutils, dnsmasq-base, iproute2, python3
 Section: admin
 Priority: optional
 Description: backup of virtual machines for large clusters

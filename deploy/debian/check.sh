@@ -43,6 +43,7 @@ in_root setpriv --reuid tresor --regid tresor --clear-groups tresor --home /var/
     || fail "the services' user cannot read the settings"
 if [ -e "$root/etc/systemd/system/multi-user.target.wants/tresor-worker.service" ]; then fail "a unit was enabled"; fi
 in_root tresor --version >/dev/null || fail "the program does not run"
+[ "$(in_root stat -c '%U %a' /etc/tresor/hooks{,/dns-update} | sort -u)" = 'root 755' ] || fail "workers would refuse the hook dns-update"
 in_root test -s /usr/share/man/man1/tresor-worker-start.1.gz || in_root grep -q path-exclude -r /etc/dpkg || fail "there are no manual pages"
 in_root bash -c 'source /usr/share/bash-completion/completions/tresor && complete -p tresor' >/dev/null || fail "bash does not complete"
 if command -v systemd-analyze >/dev/null; then

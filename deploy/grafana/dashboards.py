@@ -393,7 +393,11 @@ def recovery() -> dict:
     def worst(title: str, query: str) -> dict:
         return bars(title, "The 20 worst items. Without a pass, the age counts from 1970. This needs --item-metrics.", "s", (f"topk(20, {query})", "{{item}}"))
 
-    return dashboard("tresor-recovery", "Tresor: proof of recovery", "This page shows whether drills have booted every VM from its backup.", [
+    def plans(name: str) -> str:
+        return f"max by (plan, site) ({C}plan_{name})"
+
+    plan = "{{plan}} at {{site}}"
+    return dashboard("tresor-recovery", "Tresor: proof of recovery", "This page shows whether drills have booted every VM from its backup, and whether plans can fail over.", [
         ("Items", [
             drills("passed", "These items booted from a point, and passed their checks.", None),
             drills("failed", "A drill of these items failed. `tresor report recovery` says why.", BAD_ABOVE_ZERO),
@@ -409,6 +413,16 @@ def recovery() -> dict:
         ("Single items", [
             worst("Age of the last pass", "time() - max by (item) (tresor_item_drill_pass_timestamp_seconds)"),
             worst("Time to recover", "max by (item) (tresor_item_drill_recovery_seconds)"),
+        ]),
+        ("Recovery plans", [
+            stat("Ready", "`tresor recovery show PLAN` says what would hinder a failover.", "short", (plans("ready"), plan), GOOD_FROM_ONE, 6, text=[(0, "not ready"), (1, "ready")]),
+            stat("Role", "The primary site holds the plan's vault.", "short", (plans("primary"), plan), None, 6, text=[(0, "standby"), (1, "primary")]),
+            stat("Halted", "A run, or a VM after the boot of its host, waits for a person.", "short", (plans("halted"), plan), BAD_ABOVE_ZERO, 6, text=[(0, "no"), (1, "halted")]),
+            stat("Duplicate VMs", "These VMs run at a fenced or standby site, or on two hosts.", "short", (plans("duplicate_machines"), plan), BAD_ABOVE_ZERO, 6),
+            series("RPO", "The age of the oldest point that a failover would use. A standby without points has no line.", "s", [(plans("rpo_seconds"), plan), (f"max by (plan) ({C}plan_rpo_goal_seconds)", "goal of {{plan}}")]),
+            series("Running VMs", "Only one site of a plan may run its VMs.", "short", [(plans("running_machines"), plan)]),
+            bars("Age of the plan's last passed drill", "Without a pass at either site, the age counts from 1970.", "s", (f"time() - max by (plan) ({C}plan_drill_passed_timestamp_seconds)", "{{plan}}")),
+            bars("RTO of the plan's last drill", "The duration of the last drill, or 0 unless it passed.", "s", (plans("drill_rto_seconds"), plan)),
         ]),
     ])
 

@@ -70,6 +70,18 @@ tests:
       - {series: 'tresor_worker_machine_holds_total{instance="w1:7423",outcome="stuck"}', values: '0x1700'}
       - {series: 'tresor_worker_machine_jobs_ended_early_total{instance="w1:7423",why="scratch_short"}', values: '0x1700'}
       - {series: 'tresor_worker_change_records_wrong_total{instance="w1:7423"}', values: '0x1700'}
+      - {series: 'tresor_coordinator_plan_ready{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '1x1700'}
+      - {series: 'tresor_coordinator_plan_rpo_seconds{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '310x1700'}
+      - {series: 'tresor_coordinator_plan_rpo_goal_seconds{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '600x1700'}
+      - {series: 'tresor_coordinator_plan_running_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '2x1700'}
+      - {series: 'tresor_coordinator_plan_duplicate_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '0x1700'}
+      - {series: 'tresor_coordinator_plan_halted{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '0x1700'}
+      - {series: 'tresor_coordinator_plan_ready{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '1x1700'}
+      - {series: 'tresor_coordinator_plan_rpo_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '310x1700'}
+      - {series: 'tresor_coordinator_plan_rpo_goal_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '600x1700'}
+      - {series: 'tresor_coordinator_plan_running_machines{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x1700'}
+      - {series: 'tresor_coordinator_plan_duplicate_machines{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x1700'}
+      - {series: 'tresor_coordinator_plan_halted{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x1700'}
     alert_rule_test:
       - {eval_time: 27h, alertname: TresorNotWatched, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorItemsLate, exp_alerts: []}
@@ -110,6 +122,10 @@ tests:
       - {eval_time: 27h, alertname: TresorChangeRecordWrong, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorDrillFailed, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorDrillOverdue, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorPlanRpoMissed, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorPlanTwoCopies, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorPlanNotReady, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorPlanHalted, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorVerifyFindings, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorPointsHarmed, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorVaultNotVerified, exp_alerts: []}
@@ -600,6 +616,99 @@ tests:
             exp_annotations:
               summary: "2 items have passed no recovery drill in time"
               runbook_url: docs/runbooks/TresorDrillOverdue.md
+  - name: TresorPlanRpoMissed
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_rpo_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '300+60x20 300x5'}
+      - {series: 'tresor_coordinator_plan_rpo_goal_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '600x30'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: TresorPlanRpoMissed, exp_alerts: []}
+      - eval_time: 12m
+        alertname: TresorPlanRpoMissed
+        exp_alerts:
+          - exp_labels: {plan: "shop", site: "b", vault_id: "7c1e", severity: "warning"}
+            exp_annotations:
+              summary: "Site b reports that a failover of plan shop would lose more writes than its RPO goal allows"
+              runbook_url: docs/runbooks/TresorPlanRpoMissed.md
+      - {eval_time: 22m, alertname: TresorPlanRpoMissed, exp_alerts: []}
+  - name: a standby without points misses its RPO
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_rpo_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: 'Inf Inf Inf Inf Inf Inf Inf Inf'}
+      - {series: 'tresor_coordinator_plan_rpo_goal_seconds{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '600x7'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TresorPlanRpoMissed
+        exp_alerts:
+          - exp_labels: {plan: "shop", site: "b", vault_id: "7c1e", severity: "warning"}
+            exp_annotations:
+              summary: "Site b reports that a failover of plan shop would lose more writes than its RPO goal allows"
+              runbook_url: docs/runbooks/TresorPlanRpoMissed.md
+  - name: TresorPlanTwoCopies
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_duplicate_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '1x10'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: TresorPlanTwoCopies, exp_alerts: []}
+      - eval_time: 3m
+        alertname: TresorPlanTwoCopies
+        exp_alerts:
+          - exp_labels: {plan: "shop", vault_id: "7c1e", severity: "critical"}
+            exp_annotations:
+              summary: "Two copies of a VM of plan shop may be running"
+              runbook_url: docs/runbooks/TresorPlanTwoCopies.md
+  - name: both sites run VMs, and neither knows of the other
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_running_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '2x10'}
+      - {series: 'tresor_coordinator_plan_running_machines{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x4 1x5'}
+      - {series: 'tresor_coordinator_plan_duplicate_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '0x10'}
+      - {series: 'tresor_coordinator_plan_duplicate_machines{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TresorPlanTwoCopies, exp_alerts: []}
+      - eval_time: 8m
+        alertname: TresorPlanTwoCopies
+        exp_alerts:
+          - exp_labels: {plan: "shop", vault_id: "7c1e", severity: "critical"}
+            exp_annotations:
+              summary: "Two copies of a VM of plan shop may be running"
+              runbook_url: docs/runbooks/TresorPlanTwoCopies.md
+  - name: two leaders of one site, or two plans of one name, are no second copy
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_running_machines{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '2x10'}
+      - {series: 'tresor_coordinator_plan_running_machines{instance="a2:7421",plan="shop",site="a",vault_id="7c1e"}', values: '2x10'}
+      - {series: 'tresor_coordinator_plan_running_machines{instance="b:7421",plan="shop",site="b",vault_id="90af"}', values: '3x10'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: TresorPlanTwoCopies, exp_alerts: []}
+  - name: TresorPlanNotReady
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_ready{instance="a:7421",plan="shop",site="a",vault_id="7c1e"}', values: '1x40'}
+      - {series: 'tresor_coordinator_plan_ready{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TresorPlanNotReady, exp_alerts: []}
+      - eval_time: 31m
+        alertname: TresorPlanNotReady
+        exp_alerts:
+          - exp_labels: {plan: "shop", site: "b", vault_id: "7c1e", severity: "warning"}
+            exp_annotations:
+              summary: "Site b reports that plan shop is not ready for a failover"
+              runbook_url: docs/runbooks/TresorPlanNotReady.md
+  - name: TresorPlanHalted
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_plan_halted{instance="b:7421",plan="shop",site="b",vault_id="7c1e"}', values: '1x5 0x5'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: TresorPlanHalted, exp_alerts: []}
+      - eval_time: 3m
+        alertname: TresorPlanHalted
+        exp_alerts:
+          - exp_labels: {plan: "shop", site: "b", vault_id: "7c1e", severity: "critical"}
+            exp_annotations:
+              summary: "Plan shop waits for a person at site b, and its VMs may be off"
+              runbook_url: docs/runbooks/TresorPlanHalted.md
+      - {eval_time: 7m, alertname: TresorPlanHalted, exp_alerts: []}
   - name: TresorVerifyFindings
     interval: 1m
     input_series:

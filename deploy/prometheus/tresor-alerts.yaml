@@ -262,6 +262,42 @@ groups:
         annotations:
           summary: "A VM's dirty bitmap on the host of worker {{ $labels.instance }} was wrong"
           runbook_url: docs/runbooks/TresorChangeRecordWrong.md
+  # Both sites of a plan export these metrics. Only a Prometheus that has those of both can see that both sites run VMs.
+  - name: tresor-plans
+    rules:
+      - alert: TresorPlanRpoMissed
+        expr: >-
+          max by (plan, site, vault_id) (tresor_coordinator_plan_rpo_seconds)
+          > max by (plan, site, vault_id) (tresor_coordinator_plan_rpo_goal_seconds)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Site {{ $labels.site }} reports that a failover of plan {{ $labels.plan }} would lose more writes than its RPO goal allows"
+          runbook_url: docs/runbooks/TresorPlanRpoMissed.md
+      - alert: TresorPlanTwoCopies
+        expr: >-
+          max by (plan, vault_id) (tresor_coordinator_plan_duplicate_machines) > 0
+          or count by (plan, vault_id) (max by (plan, site, vault_id) (tresor_coordinator_plan_running_machines) > 0) > 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Two copies of a VM of plan {{ $labels.plan }} may be running"
+          runbook_url: docs/runbooks/TresorPlanTwoCopies.md
+      - alert: TresorPlanNotReady
+        expr: max by (plan, site, vault_id) (tresor_coordinator_plan_ready) < 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Site {{ $labels.site }} reports that plan {{ $labels.plan }} is not ready for a failover"
+          runbook_url: docs/runbooks/TresorPlanNotReady.md
+      - alert: TresorPlanHalted
+        expr: max by (plan, site, vault_id) (tresor_coordinator_plan_halted) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Plan {{ $labels.plan }} waits for a person at site {{ $labels.site }}, and its VMs may be off"
+          runbook_url: docs/runbooks/TresorPlanHalted.md
+
   - name: tresor-vaults
     rules:
       - alert: TresorVerifyFindings

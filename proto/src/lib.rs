@@ -30,6 +30,7 @@ pub mod files_ticket;
 pub mod metrics;
 pub mod points;
 mod refused;
+pub mod site;
 pub mod tls;
 pub mod token;
 pub mod trace;

@@ -11,9 +11,12 @@ PATH=$PATH:/usr/sbin:/sbin
 
 at=$1
 program=$2
-cp -a /etc "$at/etc"
-# Machines that this machine itself has must never start here, too.
-rm -rf "$at/etc/libvirt"
+# A host that boots again keeps everything but /run.
+if [ ! -d "$at/etc" ]; then
+    cp -a /etc "$at/etc"
+    rm -rf "$at/etc/libvirt"
+fi
+rm -rf "$at/run"
 mkdir -p "$at/run" "$at/lib" "$at/log" "$at/cache"
 chmod 755 "$at" "$at"/*
 touch "$at/run/tresor"

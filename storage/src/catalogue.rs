@@ -122,6 +122,10 @@ pub struct Catalogue {
     pub list: Option<ListId>,
     /// The vault's stores, if it has several, so that any one of them leads to the others. Every writer carries them over.
     pub stores: Vec<NamedStore>,
+    /// The recovery plan and its state, which only coordinators decode.
+    pub site_record: Bytes,
+    /// The term of that plan; 0 without a plan.
+    pub term: u64,
 }
 
 /// One of several stores of a vault, as a catalogue names it.
@@ -244,6 +248,8 @@ impl Catalogue {
                 session: list.session.0,
             }),
             stores: stores.collect(),
+            site_record: self.site_record.clone(),
+            term: self.term,
         };
         let plain = message.encode_to_vec();
         FormatError::check_bound("catalogue (bytes)", plain.len(), CATALOGUE_PLAIN_MAX)?;
@@ -321,6 +327,8 @@ impl Catalogue {
             parts,
             held,
             damage: message.damage,
+            site_record: message.site_record,
+            term: message.term,
             list: message.list.map(|list| ListId {
                 cluster: ClusterId(list.cluster),
                 begin: list.begin,

@@ -1,6 +1,7 @@
 //! Manifests. Each describes one recovery point, and is encrypted.
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::lineage::Lineage;
 
 use crate::chunk::{IdKeys, Profile};
 use crate::error::{FormatError, Result};
@@ -83,6 +84,8 @@ pub struct Manifest {
     pub bytes_new: u64,
     /// Bytes of packs and index segments uploaded before the manifest was written.
     pub bytes_stored: u64,
+    /// The term and the group instant.
+    pub lineage: Lineage,
 }
 
 impl Manifest {
@@ -128,6 +131,9 @@ impl Manifest {
             bytes_new: self.bytes_new,
             bytes_stored: self.bytes_stored,
             live: self.live,
+            term: self.lineage.term,
+            moment: self.lineage.moment,
+            short: self.lineage.is_short,
         };
         seal_object(
             keyring,
@@ -211,6 +217,11 @@ impl Manifest {
                 .ok_or_else(|| malformed("has an unknown consistency"))?,
             consistency_reason: message.consistency_reason,
             live: message.live,
+            lineage: Lineage {
+                term: message.term,
+                moment: message.moment,
+                is_short: message.short,
+            },
             disks,
             attachments,
             bytes_read: message.bytes_read,

@@ -113,6 +113,12 @@ pub struct Host {
     guards: Mutex<Vec<AbortHandle>>,
     bitmaps: Bitmaps,
     saved: Mutex<Vec<MachineId>>,
+    /// The VMs that libvirt starts at boot.
+    pub autostart: Mutex<BTreeSet<MachineId>>,
+    /// Undefined VMs that still run.
+    transient: Mutex<BTreeSet<MachineId>>,
+    /// Whether every new definition becomes a played VM.
+    pub plays_all: AtomicBool,
 }
 
 impl Host {
@@ -162,6 +168,9 @@ impl Host {
             guards: Mutex::default(),
             bitmaps,
             saved: Mutex::default(),
+            autostart: Mutex::default(),
+            transient: Mutex::default(),
+            plays_all: AtomicBool::new(false),
         })
     }
 
@@ -353,7 +362,8 @@ impl Host {
     }
 
     /// Where guards look for hooks.
-    fn hooks(&self) -> PathBuf {
+    /// The directory of hooks.
+    pub fn hooks(&self) -> PathBuf {
         self.folder.path().join("hooks")
     }
 

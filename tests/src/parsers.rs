@@ -463,6 +463,7 @@ fn manifest_sample(random: &mut Random) -> Vec<u8> {
         bytes_read: 1,
         bytes_new: 2,
         bytes_stored: 3,
+        lineage: Default::default(),
     };
     let sealed = manifest.seal(&KEYRING).unwrap();
     let (_, plain) = tresor_storage::seal::open_object(

@@ -219,6 +219,7 @@ impl Stage {
                 cores: 2,
                 compression_level: Some(1),
             },
+            lineage: Default::default(),
         };
         Box::pin(backup::run(engine, request, Steering::default())).await
     }

@@ -17,12 +17,14 @@ const LINES_MAX: usize = 700;
 const CRATE_LINES_MAX: usize = 15_000;
 
 /// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
-const INNER: [(&str, &[&str]); 21] = [
+const INNER: [(&str, &[&str]); 24] = [
     ("tresor-cli-base", &[]),
     ("tresor-cli-commands", &["tresor-cli-base"]),
     ("tresor-coordinator-raft", &[]),
     ("tresor-coordinator-schedule", &[]),
-    ("tresor-coordinator-state", &[]),
+    ("tresor-coordinator-base", &[]),
+    ("tresor-coordinator-site", &["tresor-coordinator-base"]),
+    ("tresor-coordinator-state", &["tresor-coordinator-site"]),
     (
         "tresor-coordinator-leader",
         &["tresor-coordinator-schedule", "tresor-coordinator-state"],
@@ -50,6 +52,7 @@ const INNER: [(&str, &[&str]); 21] = [
     ("tresor-worker-hypervisor", &["tresor-worker-lease"]),
     ("tresor-worker-mount", &["tresor-worker-hypervisor"]),
     ("tresor-worker-drill", &["tresor-worker-mount"]),
+    ("tresor-worker-site", &["tresor-worker-hypervisor"]),
     ("tresor-worker-peers", &["tresor-worker-lease"]),
     ("tresor-worker-maintenance", &["tresor-worker-lease"]),
 ];

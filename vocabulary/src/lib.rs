@@ -42,6 +42,7 @@ pub mod human;
 pub mod ids;
 pub mod key_file;
 pub mod level;
+pub mod lineage;
 pub mod login_throttle;
 pub mod pauses;
 pub mod row;

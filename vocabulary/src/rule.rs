@@ -80,11 +80,35 @@ pub enum Rule {
     Lineage,
     /// Log: a read waits until a majority has confirmed the leader.
     Barrier,
+    /// Points that a failover has passed over are held, and are never the newest.
+    Branch,
+    /// A cluster that sees a higher term becomes the standby.
+    Term,
+    /// A failover stores its term before it starts a VM.
+    Record,
+    /// After a host's boot, a plan's VMs start only if no other site has claimed their vault.
+    Autostart,
+    /// A release counts only if the disks equal its points, and the other site has these.
+    Release,
+    /// Only one site can claim a released vault.
+    TakeBack,
+    /// Nobody writes to a fenced VM's disks unless a point has them.
+    OldDisks,
+    /// A hook whose end is unknown is not repeated.
+    Once,
+    /// A consistency group fails over to points of one instant.
+    Moment,
+    /// A warm replica changes only through a layer.
+    Layer,
+    /// A host refuses the jobs of an earlier term.
+    Promoted,
+    /// Retention keeps the newest points that the other site has.
+    Keep,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 49] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -122,6 +146,18 @@ impl Rule {
         Self::Slots,
         Self::Lineage,
         Self::Barrier,
+        Self::Branch,
+        Self::Term,
+        Self::Record,
+        Self::Autostart,
+        Self::Release,
+        Self::TakeBack,
+        Self::OldDisks,
+        Self::Once,
+        Self::Moment,
+        Self::Layer,
+        Self::Promoted,
+        Self::Keep,
     ];
 }
 

@@ -152,6 +152,7 @@ impl Bench {
             consistency_reason: String::new(),
             allow_live: false,
             effort: Effort::default(),
+            lineage: Default::default(),
         };
         backup::run(&self.engine, request, Steering::default()).await
     }

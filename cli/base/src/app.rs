@@ -72,9 +72,14 @@ impl App {
 
     /// As [`Self::cluster`], for commands that tell the cluster which store to use.
     pub fn cluster_with_store(&self) -> Result<Option<Cluster>, CliError> {
+        self.cluster_at(&self.settings.cluster.value)
+    }
+
+    /// Any cluster for which this home has a login.
+    pub fn cluster_at(&self, target: &Target) -> Result<Option<Cluster>, CliError> {
         let home = &self.settings.home.value;
         let patience = self.settings.cluster_patience.value;
-        let kept = match &self.settings.cluster.value {
+        let kept = match target {
             Target::None => return Ok(self.node_of_home()),
             Target::Socket(path) => return Ok(Some(Cluster::at_socket(path, patience, &self.screen))),
             Target::Named(name) => {

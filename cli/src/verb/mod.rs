@@ -84,6 +84,11 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         Verb::Restore(args) => Box::pin(restore::run(app, &args)).await,
         Verb::Serve(args) => Box::pin(serve::run(app, &args)).await,
+        Verb::Recovery(crate::args::RecoveryVerb::Failover(args) | crate::args::RecoveryVerb::Failback(args))
+            if app.store().is_some() =>
+        {
+            Box::pin(vault::standby::fail_over(app, args)).await
+        }
         Verb::Recovery(verb) => Box::pin(recovery::run(app, verb)).await,
         Verb::Status { check } => Box::pin(status::run(app, check)).await,
         Verb::Vault(verb) => Box::pin(vault::run(app, verb)).await,

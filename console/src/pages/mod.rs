@@ -14,6 +14,7 @@ mod job_display;
 pub(crate) mod jobs;
 pub(crate) mod overview;
 mod paging;
+pub(crate) mod plans;
 pub(crate) mod point;
 pub(crate) mod policies;
 pub(crate) mod policy;

@@ -288,6 +288,9 @@ impl ReplicaPlanner<'_> {
         let is_one_command = self.presence.is_of_one_command();
         match &store.failing {
             Some(failing) if failing.newest.failure.kind == failure::Kind::Cancelled && is_one_command => self.now,
+            Some(failing) if self.state.recovery_plan(self.vault).is_some() => {
+                self.now.max(failing.newest.time.plus(PAUSE * 2))
+            }
             Some(failing) => self.now.max(failing.newest.time.plus(HOUR)),
             None if is_one_command => self.now,
             None => store.heard.map_or(self.now, |heard| self.now.max(heard.plus(PAUSE))),

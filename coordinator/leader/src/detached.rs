@@ -37,8 +37,10 @@ pub fn standing(state: &State, job: JobId, point: PointId) -> DetachedJobStatus 
 pub fn who_ends(state: &State, presence: &Presence, job: JobId, now_ms: u64) -> Option<WorkerId> {
     let row = state.jobs().get(&job)?;
     let waits = matches!(row.state, JobState::Queued { .. }) && row.cancel_requested;
-    let Work::StartMachine(InstantRestoreJob { host, .. }) = &row.spec.work else {
-        return None;
+    let host = match &row.spec.work {
+        Work::StartMachine(InstantRestoreJob { host, .. }) => host,
+        Work::Site(job) if row.spec.work.outlives_attempts() => &job.host,
+        _ => return None,
     };
     let worker = state.worker_named(host)?;
     let gets_leases = state

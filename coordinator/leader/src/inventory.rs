@@ -141,6 +141,13 @@ impl VmInventory {
             Some((*machine, worker, seen))
         })
     }
+
+    /// All workers that see a VM, starting with its [`Self::place`].
+    pub(crate) fn sightings(&self, machine: MachineId) -> impl Iterator<Item = (WorkerId, PowerState)> {
+        let places = self.of.get(&machine).into_iter().flatten();
+        let places = BTreeSet::from_iter(places.map(|(worker, at)| (at.seen.doing, at.report, *worker)));
+        places.into_iter().rev().map(|(power, _, worker)| (worker, power))
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! - `placement`: which job a worker gets, and why another does not get it;
 //! - `detached`: what becomes of processes that outlive their workers;
 //! - [`drills`]: when and where items are drilled;
+//! - [`sites`]: recovery plans: replication, readiness, failovers;
 //! - `limits`: the limits in force now;
 //! - `shares`: how a limit is divided among the workers that use it;
 //! - `retries`: when a failed attempt is tried again;
@@ -55,6 +56,7 @@ pub mod relays;
 pub mod retries;
 pub mod rules;
 pub mod shares;
+pub mod sites;
 pub mod slots;
 pub mod sweeps;
 pub mod timing;

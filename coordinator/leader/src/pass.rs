@@ -283,6 +283,12 @@ struct Expired {
 impl Expired {
     /// Adds an item's expired points. Returns the item's total number of points.
     fn look_at(&mut self, state: &State, plans: &Plans, (id, item): (ItemId, &Item), now: Time) -> usize {
+        let vault = item.spec.vault;
+        if state.is_standby(vault) {
+            return 0;
+        }
+        let has_plan = state.recovery_plan(vault).is_some();
+
         let mut points = 0;
         let mut views = Vec::new();
         for point_id in state.points_of(id) {
@@ -295,6 +301,8 @@ impl Expired {
                     self.given_up.push(point_id);
                 }
                 Some(_) => {}
+                // ◆ A short point or a branch point must not take the place of a point that the policy keeps.
+                None if !state.is_current(point_id) || has_plan && state.tag(point_id).lineage.is_short => {}
                 None => views.push(PointView {
                     id: point_id,
                     time: point.time.timestamp(),
@@ -310,7 +318,9 @@ impl Expired {
         };
         if views.len() >= 2 && policy.retention.is_some() {
             let verdicts = plan(&views, policy.retention.as_ref(), &policy.zone, now.timestamp());
-            let expired = verdicts.iter().filter(|verdict| !verdict.is_kept());
+            let expired = verdicts
+                .iter()
+                .filter(|verdict| !verdict.is_kept() && !crate::sites::is_needed(state, vault, id, verdict.id));
             self.hidden.extend(expired.map(|verdict| verdict.id));
         }
         points

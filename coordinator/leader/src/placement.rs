@@ -262,7 +262,12 @@ pub fn machine_of(state: &State, item: ItemId) -> Option<MachineId> {
 
 fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, item: ItemId) -> Option<Unfit> {
     let spec = &state.items().get(&item)?.spec;
+    let site = state.sites().get(&spec.vault);
     match machine_of(state, item) {
+        // ◆ That host may have an old copy, whose disks must not become the newest point.
+        Some(_) if site.is_some_and(|site| site.unfenced.contains(&worker.name) && site.fenced.contains(&item)) => {
+            Some(Unfit::Machine)
+        }
         Some(machine) if !presence.has_machine(id, machine) => Some(Unfit::Machine),
         Some(_) => lacks_label(worker, spec),
         None => unfit_for_disks(worker, spec),
@@ -284,6 +289,10 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
         })
     ) && presence.without_checks.contains(&id)
     {
+        return Some(Unfit::Old);
+    }
+    // ◆ A released worker would write manifests and catalogues without their term.
+    if state.sites().contains(&job.spec.vault) && presence.without_checks.contains(&id) {
         return Some(Unfit::Old);
     }
     unreached_for(state, worker, job).or_else(|| match (job.spec.work.items().first(), job.spec.work.host()) {
@@ -386,9 +395,11 @@ pub(crate) fn unfit_apart(
 /// The next detached job for a worker, if any.
 pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time, now_ms: u64) -> Option<JobId> {
     let worker = state.workers().get(&id).filter(|worker| !worker.removed)?;
-    if unfit_apart(state, presence, id, worker, now_ms).is_some() {
-        return None;
-    }
+    let is_full = match unfit_apart(state, presence, id, worker, now_ms) {
+        None => false,
+        Some(Unfit::Busy) => true,
+        Some(_) => return None,
+    };
     let may_begin = |job: &JobId| {
         let job = state.jobs().get(job);
         // In standalone mode, the requesting command runs such a job itself. The job only pins the point.
@@ -396,7 +407,8 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
         job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
     };
     for (kind, line) in state.waiting_at(&JobLocation::Worker(worker.name.clone())) {
-        if !kind.is_detached || presence.lacks_key(state, kind.vault) {
+        if !kind.is_detached || is_full && !state.sites().contains(&kind.vault) || presence.lacks_key(state, kind.vault)
+        {
             continue;
         }
         let mut due = line.take_while(|(not_before, _)| *not_before <= now);

@@ -115,6 +115,7 @@ pub struct Presence {
     pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
     pub drills: super::drills::Drills,
+    pub(crate) scans: super::sites::Scans,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
     /// Each worker's features, with the incarnation that reported them.

@@ -2,12 +2,14 @@
 
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::schedule;
 use crate::state::State;
 use crate::state::command::{StoreTask, Work};
 use crate::state::entry::Time;
 use crate::state::rows::Job;
+use crate::state::site::SiteTask;
 use crate::state::work::StoreJob;
 
 /// Cap on the counted attempts of a detached job. It is below the number at which transient failures become final.
@@ -30,6 +32,28 @@ fn attempts(job: &Job, kind: failure::Kind) -> u32 {
 /// The job id seeds the jitter, so that a new leader computes the same time.
 pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Option<Time> {
     let row = state.jobs().get(&job)?;
+    // The RPO grows while a copy job waits, so the link is tried often.
+    if row.copies_to().is_some() && kind == failure::Kind::Retry && state.recovery_plan(row.spec.vault).is_some() {
+        return Some(now.plus(10_000));
+    }
+    // The next tick replaces a failed one.
+    if state.replicates(job).is_some() {
+        return None;
+    }
+    if let Some(work) = row.spec.work.site() {
+        let is_transient = matches!(kind, failure::Kind::Lost | failure::Kind::Retry);
+        match work.task {
+            SiteTask::Start if is_transient => {}
+            // ◆ A hook may have had its effect before its worker was lost.
+            SiteTask::Hook if !work.force && holds(Rule::Once) => return None,
+            // Only the jobs of runs have a timeout. The leader queues the others anew.
+            _ => {
+                return (is_transient && work.timeout > 0 && row.attempts_made < APART_ATTEMPTS)
+                    .then_some(now.plus(1000));
+            }
+        }
+    }
+
     // The node hands the next key revision to one attempt and then forgets it. The requester gets the failure.
     if matches!(row.spec.work, Work::Keys(_)) {
         return None;

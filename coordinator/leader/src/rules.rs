@@ -129,7 +129,7 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
         if ProtectionStatus::of(state, machine, seen, worker) != ProtectionStatus::New {
             return None;
         }
-        let (_, rule) = matching(&rules, seen, worker)?;
+        let (_, rule) = matching(&rules, seen, worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
         Some(Command::ProtectMachine {
             item: item_id(machine, rule.vault, now),
             spec: ItemSpec {

@@ -207,6 +207,8 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
         1 => HOUR,
         0 if is_short && (has_given_up || can_go(state, (id, row), now)) => HOUR,
         _ if presence.is_of_one_command() => NEARLY_DAY,
+        // Short points are given up so fast that a day of them would fill their table.
+        _ if state.recovery_plan(id).is_some() => 6 * HOUR,
         _ => DAY,
     };
     now.since(ran) >= pause

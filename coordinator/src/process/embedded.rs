@@ -86,7 +86,7 @@ pub async fn end_leftovers(handle: &Handle, awaited: &BTreeSet<JobId>) -> Result
 pub fn claim_of(handle: &Handle, vault: VaultId) -> Option<u64> {
     handle.read(|state| match state.vaults().get(&vault)?.state {
         VaultState::Ready(claim) => Some(claim.n),
-        VaultState::Claiming | VaultState::Removing | VaultState::Deleting { .. } => None,
+        VaultState::Standby | VaultState::Claiming | VaultState::Removing | VaultState::Deleting { .. } => None,
     })
 }
 

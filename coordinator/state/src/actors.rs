@@ -20,7 +20,7 @@ impl State {
                     Command::Register { worker, .. } | Command::Lease { worker, .. } => worker == id,
                     // The lease's own code checks whether the lease belongs to this worker.
                     Command::ExpireLease { .. } | Command::Complete(_) | Command::Fail { .. } => true,
-                    Command::KeepLog { .. } | Command::RecordDrill { .. } => true,
+                    Command::AdoptTagged { .. } | Command::KeepLog { .. } | Command::RecordDrill { .. } => true,
                     Command::AdoptPoints { .. } | Command::ReportFindings { .. } | Command::Note { .. } => true,
                     Command::DropGivenUp { .. } | Command::LosePoints { .. } => true,
                     Command::DoubtStore { .. } | Command::NoteCopied { .. } | Command::NoteDeleted { .. } => true,

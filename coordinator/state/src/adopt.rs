@@ -46,7 +46,7 @@ impl State {
     pub fn may_commit(&self, session: SessionId, item: ItemId) -> bool {
         let open = self.sessions.get(&session);
         let job = open.and_then(|session| self.jobs.get(&session.job));
-        job.is_some_and(|job| job.spec.work.items().contains(&item))
+        job.is_some_and(|job| job.spec.work.items().contains(&item) || job.spec.work.site().is_some())
     }
 
     /// Drops points that are missing from a vault when it is taken over.
@@ -55,7 +55,7 @@ impl State {
     /// one that reappears in the vault is complete, and is adopted again.
     pub(super) fn lose_points(&mut self, vault: VaultId, points: &[PointId]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
-        self.lasting_vault(vault)?;
+        self.readable_vault(vault)?;
         let mut changed = 0;
         for &id in points {
             let row = self.points.get(&id).filter(|row| self.vault_of(row) == Some(vault));
@@ -75,7 +75,7 @@ impl State {
 
     pub(super) fn adopt_points(&mut self, vault: VaultId, points: &[AdoptedPoint]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
-        self.lasting_vault(vault)?;
+        self.readable_vault(vault)?;
         let adoptable = || points.iter().filter(|found| self.is_adoptable(vault, found));
         let new_points: BTreeSet<_> = adoptable().map(|found| found.point).collect();
         let new_items: BTreeSet<_> = adoptable()

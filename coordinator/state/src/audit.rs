@@ -126,6 +126,10 @@ fn limit_name(state: &State, subject: &LimitSubject, windows: Option<&[String]>)
 fn describe(state: &State, command: &Command) -> (&'static str, String) {
     match command {
         Command::Found(founding) => ("found cluster", founding.name.clone()),
+        Command::Site { vault, change } => (change.action(), vault_name(state, *vault)),
+        Command::QueueForSite { spec, .. } => spec.work.kind().audit(state, spec.vault),
+        Command::AddStandby(spec) => ("add standby", format!("vault {} at {}", spec.name, spec.url)),
+        Command::AdoptTagged { vault, .. } => ("adopt points", vault_name(state, *vault)),
         Command::RaiseVersion { to } => ("raise version", to.to_string()),
         Command::StopExpiry { step } => (STOPPED, format!("the clock stepped by {step} ms")),
         Command::ConfirmClock => (CONFIRMED, String::new()),
@@ -228,7 +232,9 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
         Command::ForgetPoints { points, .. } => ("forget points", points_names(state, points)),
         Command::DropGivenUp { points, .. } => ("drop points", points.len().to_string()),
         Command::LosePoints { points, .. } => ("lose points", points_names(state, points)),
-        Command::AddStore { vault, spec } => ("add store", format!("{} to {}", spec.url, vault_name(state, *vault))),
+        Command::AddStore { vault, spec } | Command::AddStoreAt { vault, spec, .. } => {
+            ("add store", format!("{} to {}", spec.url, vault_name(state, *vault)))
+        }
         Command::SetStore { vault, store, change } => {
             let change = match change {
                 StoreChange::Follows(true) => "follows",

@@ -171,7 +171,7 @@ impl State {
             return Vec::new();
         };
         let is_whole = |point: &PointId| self.is_whole_in(vault, number, *point);
-        let is_visible = |point: &PointId| self.points.get(point).is_some_and(|point| point.hidden.is_none());
+        let is_visible = |point: &PointId| self.is_current(*point);
         let parents = items.iter().filter_map(|item| {
             let older = || self.points_of(*item).find(|point| is_visible(point) && is_whole(point));
             self.newest_point(*item).filter(is_whole).or_else(older)

@@ -317,15 +317,6 @@ pub enum SendOutcome {
     },
 }
 
-impl RowKey for String {
-    fn to_bytes(&self) -> Vec<u8> {
-        self.as_bytes().to_vec()
-    }
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::from_utf8(bytes.to_vec()).ok()
-    }
-}
-
 fn check_message(message: &Message) -> Result<(), Refusal> {
     if message.notes.len() > NOTES_MAX || message.counts.len() > NOTES_MAX {
         return Err(Refusal::invalid("messages", format!("name at most {NOTES_MAX} things")));

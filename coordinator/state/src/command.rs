@@ -8,6 +8,7 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{
     Epoch, ItemId, JobId, MachineId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId,
 };
+use tresor_vocabulary::lineage::Lineage;
 
 use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
@@ -17,6 +18,7 @@ use super::hosts::HOSTS_FORM;
 use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
 use super::sign_ins::VISITS_FORM;
+use super::site::{SITES_FORM, SiteChange, StepSlot};
 
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};
@@ -442,6 +444,29 @@ pub enum Command {
         epoch: Epoch,
         report: DrillReport,
     },
+    /// Changes a vault's recovery plan, or one of its runs.
+    Site {
+        vault: VaultId,
+        change: SiteChange,
+    },
+    /// Queues a job of a run's step, or a periodic job of a plan.
+    QueueForSite {
+        spec: JobSpec,
+        step: Option<StepSlot>,
+    },
+    /// Adds a vault that another site holds. Its region names this site, or is empty.
+    AddStandby(VaultSpec),
+    /// Like `AdoptPoints`, with the lineage that each manifest has.
+    AdoptTagged {
+        vault: VaultId,
+        points: Vec<(AdoptedPoint, Lineage)>,
+    },
+    /// Like `AddStore`, but the first copy starts at a set time.
+    AddStoreAt {
+        vault: VaultId,
+        spec: StoreSpec,
+        at: Time,
+    },
 }
 
 impl Command {
@@ -462,7 +487,7 @@ impl Command {
     /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
-        const FIRSTS: [(CommandKind, u16); 11] = [
+        const FIRSTS: [(CommandKind, u16); 12] = [
             (CommandKind::AddChannel, 2),
             (CommandKind::NoteTested, 3),
             (CommandKind::NoteCertificates, 4),
@@ -474,6 +499,7 @@ impl Command {
             (CommandKind::LeaveOut, LEFT_OUT_FORM),
             (CommandKind::NoteStore, CONDITIONS_FORM),
             (CommandKind::SetPolicy, DRILLS_FORM),
+            (CommandKind::Site, SITES_FORM),
         ];
         match self {
             Self::Complete(completion) => completion.outcome.form(),

@@ -30,6 +30,8 @@ pub enum RowSelector {
     PolicyDrills(PolicyId),
     /// An item's own drill settings, if it has any. Its records would crowd out points.
     ItemDrills(ItemId),
+    Site(VaultId),
+    Tag(PointId),
 }
 
 impl State {
@@ -68,6 +70,8 @@ impl State {
             RowSelector::Point(id) => self.points.stored(6, &id),
             RowSelector::GivenUp(id) => self.given_up.stored(7, &id),
             RowSelector::Machine(id) => self.machines.stored(22, &id),
+            RowSelector::Site(id) => self.sites.stored(39, &id),
+            RowSelector::Tag(id) => self.tags.stored(40, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

@@ -163,7 +163,13 @@ impl State {
     }
 
     /// Commits the validated points of VMs.
-    pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &GroupBackupResult) {
+    pub(super) fn take_machines(
+        &mut self,
+        work: &Work,
+        (started, lease): (Time, Epoch),
+        done: &GroupBackupResult,
+        is_short: bool,
+    ) {
         let now = self.clock.now;
         let keep_until = match work {
             Work::Backup(BackupJob { keep_until, .. }) => *keep_until,
@@ -171,6 +177,15 @@ impl State {
         };
         for made in &done.made {
             self.commit_point(made.item, keep_until, started, &made.point);
+            if self
+                .items
+                .get(&made.item)
+                .is_some_and(|item| self.sites.contains(&item.spec.vault))
+            {
+                self.change_tag(made.point.point, |tag| {
+                    (tag.lineage.moment, tag.lineage.is_short) = (made.note.moment, is_short);
+                });
+            }
             let note = PointNote {
                 less: cleaned(&made.note.less).into(),
                 moment: made.note.moment,
@@ -186,7 +201,7 @@ impl State {
             if let Some(machine) = self.machines.get_mut(&made.item) {
                 machine.since_full = match made.read_all {
                     true => 0,
-                    false => machine.since_full.saturating_add(1),
+                    false => machine.since_full.saturating_add(u32::from(!is_short)),
                 };
                 if made.lied {
                     machine.distrusted.get_or_insert(now);

@@ -397,7 +397,7 @@ impl State {
 
     /// The newest visible point of an item: the parent of its next one.
     pub fn newest_point(&self, item: ItemId) -> Option<PointId> {
-        let is_visible = |point: &PointId| self.points.get(point).is_some_and(|point| point.hidden.is_none());
+        let is_visible = |point: &PointId| self.is_current(*point);
         let newest = self.points_of(item).find(is_visible)?;
         if self.points.get(&newest)?.time <= self.now() {
             return Some(newest);
@@ -488,10 +488,9 @@ impl State {
         self.views.leases_of.values().flatten().copied()
     }
 
-    pub(super) fn first_item_in(&self, vault: VaultId) -> Option<ItemId> {
-        let from = (vault, ItemId([0; 16]));
-        let (of, item) = self.views.all_items_of.range(from..).next()?;
-        (*of == vault).then_some(*item)
+    pub fn items_of(&self, vault: VaultId) -> impl Iterator<Item = ItemId> {
+        let all = (vault, ItemId([0; 16]))..=(vault, ItemId([255; 16]));
+        self.views.all_items_of.range(all).map(|(_, item)| *item)
     }
 
     /// How many items of a vault are protected.

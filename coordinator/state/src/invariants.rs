@@ -21,9 +21,11 @@
 //! 18. A browser's sign-in refers to an existing token.
 //! 19. A left-out point exists, and so does its store, in a vault with several stores.
 //! 20. Drill schedules and records belong to existing policies and items.
+//! 21. A site's row belongs to an existing vault, and each standby has one. A tag belongs to a point that exists or is given up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::channels::{CHANNELS_MAX, WAITING_MAX};
@@ -188,6 +190,16 @@ impl State {
         self.check_hosts()?;
         self.check_drills()?;
         self.check_left_out()?;
+        let lacks_site = |id: &VaultId| self.is_standby(*id) && !self.sites.contains(id);
+        if self.sites.iter().any(|(id, _)| !self.vaults.contains(id))
+            || self.vaults.iter().any(|(id, _)| lacks_site(id))
+        {
+            return Err(String::from("a site has no vault, or a standby has no site"));
+        }
+        let is_gone = |id: &PointId| !self.points.contains(id) && !self.given_up.contains(id);
+        if let Some((id, _)) = self.tags.iter().find(|(id, _)| is_gone(id)) {
+            return Err(format!("point {id} has a tag, and is gone"));
+        }
         if self.marks.get(&()).is_some_and(|marks| *marks != self.clock) {
             return Err(String::from("the clock and its row differ"));
         }

@@ -14,6 +14,11 @@ use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, VaultState};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
 
+use crate::site::SiteTask;
+use crate::work::SiteJob;
+
+const ROUTINE_JOBS_MAX: usize = 2000;
+
 impl State {
     pub(super) fn job(&self, id: JobId) -> Result<&Job, Refusal> {
         self.jobs.known("job", &id)
@@ -32,6 +37,8 @@ impl State {
     fn check_work(&self, spec: &JobSpec) -> Result<(), Refusal> {
         let vault = match spec.work {
             Work::Delete => self.deletable_vault(spec.vault)?,
+            Work::Site(_) => return spec.work.kind().admit(self, spec),
+            _ if spec.work.point().is_some() => self.readable_vault(spec.vault)?,
             _ => self.lasting_vault(spec.vault)?,
         };
         if vault.state == VaultState::Claiming && spec.work != Work::Claim {
@@ -134,6 +141,11 @@ impl State {
         }
         // Something else may have happened in between. So make the same checks as for a new job, except the one for the
         // scheduled time, which belongs to this job.
+        if job.spec.work.site().is_some_and(|work| work.task != SiteTask::Start) {
+            return Err(Refusal::held(
+                "the plan repeats its jobs; `tresor recovery continue` resumes a run",
+            ));
+        }
         let mut spec = job.spec.clone();
         spec.occurrence = None;
         self.check_work(&spec)?;
@@ -181,14 +193,35 @@ impl State {
         }
         self.limits.remove(&LimitSubject::Job(id));
         for _ in 0..self.views.ended.len().saturating_sub(ENDED_JOBS_MAX).min(2) {
-            if let Some(&(_, oldest)) = self.views.ended.first()
-                && let Some(job) = self.jobs.remove(&oldest)
-            {
-                self.views.note_job(Goes, oldest, &job, needs!(self));
-                for attempt in &job.attempts {
-                    self.drop_log(attempt.epoch);
-                }
+            if let Some(&(_, oldest)) = self.views.ended.first() {
+                self.forget_job(oldest);
             }
+        }
+        if self.is_routine(id) {
+            self.routine.insert(id, ());
+        }
+        if let Some((&oldest, ())) = self.routine.first().filter(|_| self.routine.len() > ROUTINE_JOBS_MAX) {
+            self.forget_job(oldest);
+        }
+    }
+
+    /// Whether a job is a success of replication. These would flush all other jobs from the history within hours.
+    pub fn is_routine(&self, id: JobId) -> bool {
+        let job = self.jobs.get(&id).filter(|job| self.sites.contains(&job.spec.vault));
+        job.is_some_and(|job| {
+            let is_frequent =
+                |work: &SiteJob| matches!(work.task, SiteTask::Read | SiteTask::Replicate | SiteTask::Autostart);
+            let is_frequent =
+                job.spec.is_replication() || job.copies_to().is_some() || job.spec.work.site().is_some_and(is_frequent);
+            is_frequent && job.by == Actor::Cluster && matches!(job.state, JobState::Done { .. })
+        })
+    }
+
+    fn forget_job(&mut self, id: JobId) {
+        self.routine.remove(&id);
+        if let Some(job) = self.jobs.remove(&id) {
+            self.views.note_job(Goes, id, &job, needs!(self));
+            job.attempts.iter().for_each(|attempt| self.drop_log(attempt.epoch));
         }
     }
 }

@@ -59,7 +59,8 @@ impl State {
             true => (running.apart, DETACHED_MAX),
             false => (running.permits, u64::from(row.facts.permits)),
         };
-        if taken >= max {
+        // Memory bounds the VMs of a plan.
+        if taken >= max && !(job.spec.work.is_detached() && self.sites.contains(&job.spec.vault)) {
             let why = format!("worker {} has no free permit", row.name);
             return Err(Refusal::held(why));
         }
@@ -368,6 +369,8 @@ impl State {
             held: None,
             harmed: false,
         };
+        let term = self.term_of(item);
+        self.change_tag(point.point, |tag| tag.lineage.term = term);
         self.enter_point(point.point, row);
         self.note_lacking(&point.slots_missing);
         self.items.change(&item, |item| {

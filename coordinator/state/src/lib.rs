@@ -23,6 +23,7 @@
 //! | 11 | points that a store lacks |
 //! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
 //! | 13 | drills |
+//! | 14 | site recovery |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -40,13 +41,9 @@
 pub mod archive;
 pub mod command;
 pub mod entry;
-pub mod error;
-pub mod reply;
 pub mod rows;
-pub mod table;
 
 mod actors;
-mod admission;
 mod adopt;
 mod audit;
 pub mod backlog;
@@ -81,6 +78,9 @@ mod removals;
 mod reply_cache;
 pub mod rules;
 pub mod sign_ins;
+mod site_points;
+mod site_runs;
+mod sites;
 mod slots;
 mod store_membership;
 mod store_roles;
@@ -89,7 +89,6 @@ pub mod stores;
 mod subject;
 mod sweep_runs;
 pub mod sweeps;
-mod texts;
 mod tokens;
 mod vaults;
 pub mod verify_results;
@@ -136,6 +135,9 @@ pub use reply::Reply;
 pub use slots::SLOTS;
 pub use subject::Subject;
 pub use texts::BATCH_MAX;
+use tresor_coordinator_base::{admission, texts};
+pub use tresor_coordinator_base::{error, reply, table};
+pub use tresor_coordinator_site as site;
 
 /// The log version until an entry raises it.
 const FIRST_FORM: u16 = 1;
@@ -217,6 +219,12 @@ pub struct State {
     key_copy: Table<(), Time>,
     policy_drills: Table<PolicyId, drills::PolicyDrills>,
     item_drills: Table<ItemId, drills::ItemDrills>,
+    /// Vaults that have or had a recovery plan, and standby vaults.
+    sites: Table<VaultId, site::Site>,
+    /// A short point keeps its tag while it is given up.
+    tags: Table<PointId, site::PointTag>,
+    /// Successful replication jobs, which have a short history of their own.
+    routine: Table<JobId, ()>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -226,19 +234,26 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 39;
+const TABLES: u8 = 42;
 
-/// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
-macro_rules! each_table {
-    ([$($borrow:tt)+] $state:expr, |$table:ident, $number:ident| $body:expr) => {
-        each_table!(@each [$($borrow)+] $state, $table, $number, $body,
+/// Appends all tables with their numbers to the arguments of a macro.
+macro_rules! with_tables {
+    ($with:ident, $($first:tt)*) => {
+        $with!($($first)*
             (0, cluster) (1, marks) (2, members) (3, vaults) (4, policies) (5, items) (6, points) (7, given_up) (8, jobs) (9, workers)
             (10, sessions) (11, slots) (12, tokens) (13, audit) (14, answers) (15, limits)
             (16, channels) (17, outbox) (18, told) (20, examined) (21, certificates)
             (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
             (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
-            (37, policy_drills) (38, item_drills))
+            (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine))
+    };
+}
+
+/// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
+macro_rules! each_table {
+    ([$($borrow:tt)+] $state:expr, |$table:ident, $number:ident| $body:expr) => {
+        with_tables!(each_table, @each [$($borrow)+] $state, $table, $number, $body,)
     };
     (@each $borrow:tt $state:expr, $table:ident, $number:ident, $body:expr, $(($n:literal, $field:ident))*) => {
         $({
@@ -448,6 +463,11 @@ impl State {
                 is_exempt,
             } => self.set_item_drills(*item, checks, *is_exempt),
             Command::RecordDrill { job, epoch, report } => self.record_drill(actor, (*job, *epoch), report),
+            Command::Site { vault, change } => self.change_site(*vault, change),
+            Command::QueueForSite { spec, step } => self.queue_for_site(spec, step.as_ref()),
+            Command::AddStandby(spec) => self.add_standby(index, spec),
+            Command::AdoptTagged { vault, points } => self.adopt_tagged(*vault, points),
+            Command::AddStoreAt { vault, spec, at } => self.add_store_at(*vault, spec, *at),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)
@@ -484,49 +504,8 @@ impl State {
 
     /// Copies the rows without the indexes, for reading while the state keeps changing.
     fn copy_of_rows(&self) -> Self {
-        Self {
-            cluster: self.cluster.clone(),
-            marks: self.marks.clone(),
-            members: self.members.clone(),
-            vaults: self.vaults.clone(),
-            policies: self.policies.clone(),
-            items: self.items.clone(),
-            points: self.points.clone(),
-            given_up: self.given_up.clone(),
-            jobs: self.jobs.clone(),
-            workers: self.workers.clone(),
-            sessions: self.sessions.clone(),
-            slots: self.slots.clone(),
-            tokens: self.tokens.clone(),
-            audit: self.audit.clone(),
-            answers: self.answers.clone(),
-            limits: self.limits.clone(),
-            channels: self.channels.clone(),
-            outbox: self.outbox.clone(),
-            told: self.told.clone(),
-            examined: self.examined.clone(),
-            certificates: self.certificates.clone(),
-            machines: self.machines.clone(),
-            declined: self.declined.clone(),
-            rules: self.rules.clone(),
-            notes: self.notes.clone(),
-            together: self.together.clone(),
-            sweeps: self.sweeps.clone(),
-            forgotten: self.forgotten.clone(),
-            stores: self.stores.clone(),
-            owed: self.owed.clone(),
-            deleted: self.deleted.clone(),
-            visits: self.visits.clone(),
-            hosts: self.hosts.clone(),
-            left_out: self.left_out.clone(),
-            conditions: self.conditions.clone(),
-            key_copy: self.key_copy.clone(),
-            policy_drills: self.policy_drills.clone(),
-            item_drills: self.item_drills.clone(),
-            logs: logs::Logs::default(),
-            views: SecondaryIndexes::default(),
-            clock: self.clock.clone(),
-        }
+        macro_rules! copy { ($(($n:literal, $field:ident))*) => { Self { $($field: self.$field.clone(),)* clock: self.clock.clone(), ..Self::default() } }; }
+        with_tables!(copy,)
     }
 
     /// A table's rows after `key`, in order, until `bytes_max` is reached.

@@ -140,9 +140,12 @@ impl State {
             return Err(Refusal::invalid("kept_life", rule));
         }
         let worker = self.worker_mut(id)?;
-        worker.life = Some(life);
+        let restarted = (worker.life.replace(life) != Some(life)).then(|| worker.name.clone());
         worker.facts = facts.clone();
         worker.kept_life = kept_life;
+        if let Some(host) = restarted {
+            self.sites.change_all(|site| site.note_restart(&host));
+        }
         if facts.serves.is_empty() {
             self.free_slots(index, id);
         }

@@ -65,6 +65,8 @@ pub enum Outcome {
     },
     /// A copy job is done.
     Copied { counts: Counts, copied: CopyProgress },
+    /// The result of a recovery task, and the outcome of its claim.
+    Site(Box<crate::site::SiteResult>, Option<Box<Outcome>>),
 }
 
 impl Outcome {
@@ -76,6 +78,7 @@ impl Outcome {
             Self::Machines(_) => 5,
             Self::Swept(_) | Self::Adopted(_) => 6,
             Self::Placed { .. } | Self::Inherited { .. } | Self::Copied { .. } => 7,
+            Self::Site(..) => crate::site::SITES_FORM,
         }
     }
 

@@ -23,7 +23,7 @@ impl State {
         self.items.get(&point.item).map(|item| item.spec.vault)
     }
 
-    fn change_point(&mut self, id: PointId, change: impl FnOnce(&mut Point)) {
+    pub(super) fn change_point(&mut self, id: PointId, change: impl FnOnce(&mut Point)) {
         let Some(point) = self.points.get(&id) else {
             return;
         };
@@ -61,6 +61,9 @@ impl State {
             self.check_expiry()?;
         } else {
             for &id in points {
+                if let Some(vault) = self.vault_of(self.point(id)?).filter(|vault| self.is_standby(*vault)) {
+                    self.lasting_vault(vault)?;
+                }
                 if let Some(reason) = &self.point(id)?.held {
                     let why = format!("point {id} is held ({reason}); release it first");
                     return Err(Refusal::held(why));
@@ -135,6 +138,7 @@ impl State {
             let vault = self.vault_of(&point);
             self.views.note_point(Goes, id, &point, vault);
             self.notes.remove(&id);
+            self.tags.remove(&id);
             if let Some(vault) = vault {
                 self.left_out.remove(&(vault, id));
             }

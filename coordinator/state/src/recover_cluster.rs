@@ -174,6 +174,11 @@ impl State {
         self.machines.retain(|id, _| items.contains(id));
         self.hosts.retain(|id, _| items.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
+        self.sites.retain(|id, _| vaults.contains(id));
+        // ◆ The lost cluster may have taken its run further.
+        let now = self.clock.now;
+        self.sites.change_all(|site| site.halt(now));
+        self.tags.retain(|id, _| points.contains(id) || given_up.contains(id));
         self.notes.retain(|id, _| points.contains(id));
         self.left_out.retain(|(_, id), _| points.contains(id));
         self.together.retain(|id, _| policies.contains(id));
@@ -296,7 +301,10 @@ impl State {
             // The lost cluster wrote the newest catalogue.
             vault.catalogue = None;
             vault.changed = index;
-            if matches!(vault.state, VaultState::Removing | VaultState::Deleting { .. }) {
+            if matches!(
+                vault.state,
+                VaultState::Removing | VaultState::Deleting { .. } | VaultState::Standby
+            ) {
                 continue;
             }
             vault.state = VaultState::Claiming;

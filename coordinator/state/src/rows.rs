@@ -85,6 +85,8 @@ pub enum VaultState {
         /// Only its claims and its header are left in the store.
         is_empty: bool,
     },
+    /// Another site holds the vault, and this cluster only reads it.
+    Standby,
 }
 
 impl VaultState {
@@ -92,7 +94,7 @@ impl VaultState {
     pub fn claim(self) -> Option<VaultClaim> {
         match self {
             Self::Ready(claim) | Self::Deleting { claim, .. } => Some(claim),
-            Self::Claiming | Self::Removing => None,
+            Self::Claiming | Self::Removing | Self::Standby => None,
         }
     }
 }

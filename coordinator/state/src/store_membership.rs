@@ -60,6 +60,21 @@ impl State {
         self.enter_store(id, spec, "")
     }
 
+    /// The leader queues no other copy job while this one waits.
+    pub(super) fn add_store_at(
+        &mut self,
+        id: VaultId,
+        spec: &StoreSpec,
+        at: crate::entry::Time,
+    ) -> Result<Reply, Refusal> {
+        self.check_room_for_job()?;
+        let reply = self.add_store(id, spec)?;
+        let (store, task) = (self.stores.get(&id).map_or(0, |row| row.next - 1), StoreTask::Copy);
+        let copy = crate::command::JobSpec::at_once(id, Work::Store(StoreJob { store, task }), at);
+        let _ = self.enqueue(self.clock.applied, &crate::entry::Actor::Cluster, &copy);
+        Ok(reply)
+    }
+
     /// Registers a store. `why` says why it may differ from the others; empty: nothing was written there yet.
     ///
     /// ◆ The directory of a store that was written to before is never created. If it is missing, its disk is not mounted.

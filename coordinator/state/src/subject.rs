@@ -30,6 +30,7 @@ impl Subject {
         };
         match command {
             Command::AddMember(_) => made.map_or(Self::Other, |made| Self::Member(MemberId(made))),
+            Command::AddStandby(spec) => Self::Vault(spec.vault),
             Command::RemoveMember { member } => Self::Member(*member),
             Command::AddVault(_) | Command::Enqueue(_) => made.map_or(Self::Other, |made| Self::Job(JobId(made))),
             Command::RemoveVault { vault }
@@ -37,6 +38,8 @@ impl Subject {
             | Command::BeginSweep { vault, .. }
             | Command::SetSweeping { vault, .. }
             | Command::AddStore { vault, .. }
+            | Command::AddStoreAt { vault, .. }
+            | Command::Site { vault, .. }
             | Command::SetStore { vault, .. }
             | Command::RemoveStore { vault, .. }
             | Command::TurnStores { vault, .. }

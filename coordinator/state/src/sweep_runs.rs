@@ -434,6 +434,7 @@ impl State {
         if is_there {
             self.given_up.remove(&point);
             self.deleted.remove(&point);
+            self.tags.remove(&point);
             self.views.note_given_up(Goes, id);
         }
         is_there

@@ -16,6 +16,11 @@ use super::{State, VAULTS_MAX};
 impl State {
     /// Adds a vault, and queues the job that creates or claims it. Replies with the job's number.
     pub(super) fn add_vault(&mut self, index: u64, actor: &Actor, spec: &VaultSpec) -> Result<Reply, Refusal> {
+        self.enter_vault(index, spec, VaultState::Claiming)?;
+        Ok(self.queue(index, actor, &JobSpec::at_once(spec.vault, Work::Claim, self.clock.now)))
+    }
+
+    pub(super) fn enter_vault(&mut self, index: u64, spec: &VaultSpec, state: VaultState) -> Result<(), Refusal> {
         check_name(&spec.name)?;
         check_long_line("url", &spec.url, LONG_LINE_MAX)?;
         check_line("region", &spec.region)?;
@@ -39,7 +44,7 @@ impl State {
         self.views.vault_names.insert(spec.name.clone(), spec.vault);
         let row = Vault {
             spec: spec.clone(),
-            state: VaultState::Claiming,
+            state,
             findings: 0,
             catalogue: None,
             changed: 0,
@@ -48,10 +53,18 @@ impl State {
             added: now,
         };
         self.vaults.insert(spec.vault, row);
-        Ok(self.queue(index, actor, &JobSpec::at_once(spec.vault, Work::Claim, now)))
+        Ok(())
     }
 
-    /// A vault that is not being removed.
+    /// A standby, or a lasting vault.
+    pub(super) fn readable_vault(&self, id: VaultId) -> Result<&Vault, Refusal> {
+        match self.is_standby(id) {
+            true => self.vaults.known("vault", &id),
+            false => self.lasting_vault(id),
+        }
+    }
+
+    /// A vault that this cluster may change, and that is not being removed.
     pub(super) fn lasting_vault(&self, id: VaultId) -> Result<&Vault, Refusal> {
         let vault = self.vaults.known("vault", &id)?;
         match vault.state {
@@ -60,6 +73,10 @@ impl State {
                 let why = format!("the data of vault {} are being deleted", vault.spec.name);
                 Err(Refusal::held(why))
             }
+            VaultState::Standby => Err(Refusal::held(format!(
+                "vault {} is a standby, which only its primary site changes",
+                vault.spec.name
+            ))),
             VaultState::Claiming | VaultState::Ready(_) => Ok(vault),
         }
     }
@@ -95,7 +112,9 @@ impl State {
         // ◆ A VM may be running on the data that such a job reads.
         let reads = |job: &JobId| {
             let row = self.jobs.get(job);
-            row.is_some_and(|row| row.spec.vault == id && row.spec.work.is_detached())
+            row.is_some_and(|row| {
+                row.spec.vault == id && row.spec.work.is_detached() && row.spec.work.point().is_some()
+            })
         };
         if let Some(job) = self.open_jobs().find(reads) {
             return Err(Refusal::held(format!(
@@ -177,26 +196,32 @@ impl State {
             upkeep.extend(self.open_parts(id));
             upkeep.extend(self.open_store_jobs(id));
             upkeep.retain(|job| self.jobs.get(job).is_some_and(waits));
+            let periodic = self.sites.get(&id).into_iter().flat_map(|site| site.jobs.values());
+            upkeep.extend(periodic.map(|last| last.job).filter(|job| self.is_open(*job)));
             let others = self.open_jobs_in(id) - upkeep.len() as u64;
             if others > 0 {
                 return Err(Refusal::held(format!(
                     "{others} jobs wait or run in vault {name}; cancel them, or wait"
                 )));
             }
-            for job in upkeep {
-                self.end_job(job, JobState::Cancelled);
-            }
+            upkeep.into_iter().for_each(|job| self.abort(job));
+            self.sites.remove(&id);
             self.drop_cycle(id);
             self.vaults.change(&id, |vault| vault.state = VaultState::Removing);
             self.clock.vaults = self.clock.applied;
         }
         let dropped = self.drop_rows_of(id, BATCH_MAX);
-        if self.first_item_in(id).is_some() {
+        if self.items_of(id).next().is_some() {
             return Ok(Reply::Changed(dropped));
         }
         if let Some(vault) = self.vaults.remove(&id) {
             self.views.vault_names.remove(&vault.spec.name);
         }
+        self.forget_writer_rows(id);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn forget_writer_rows(&mut self, id: VaultId) {
         self.examined.remove(&id);
         self.conditions.remove(&id);
         self.sweeps.remove(&id);
@@ -205,14 +230,13 @@ impl State {
         self.forget_deleted(id);
         self.stores.remove(&id);
         self.clock.vaults = self.clock.applied;
-        Ok(Reply::Done)
     }
 
     /// Drops at most `max` items and points of a vault, and returns their number.
     fn drop_rows_of(&mut self, id: VaultId, max: usize) -> u64 {
         let mut left = max;
         while left > 0
-            && let Some(item) = self.first_item_in(id)
+            && let Some(item) = { self.items_of(id).next() }
         {
             let points: Vec<PointId> = self.points_of(item).take(left).collect();
             left -= points.len();
@@ -279,7 +303,7 @@ impl State {
     /// Marks the stored catalogue as outdated.
     pub(super) fn catalogue_falls_behind(&mut self, id: VaultId) {
         let index = self.clock.applied;
-        if self.vaults.get(&id).is_some_and(|vault| vault.changed < index) {
+        if self.vaults.get(&id).is_some_and(|vault| vault.changed < index) && !self.is_standby(id) {
             self.vaults.change(&id, |vault| vault.changed = index);
         }
     }

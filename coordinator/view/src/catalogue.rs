@@ -231,6 +231,7 @@ impl Encoder {
         self.write(state, RowSelector::Examined(self.vault));
         self.write(state, RowSelector::Sweep(self.vault));
         self.write(state, RowSelector::Stores(self.vault));
+        self.write(state, RowSelector::Site(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
         }
@@ -285,7 +286,10 @@ impl Encoder {
                 return;
             }
             last = Some(*id);
-            if row.vault == self.vault && !self.write(state, RowSelector::GivenUp(*id)) {
+            if row.vault == self.vault
+                && !state.tag(*id).lineage.is_short
+                && !self.write(state, RowSelector::GivenUp(*id))
+            {
                 return;
             }
         }
@@ -297,7 +301,8 @@ impl Encoder {
         for item in items {
             for id in state.points_of(item) {
                 let is_other = state.points().get(&id).is_some_and(|point| !is_special(point));
-                if is_other && !self.write_point(state, id) {
+                // Short points are too many, and their manifests have all about them.
+                if is_other && !state.tag(id).lineage.is_short && !self.write_point(state, id) {
                     return;
                 }
             }
@@ -317,7 +322,9 @@ impl Encoder {
     }
 
     fn write_point(&mut self, state: &State, point: PointId) -> bool {
-        self.write(state, RowSelector::Point(point)) && self.write(state, RowSelector::Note(point))
+        self.write(state, RowSelector::Point(point))
+            && self.write(state, RowSelector::Note(point))
+            && self.write(state, RowSelector::Tag(point))
     }
 
     /// Writes a row, and returns false if it does not fit, which ends the encoding. A row that was deleted meanwhile counts as written.

@@ -58,6 +58,7 @@ pub fn worker_name(state: &State, id: WorkerId) -> String {
 /// `presence` knows whether a command lends the vault's key.
 pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> v1::Vault {
     let (made, claim) = match vault.state {
+        VaultState::Standby => ("standby", 0),
         VaultState::Claiming => ("being made", 0),
         VaultState::Ready(claim) => ("ready", claim.n),
         VaultState::Removing => ("being removed", 0),
@@ -240,7 +241,18 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
         zone: zone_of(state, Some(point.item)),
         reason: note.less.into(),
         group: machine::group_text(note.moment),
-        notes: note.more.lines().map(str::to_owned).collect(),
+        notes: note
+            .more
+            .lines()
+            .chain(
+                state
+                    .tag(id)
+                    .lineage
+                    .is_short
+                    .then_some("replication made it, and its plan's `keep` expires it"),
+            )
+            .map(str::to_owned)
+            .collect(),
         whole_in: item
             .map(|item| stores::whole_in(state, item.spec.vault, id))
             .unwrap_or_default(),

@@ -205,7 +205,7 @@ pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, Requ
 
 /// An item's newest visible point at or before `latest`.
 fn newest_up_to(state: &State, item: ItemId, latest: Time) -> Option<PointId> {
-    let visible = |id: &PointId| state.points().get(id).is_some_and(|point| point.hidden.is_none());
+    let visible = |id: &PointId| state.is_current(*id);
     state.points_up_to(item, latest, PointId([255; 16])).find(visible)
 }
 

@@ -167,6 +167,7 @@ impl TestVault {
             bytes_read: 0,
             bytes_new: 0,
             bytes_stored: 0,
+            lineage: Default::default(),
         };
         let sealed = point.seal(&self.vault.keyring).unwrap();
         self.store.create(&point.object_name(), &[sealed]).await.unwrap();

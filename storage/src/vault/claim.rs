@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 use std::time::Duration;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -361,6 +362,43 @@ fn in_words(listed: ListedClaim, claim: Option<Claim>) -> (String, String) {
             String::from("an unknown time"),
         ),
     }
+}
+
+/// Claims a vault for a failover, above claim `known` and all listed ones. A retry with the same `cluster` finds its claim again.
+///
+/// ◆ An exclusive claim fails if anybody else has claimed since `known`, whatever the rank. Both sites may want a released vault.
+/// Each writes its claim and then lists, so at least one sees the other, and at most one succeeds.
+/// A failed claim stays, because a late withdrawal could remove the claim of a successful retry.
+pub async fn claim_for_site(
+    backend: &dyn Backend,
+    claimant: &Claimant,
+    (known, cluster): (u64, ClusterId),
+    is_exclusive: bool,
+    settle: Duration,
+) -> Result<ListedClaim> {
+    let list = || async {
+        let listed = list_claims(backend).await?.listed;
+        match listed
+            .iter()
+            .find(|claim| claim.number > known && claim.cluster != cluster)
+        {
+            Some(rival) if is_exclusive && holds(Rule::TakeBack) => Err(crate::Error::from(VaultError::TakenOver(
+                String::from("the other site"),
+                format!("claim {}", rival.number),
+            ))),
+            _ => Ok(listed),
+        }
+    };
+    let mut listed = list().await?;
+    if let Some(ours) = listed
+        .first()
+        .filter(|first| first.cluster == cluster && first.number > known)
+    {
+        return Ok(*ours);
+    }
+    listed.push(ListedClaim { number: known, cluster });
+    let ours = claim_above(backend, claimant, &listed, cluster, settle).await?;
+    list().await.map(|_| ours)
 }
 
 #[cfg(test)]

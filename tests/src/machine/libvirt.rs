@@ -16,7 +16,7 @@ use tresor_worker::live::domain::Domain;
 use tresor_worker::live::guard::client::Guards;
 use tresor_worker::live::guard::process;
 use tresor_worker::live::hypervisor::{
-    Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmRunState,
+    Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmAction, VmRunState,
 };
 use tresor_worker::live::xml::Element;
 
@@ -186,7 +186,7 @@ impl Hypervisor for Host {
         self.made.lock().await.0.push(definition.clone());
         let domain = Domain::of(definition).unwrap();
         // Others are only noted.
-        if domain.disks.iter().any(|disk| !disk.below.is_empty()) {
+        if self.plays_all.load(Ordering::Relaxed) || domain.disks.iter().any(|disk| !disk.below.is_empty()) {
             self.take_over(&domain);
         }
         Ok(())
@@ -226,15 +226,14 @@ impl Hypervisor for Host {
     async fn pull(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError> {
         let machine = self.by_id(machine).await?;
         let target = machine.target_of(image);
-        let order =
-            json!({ "job-id": format!("pull-{target}"), "device": target, "speed": PULLED, "auto-finalize": false });
+        let order = json!({ "job-id": format!("tresor-pull-{target}"), "device": target, "speed": PULLED, "auto-finalize": false });
         let asked = with_qemu(machine, move |machine| machine.qemu()?.ask("block-stream", &order));
         asked.await.map(drop).map_err(refused("move data into an image"))
     }
 
     async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError> {
         let machine = self.by_id(machine).await?;
-        let id = format!("pull-{}", machine.target_of(image));
+        let id = format!("tresor-pull-{}", machine.target_of(image));
         if machine.daemon.is_none() {
             return Ok(None);
         }
@@ -249,8 +248,32 @@ impl Hypervisor for Host {
 
     async fn let_go(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError> {
         let machine = self.by_id(machine).await?;
-        let job = json!({ "id": format!("pull-{}", machine.target_of(image)) });
+        let job = json!({ "id": format!("tresor-pull-{}", machine.target_of(image)) });
         let asked = with_qemu(machine, move |machine| machine.qemu()?.ask("job-finalize", &job));
         asked.await.map(drop).map_err(refused("let go what is below an image"))
+    }
+
+    async fn manage(&self, id: MachineId, action: VmAction<'_>) -> Result<(), HypervisorError> {
+        let mut machine = self.by_id(id).await?;
+        self.note(&format!("{action:?} {}", machine.name));
+        match action {
+            VmAction::StartPaused => {
+                machine.start().await;
+                machine.paused = Some(PauseReason::Other(String::from("user")));
+            }
+            VmAction::Shutdown if machine.agent != Agent::Silent => machine.power_off().await,
+            VmAction::Undefine => drop(self.transient.lock().await.insert(id)),
+            VmAction::Autostart(true) => drop(self.autostart.lock().await.insert(id)),
+            VmAction::Autostart(false) => drop(self.autostart.lock().await.remove(&id)),
+            VmAction::Shutdown | VmAction::LinkDown(_) => {}
+        }
+        if machine.daemon.is_none() && self.transient.lock().await.remove(&id) {
+            self.there().remove(&machine.name);
+        }
+        Ok(())
+    }
+
+    async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        Ok(self.autostart.lock().await.iter().copied().collect())
     }
 }

@@ -10,15 +10,17 @@ use tresor_coordinator::security::Authority;
 use tresor_coordinator::state::archive::{self, Archive};
 use tresor_coordinator::state::command::{
     BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, GroupBackupResult, ItemSpec, JobSpec, MachinePoint,
-    MachineSpec, MemberSpec, Outcome, PointNote, PolicySpec, RuleSpec, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
-    Work, WorkerCapabilities, WorkerSpec,
+    MachineSpec, MemberSpec, Outcome, PointNote, PolicySpec, RuleSpec, StoreSpec, VaultClaim, VaultOrigin, VaultSpec,
+    VmLocator, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
+use tresor_coordinator::state::site::Record;
 use tresor_coordinator::state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_coordinator::store::memory::Memory;
 use tresor_coordinator::store::{Membership, SnapshotEnd, SnapshotPiece, Stamp, Store};
 use tresor_coordinator::view::catalogue::{self, Encoder};
+use tresor_coordinator::view::plan_file;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_proto::tls::{CaCertificate, PeerCertificate, PeerName, PrivateKey, Role};
 use tresor_proto::token::{ApiToken, JoinToken};
@@ -60,6 +62,16 @@ pub(super) const PARSERS: &[Parser] = &[
         name: "state_catalogue",
         run: state_catalogue,
         sample: catalogue_sample,
+    },
+    Parser {
+        name: "plan_file",
+        run: plan,
+        sample: |_| plan_sample().into_bytes(),
+    },
+    Parser {
+        name: "site_record",
+        run: site_record,
+        sample: record_sample,
     },
     Parser {
         name: "known_damage",
@@ -368,6 +380,51 @@ fn catalogue_sample(_: &mut Random) -> Vec<u8> {
     let mut encoder = Encoder::new(VAULT);
     while !encoder.step(&STORY.state) {}
     encoder.finish(&STORY.state, STORY.index).unwrap().state
+}
+
+/// The story's state with a store at site `b`, which a plan needs.
+static TWO_SITES: LazyLock<State> = LazyLock::new(|| {
+    let mut story = Story::new();
+    story.does(Command::AddStore {
+        vault: VAULT,
+        spec: StoreSpec {
+            url: String::from("file:///srv/far"),
+            region: String::from("b"),
+            follows: true,
+            replaces: None,
+        },
+    });
+    story.state
+});
+
+fn plan(bytes: &[u8]) {
+    if let Ok((vault, plan)) = plan_file::parse(&TWO_SITES, &String::from_utf8_lossy(bytes), "UTC") {
+        assert!(vault == VAULT && plan.groups().next().is_some());
+    }
+}
+
+fn plan_sample() -> String {
+    include_str!("../../../coordinator/view/src/plan_file/example.toml").replace("db-*", "vm-*")
+}
+
+fn site_record(bytes: &[u8]) {
+    if let Some(record) = Record::decode(bytes) {
+        assert_eq!(Record::decode(&record.encode()), Some(record));
+    }
+}
+
+fn record_sample(_: &mut Random) -> Vec<u8> {
+    let (_, plan) = plan_file::parse(&TWO_SITES, &plan_sample(), "UTC").unwrap();
+    let steps = BTreeMap::from(MACHINES.map(|number| (ItemId([number; 16]), 0)));
+    let mut record = Record {
+        plan: Some(plan),
+        members: TWO_SITES.members_of(&steps),
+        stores: TWO_SITES.regions(VAULT),
+        ..Record::default()
+    };
+    record.begin_term("b", 2);
+    record.fork(ITEM, point().point, (0, START));
+    record.encode()
 }
 
 fn known_damage(bytes: &[u8]) {

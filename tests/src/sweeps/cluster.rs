@@ -340,6 +340,7 @@ impl Cluster {
             allow_live: false,
             effort: EFFORT,
             when_read: None,
+            lineage: Default::default(),
         };
         let task = tokio::spawn(async move { Box::pin(backup::run(&engine, request, Steering::default())).await });
         Ok(Backup {

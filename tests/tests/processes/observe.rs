@@ -14,6 +14,7 @@ use tresor_tests::random::Random;
 
 use super::bundle::assert_tells_no_secret;
 use super::cluster::{Cluster, Place};
+use super::plan::apply_plan;
 use super::program::{PATIENCE, Process, show_log, until};
 use super::receiver::Receiver;
 use super::watch::page;
@@ -181,6 +182,7 @@ fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
     empty_disk(&cluster, "db");
     // Nobody listens there, and nothing is sent before a minute has passed.
     cluster.verb(&["notify", "add", "ops", "--webhook", "http://127.0.0.1:9/"]);
+    apply_plan(&cluster);
 
     let (leader, worker) = (cluster.http_address("c1"), cluster.metrics_address("w1"));
     let mut families = Families::new();
@@ -203,6 +205,7 @@ fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
             "tresor_worker_attempts_running",
             "tresor_coordinator_jobs_running",
             "tresor_coordinator_jobs_waiting",
+            "tresor_coordinator_plan_ready",
             // Items are counted from time to time, so the first counts know no points.
             "tresor_coordinator_policy_point_timestamp_seconds",
             "tresor_item_point_timestamp_seconds",
@@ -447,6 +450,7 @@ fn questions(worker: &str) -> Vec<(String, String)> {
         let asked = expression
             .replace("$__rate_interval", "1m")
             .replace("$instance", worker)
+            .replace("$plan", ".*")
             .replace("$store", ".*")
             .replace("$item", "db")
             .replace("$vault", ".*");
@@ -652,6 +656,9 @@ fn long_a_real_prometheus_raises_the_alerts_that_it_should_and_every_panel_shows
     );
     assert!(receiver.of("late").is_empty() && receiver.of("recovery").is_empty());
 
+    // The plan comes last, because its VM has no point and would change the counts above.
+    apply_plan(&cluster);
+    prometheus.assert_is("max(tresor_coordinator_plan_primary)", 1.0);
     panels_show_something(&cluster, &prometheus, &questions);
     assert_tells_no_secret(&cluster, &[HOOK_KEY]);
 }

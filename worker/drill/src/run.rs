@@ -108,6 +108,30 @@ impl Drills {
             human::size(needed)
         )))
     }
+
+    /// Runs a plan's hook once, inside a lab of this worker.
+    pub async fn run_hook(&self, lab: &v1::LabTicket, plan: &str, hook: &str) -> Result<(), DrillError> {
+        let link = self.labs.attach(lab).map_err(DrillError::Unproven)?;
+        let member = Member::join(
+            link,
+            v1::LabJoin {
+                item: plan.to_owned(),
+                ..Default::default()
+            },
+        )
+        .await?;
+        let failure = member
+            .check(v1::LabCheck {
+                check: format!("hook:{hook}"),
+                ..Default::default()
+            })
+            .await?;
+        failure.map_or(Ok(()), |why| Err(DrillError::Failed(why)))
+    }
+
+    pub fn hooks(&self) -> &Path {
+        &self.config.hooks
+    }
 }
 
 pub struct DrillRequest {
@@ -123,6 +147,7 @@ pub struct DrillRequest {
     pub lab: v1::LabTicket,
     /// The worker that runs the lab, if that is another one.
     pub lab_worker: Option<Channel>,
+    pub gateways: Vec<String>,
 }
 
 /// A drill and its resources. All methods are cancel safe, and [`Self::finish`] must follow them.
@@ -240,9 +265,17 @@ impl<'d> Drill<'d> {
                     .map_err(DrillError::of_host("start the lab"))?,
             );
         }
-        let link = match self.request.lab_worker.clone() {
-            Some(worker) => remote::attach(worker, ticket.clone()).await,
-            None => drills.labs.attach(ticket),
+        // The VMs of a plan start side by side, so the first one may not have started the lab yet.
+        let mut tries = 0..120;
+        let link = loop {
+            let link = match self.request.lab_worker.clone() {
+                Some(worker) => remote::attach(worker, ticket.clone()).await,
+                None => drills.labs.attach(ticket),
+            };
+            if link.is_ok() || self.hub.is_some() || tries.next().is_none() {
+                break link;
+            }
+            sleep(WATCH).await;
         };
         let link =
             link.map_err(|why| DrillError::Unproven(format!("could not reach the lab of job {}: {why}", ticket.job)))?;
@@ -251,6 +284,7 @@ impl<'d> Drill<'d> {
             .map_err(DrillError::of_point)?;
         let join = v1::LabJoin {
             item: point.item_name.clone(),
+            gateways: self.request.gateways.clone(),
             cards: definition::cards(&plan.domain),
             addresses: addresses::parse(&String::from_utf8_lossy(&known.unwrap_or_default())),
         };

@@ -77,6 +77,9 @@ impl JobsToStop {
 pub struct Processes {
     folder: PathBuf,
     known: Mutex<BTreeSet<Process>>,
+    pub streams: crate::live::streams::Streams,
+    /// Wakes the VM inventory after a job has defined or removed a VM.
+    pub vms_changed: Arc<tokio::sync::Notify>,
 }
 
 fn parse(name: &str) -> Option<Process> {
@@ -131,6 +134,8 @@ impl Processes {
         Ok(Self {
             folder,
             known: Mutex::new(known),
+            streams: Default::default(),
+            vms_changed: Arc::default(),
         })
     }
 

@@ -66,6 +66,11 @@ pub enum JobError {
     Server(String),
     #[error("{0}")]
     DrillFailed(String),
+    #[error("{0}")]
+    Recovery(String),
+    /// ◆ A VM reads its disks from the point, so its job must go on.
+    #[error("{0}")]
+    Streaming(String),
     #[error("the job crashed: {0}")]
     Panicked(String),
 }
@@ -81,7 +86,8 @@ impl JobError {
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,
             Self::LaterCatalogue { .. } => Kind::Fenced,
             Self::IndexBusy | Self::NoMap(_) | Self::Slow(_) | Self::Undecided(_) | Self::Server(_) => Kind::Retry,
-            Self::DrillFailed(_) => Kind::Invalid,
+            Self::Streaming(_) => Kind::Retry,
+            Self::DrillFailed(_) | Self::Recovery(_) => Kind::Invalid,
             Self::Panicked(_) => Kind::Bug,
         }
     }

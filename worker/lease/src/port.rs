@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tresor_vocabulary::lineage::Lineage;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -165,6 +166,8 @@ pub enum Work {
     Claim {
         /// The first key slot of a new vault; none: the vault exists.
         make: Option<FirstSlot>,
+        /// The highest term that the cluster knows.
+        term: u64,
     },
     /// A part of a garbage collection run.
     Sweep(SweepWork),
@@ -226,6 +229,7 @@ pub struct BackupWork {
     pub machine: Option<MachineWork>,
     /// Other VMs of the consistency group on this host, which belong to the same job. Their own `together` is empty.
     pub together: Vec<BackupWork>,
+    pub lineage: Lineage,
 }
 
 /// Another worker's lease, for a backup or a store task.
@@ -328,7 +332,7 @@ pub struct Completion {
     pub report: Option<v1::Report>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
     /// A point to commit.
     Point(Box<PointMade>),
@@ -343,6 +347,7 @@ pub enum Outcome {
     Swept(SweepJobResult),
     /// A store's replication progress.
     Copied(CopyJobResult),
+    Site(Box<v1::SiteReport>, Option<Claimed>),
 }
 
 /// A point whose manifest and data are durable.
@@ -408,6 +413,8 @@ pub struct CatalogueContent {
     pub list: Option<ListId>,
     /// All stores of the vault, if it has several.
     pub stores: Vec<NamedStore>,
+    pub site_record: Bytes,
+    pub term: u64,
 }
 
 /// The log's record of a point.
@@ -442,6 +449,7 @@ pub struct AdoptedPoint {
     pub hidden_at: Option<String>,
     /// The point's session, if this cluster issued it. While that is open, the log skips the point, because the session may still commit it.
     pub session: Option<SessionId>,
+    pub lineage: Lineage,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

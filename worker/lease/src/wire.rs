@@ -246,6 +246,7 @@ fn work_of(message: WorkMessage) -> Result<Work, String> {
         }),
         WorkMessage::Claim(work) => Work::Claim {
             make: work.make.then(|| first_slot(&work)).transpose()?,
+            term: work.term,
         },
         WorkMessage::Sweep(work) => Work::Sweep(sweep::sweep_work(work)?),
         WorkMessage::Store(work) => Work::Store(store::store_work(&work)?),
@@ -308,6 +309,7 @@ fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
         allow_live: work.allow_live,
         allow_backing: work.allow_backing,
         helpers: work.helpers,
+        lineage: work.lineage.unwrap_or_default().into(),
         machine: work.machine.map(machine::machine_work).transpose()?,
         // Group members have no nested groups, so the recursion ends.
         together: work.together.into_iter().map(backup_work).collect::<Result<_, _>>()?,
@@ -405,6 +407,15 @@ fn limits(message: v1::Limits) -> LimitsUpdate {
 pub fn complete(completion: &Completion) -> v1::CompleteRequest {
     use v1::complete_request::Outcome as Message;
     let ids = |points: &[PointId]| points.iter().map(|point| point.0.to_vec().into()).collect();
+    let claim = |claimed: &crate::port::Claimed| v1::Claimed {
+        n: claimed.claim.number,
+        cluster: claimed.claim.cluster.0,
+        header: claimed.header.to_vec().into(),
+        points_unreadable: claimed.points_unreadable,
+        damage: claimed.damage.to_bytes().into(),
+        list: claimed.list.map(sweep::list_name),
+        stores: store::named(&claimed.stores),
+    };
     let outcome = match &completion.outcome {
         Outcome::Point(made) => Message::Point(point_made(made)),
         Outcome::Findings(findings) => Message::Findings(v1::Findings {
@@ -414,14 +425,10 @@ pub fn complete(completion: &Completion) -> v1::CompleteRequest {
             damage: findings.damage.to_bytes().into(),
             damage_is_all: findings.damage_is_all,
         }),
-        Outcome::Claimed(claimed) => Message::Claimed(v1::Claimed {
-            n: claimed.claim.number,
-            cluster: claimed.claim.cluster.0,
-            header: claimed.header.to_vec().into(),
-            points_unreadable: claimed.points_unreadable,
-            damage: claimed.damage.to_bytes().into(),
-            list: claimed.list.map(sweep::list_name),
-            stores: store::named(&claimed.stores),
+        Outcome::Claimed(claimed) => Message::Claimed(claim(claimed)),
+        Outcome::Site(report, claimed) => Message::Site(v1::SiteReport {
+            claimed: claimed.as_ref().map(claim),
+            ..*report.clone()
         }),
         Outcome::Nothing => Message::Nothing(v1::Nothing {}),
         Outcome::Machines(done) => Message::Machines(machine::machines_made(done)),
@@ -499,6 +506,9 @@ impl Catalogue {
         if !piece.written_at.is_empty() {
             self.content.written_at = piece.written_at;
         }
+        if !piece.site_record.is_empty() {
+            (self.content.site_record, self.content.term) = (piece.site_record, piece.term);
+        }
         for hidden in piece.hidden {
             let read = || {
                 let point = PointId(array("point id", &hidden.point)?);
@@ -570,6 +580,7 @@ pub fn adopt_points(id: LeaseId, points: &[AdoptedPoint]) -> v1::AdoptPointsRequ
         consistency: point.consistency.word().to_owned(),
         hidden_at: point.hidden_at.clone().unwrap_or_default(),
         held: point.held.clone().unwrap_or_default(),
+        lineage: tresor_proto::site::lineage_message(point.lineage),
         session: point.session.map_or(0, |session| session.0),
     };
     v1::AdoptPointsRequest {

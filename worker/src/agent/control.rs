@@ -131,7 +131,7 @@ impl LeaseControl {
     }
 
     /// Builds the report on a point whose manifest is written.
-    pub(super) async fn made(
+    pub(super) fn made(
         &self,
         commit: &Commit,
         routed: Option<&Routed>,
@@ -140,8 +140,6 @@ impl LeaseControl {
         if commit.session != self.session.session {
             return Err(ControlError::Closed(commit.session));
         }
-        // If a new owner's listing missed the manifest, this listing sees the new owner's claim.
-        self.check_claim().await.map_err(left)?;
         let index = match routed {
             None => IndexUse::default(),
             // ◆ If slots have moved, their ids are looked up again before anything is reported to the log.
@@ -167,6 +165,8 @@ impl LeaseControl {
         (counts, report): (Counts, v1::Report),
         point: PointId,
     ) -> Result<(), ControlError> {
+        // If a new owner's listing missed the manifest, this listing sees the new owner's claim.
+        self.check_claim().await.map_err(left)?;
         self.reports.flush(Some(&self.vault)).await;
         self.reports
             .refuse_archived(&self.vault, &self.meter, &self.damage)
@@ -281,7 +281,7 @@ impl Control for LeaseControl {
 
     async fn commit(&self, commit: Commit) -> Result<(), ControlError> {
         let harmed = self.harmed.get().map(Vec::as_slice).unwrap_or_default();
-        let made = self.made(&commit, self.routed.as_ref(), harmed).await?;
+        let made = self.made(&commit, self.routed.as_ref(), harmed)?;
         let said = (commit.counts, report(&commit));
         self.tell(Outcome::Point(Box::new(made)), said, commit.point).await
     }

@@ -250,14 +250,16 @@ impl Control for MachineControl {
         if let Some(point) = request.pins.iter().find(|point| !control.pins.contains(point)) {
             return Err(ControlError::NotLeased(format!("it does not pin point {point}")));
         }
-        control.check_claim().await?;
+        // `check_log` has listed the claims for all VMs of the lease.
         Ok(control.session)
     }
 
     async fn commit(&self, mut commit: Commit) -> Result<(), ControlError> {
         commit.counts.bytes_read += self.bytes_sampled;
-        let made = self.together.control.made(&commit, self.routed.as_ref(), &self.harmed);
-        let made = made.await?;
+        let made = self
+            .together
+            .control
+            .made(&commit, self.routed.as_ref(), &self.harmed)?;
         let mut report = report(&commit);
         for disk in &mut report.disks {
             let read = self.read.iter().find(|(name, _)| *name == disk.name);

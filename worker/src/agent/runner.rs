@@ -359,9 +359,11 @@ impl Agent {
                     let coordinator = Arc::clone(&self.coordinator);
                     let metrics = Arc::clone(&self.config.metrics);
                     let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
-                    let reporting = discover::report(hypervisor, coordinator, self.life, memory, move |states| {
-                        metrics.machines.seen.set(states.into_iter());
-                    });
+                    let changed = Arc::clone(&self.processes.vms_changed);
+                    let reporting =
+                        discover::report(hypervisor, coordinator, self.life, memory, changed, move |states| {
+                            metrics.machines.seen.set(states.into_iter());
+                        });
                     self.seeing = Some(AbortOnDropHandle::new(tokio::spawn(reporting)));
                 }
                 match &self.slots {

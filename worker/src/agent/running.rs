@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tresor_proto::v1::lease::Work as Message;
 
 use super::lease::LeaseClock;
 use super::port::Work;
@@ -46,12 +47,13 @@ impl RunningAttempt {
     pub(super) fn new(clock: LeaseClock, work: Option<&Work>) -> Self {
         let stop = Stop::default();
         // An earlier attempt may have started the VM, so treat this one as needed until it finds out.
-        stop.set_needed(matches!(work, Some(Work::Start(_))));
         let mode = work.map(|work| JobProfile::of(work).mode);
+        let is_failover = matches!(work, Some(Work::Plain(Message::Site(_)))) && mode == Some(Mode::Detached);
+        stop.set_needed(is_failover || matches!(work, Some(Work::Start(_))));
         Self {
             clock,
-            needs_lease: mode == Some(Mode::NeedsLease),
-            is_detached: matches!(mode, Some(Mode::Reader | Mode::Detached)),
+            needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
+            is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

@@ -86,6 +86,7 @@ async fn a_making_that_is_repeated_gives_the_claim_that_is_there() {
     cluster
         .run(Work::Claim {
             make: Some(FirstSlot::Cluster),
+            term: 0,
         })
         .await;
     assert_eq!(cluster.fake.claimed().unwrap(), first);
@@ -101,6 +102,7 @@ async fn a_making_that_broke_off_before_its_last_put_is_made_by_the_next_attempt
     let worker = cluster.start("worker");
     let job = cluster.fake.enqueue(Work::Claim {
         make: Some(FirstSlot::Cluster),
+        term: 0,
     });
     until("the header is about to be put", || cluster.gate.is_reached()).await;
     worker.kill().await;
@@ -144,7 +146,7 @@ async fn nothing_of_a_vault_is_deleted_that_somebody_else_has_taken_over() {
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     let ours = cluster.fake.vault().claim;
-    cluster.run(Work::Claim { make: None }).await;
+    cluster.run(Work::Claim { make: None, term: 0 }).await;
     cluster.fake.change_vault(|vault| vault.claim = ours);
     let packs = cluster.names("packs").len();
     let failed = cluster.fake.enqueue(delete_job(false));

@@ -54,6 +54,7 @@ async fn long_eight_backups_write_to_their_store_what_is_allowed_and_follow_a_ch
     let worker = cluster.start_with("worker", |config| config.permits = 8);
     let claim = cluster.fake.enqueue(Work::Claim {
         make: Some(FirstSlot::Cluster),
+        term: 0,
     });
     cluster.fake.done(claim).await;
     let of = format!("store {}", cluster.fake.vault().url);
@@ -146,6 +147,7 @@ async fn a_report_that_is_refused_after_its_lease_ends_under_a_limit_too_and_giv
     let worker = cluster.start_with("worker", |config| config.permits = 1);
     let claim = cluster.fake.enqueue(Work::Claim {
         make: Some(FirstSlot::Cluster),
+        term: 0,
     });
     cluster.fake.done(claim).await;
     let rates = Rates {

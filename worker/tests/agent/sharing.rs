@@ -363,6 +363,7 @@ async fn a_coordinator_that_is_away_from_the_beginning_is_waited_for() {
     cluster
         .run(Work::Claim {
             make: Some(FirstSlot::Cluster),
+            term: 0,
         })
         .await;
     worker.stop().await;

@@ -142,6 +142,7 @@ impl OldHome {
             consistency_reason: String::new(),
             allow_live: false,
             effort: Effort::default(),
+            lineage: Default::default(),
         };
         let outcome = Box::pin(backup::run(&self.engine, request, Steering::default())).await?;
         Ok(outcome.manifest)
@@ -179,7 +180,7 @@ async fn a_vault_is_taken_over_from_a_home_with_its_points() {
     std::fs::write(cluster.path("store").join(damaged.object_name()), "damaged").unwrap();
 
     let worker = cluster.start("worker");
-    cluster.run(Work::Claim { make: None }).await;
+    cluster.run(Work::Claim { make: None, term: 0 }).await;
     let claimed = cluster.fake.claimed().unwrap();
     assert_eq!((claimed.claim.number, claimed.points_unreadable), (2, 1));
     let mut adopted = cluster.fake.adopted();
@@ -238,7 +239,7 @@ async fn damage_that_a_home_knows_of_goes_over_with_the_vault_and_comes_back_wit
     .await;
 
     let worker = cluster.start("worker");
-    cluster.run(Work::Claim { make: None }).await;
+    cluster.run(Work::Claim { make: None, term: 0 }).await;
     assert!(!cluster.fake.claimed().unwrap().damage.is_empty());
     let job = cluster.fake.enqueue(cluster.backup(ItemId([6; 16]), &disk));
     cluster.fake.done(job).await;
@@ -266,7 +267,7 @@ async fn a_take_over_that_lost_its_lease_takes_its_claim_back() {
 
     let worker = cluster.start("worker");
     cluster.gate.hold("read", "points/");
-    let job = cluster.fake.enqueue(Work::Claim { make: None });
+    let job = cluster.fake.enqueue(Work::Claim { make: None, term: 0 });
     until("the points are read", || cluster.gate.is_reached()).await;
     assert_eq!(cluster.names("cluster").len(), 2);
     assert_eq!(home.back_up(ITEM, &disk).await.unwrap_err().kind(), Kind::Fenced);
@@ -309,7 +310,7 @@ async fn points_that_the_former_holder_gave_up_count_for_nobody_who_takes_over()
     // The cluster held the vault before, and still knows a point of that time.
     cluster.fake.remember(ITEM, given_up.point);
     let worker = cluster.start("worker");
-    cluster.run(Work::Claim { make: None }).await;
+    cluster.run(Work::Claim { make: None, term: 0 }).await;
     assert_eq!(cluster.fake.claimed().unwrap().list, Some(list.id));
     assert!(cluster.fake.point(given_up.point).is_none());
     let adopted = cluster.fake.adopted().into_iter().map(|adopted| adopted.point);

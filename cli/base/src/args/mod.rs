@@ -177,7 +177,7 @@ pub enum Verb {
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Serve(ServeArgs),
-    /// Proves that VMs boot from their backups
+    /// Drills, recovery plans, and failover to another site
     #[command(subcommand)]
     Recovery(RecoveryVerb),
     /// Shows whether everything is protected, and which problems need attention

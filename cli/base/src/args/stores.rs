@@ -81,6 +81,10 @@ pub struct StoreAddArgs {
     /// Do not wait for the first copy
     #[arg(long)]
     pub detach: bool,
+
+    /// Start the first copy at this time, and do not wait for it: 2026-12-24T22:00
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
 }
 
 /// The replication modes, with their help.

@@ -41,6 +41,26 @@ pub enum VaultVerb {
         #[arg(value_name = "NAME")]
         name: Option<String>,
     },
+    /// Follows a vault of another site, so that its recovery plan can fail over to here
+    ///
+    /// --store names this site's store of the vault, and --key-file or --recovery-kit opens it. A standby writes nothing to the store.
+    Standby {
+        /// The vault's name here
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// This site's name in the plan [default: the region that the vault gives the store]
+        #[arg(long, value_name = "LABEL")]
+        region: Option<String>,
+    },
+    /// Writes a key file that opens a cluster's vault, for its standby site
+    ExportKey {
+        /// The vault
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The new file; whoever has it can read and change the vault
+        #[arg(value_name = "FILE")]
+        file: std::path::PathBuf,
+    },
     RecoveryKit(VaultKitArgs),
     Remove(VaultRemoveArgs),
     /// Stores and replication: where a vault and its replicas are kept
@@ -310,7 +330,7 @@ impl VaultVerb {
                 .vaults(vaults)
         };
         match self {
-            Self::Create(_) | Self::TakeOver { .. } => writes(VaultScope::Given),
+            Self::Create(_) | Self::TakeOver { .. } | Self::Standby { .. } => writes(VaultScope::Given),
             Self::Verify(args) => writes(VaultScope::There(args.name.as_deref())).or_reads(),
             // Stopping a deletion needs no key.
             Self::Sweep(args) if args.only_sets() => Needs::STATE,
@@ -322,7 +342,7 @@ impl VaultVerb {
                 }
             },
             Self::FailOver(args) => writes(VaultScope::There(Some(args.name.as_str()))),
-            Self::Seed(_) => Needs::NOTHING,
+            Self::Seed(_) | Self::ExportKey { .. } => Needs::NOTHING,
             // The worker must not run, because this process needs its index.
             Self::Rebuild { name } => Needs::STATE
                 .named("vault")

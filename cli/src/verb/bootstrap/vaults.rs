@@ -280,7 +280,9 @@ pub(super) async fn is_to_be_asked(
     let known = list(cluster).await?;
     let is_ready = |entry: &VaultEntry| {
         let id = entry.id.to_string();
-        known.iter().any(|vault| vault.id == id && vault.state == READY)
+        known
+            .iter()
+            .any(|vault| vault.id == id && [READY, "standby"].contains(&&*vault.state))
     };
     let mut is_asked = true;
     // Skip vaults without a key file: the user must name them and supply the key.
@@ -327,7 +329,10 @@ async fn adopt_one(app: &App, home: &Home, cluster: &Cluster, entry: &VaultEntry
         follow_stores(app, cluster, vault);
         return keep(app, home, &home.vault(&entry.name)?, vault.claim).await;
     }
-    if known_before.as_ref().is_some_and(|vault| vault.state == DELETING) {
+    if known_before
+        .as_ref()
+        .is_some_and(|vault| [DELETING, "standby"].contains(&&*vault.state))
+    {
         // The node rejects every operation on this vault, and says why.
         return Ok(());
     }

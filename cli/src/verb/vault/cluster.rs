@@ -85,6 +85,8 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
     match verb {
         VaultVerb::Create(args) => create(app, cluster, args).await,
         VaultVerb::TakeOver { name } => take_over(app, cluster, name.as_deref()).await,
+        VaultVerb::Standby { name, region } => Box::pin(super::standby::run(app, cluster, &name, region)).await,
+        VaultVerb::ExportKey { name, file } => super::standby::export_key(app, cluster, &name, &file).await,
         VaultVerb::List => list(app, cluster).await,
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;

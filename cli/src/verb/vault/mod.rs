@@ -14,6 +14,7 @@ mod replication_wait;
 mod seed;
 mod show;
 mod space;
+pub(crate) mod standby;
 mod store_shown;
 mod stores;
 mod sweep;
@@ -42,19 +43,27 @@ pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> 
         // Seeding needs only the two stores.
         VaultVerb::Seed(_) => None,
         // These verbs tell the cluster which store to use.
-        VaultVerb::Create(_) | VaultVerb::TakeOver { .. } => app.cluster_with_store()?,
+        VaultVerb::Create(_) | VaultVerb::TakeOver { .. } | VaultVerb::Standby { .. } => app.cluster_with_store()?,
         _ => app.cluster()?,
     };
     // In standalone mode the vault keys are in the home. The node verifies whole vaults, but not a single pack.
     let is_for_node = match &verb {
         VaultVerb::Verify(args) => args.pack.is_none(),
-        verb => matches!(verb, VaultVerb::Sweep(_) | VaultVerb::Store(_) | VaultVerb::FailOver(_)),
+        verb => matches!(
+            verb,
+            VaultVerb::Standby { .. } | VaultVerb::Sweep(_) | VaultVerb::Store(_) | VaultVerb::FailOver(_)
+        ),
     };
     if let Some(cluster) = cluster.filter(|cluster| is_for_node || !cluster.is_of_home()) {
         return Box::pin(cluster::run(app, &cluster, verb)).await;
     }
     match verb {
         VaultVerb::Create(args) => Box::pin(create::run(app, &args)).await,
+        VaultVerb::Standby { .. } => Err(app.none_chosen("vault standby")),
+        VaultVerb::ExportKey { .. } => Err(CliError::usage_hint(
+            "only a cluster exports its key",
+            "in a home, `tresor vault key add` makes a key file",
+        )),
         VaultVerb::List => list::run(app),
         VaultVerb::Show { name } => Box::pin(show::run(app, name.as_deref())).await,
         VaultVerb::Verify(args) => Box::pin(verify::run(app, &args)).await,

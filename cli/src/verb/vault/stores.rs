@@ -266,6 +266,33 @@ fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
 async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     ask_first(app, args.yes, &vault)?;
+    if let Some(at) = &args.at {
+        let at = tresor_coordinator::view::fields::parse_moment(at, &jiff::tz::TimeZone::system());
+        let at = at
+            .ok_or_else(|| CliError::usage("--at must be a time such as 2026-12-24T22:00"))?
+            .to_string();
+        let request = AddStoreRequest {
+            vault: vault.id,
+            url: if cluster.is_of_home() {
+                spelled(app, &args.url)?
+            } else {
+                args.url
+            },
+            region: args.region,
+            role: args.role.unwrap_or_default(),
+            at: at.clone(),
+            ..Default::default()
+        };
+        cluster
+            .add_store(request)
+            .await
+            .doing(|| String::from("could not add the store"))?;
+        app.screen.note(&format!(
+            "the first copy starts at {at}; until then nothing checks the store"
+        ));
+        return Ok(joined(app, cluster, of_either(app, cluster, Some(&args.name)).await?));
+    }
+
     let joins = StoreAddition {
         url: args.url,
         region: args.region,

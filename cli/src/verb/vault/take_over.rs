@@ -98,7 +98,12 @@ async fn refuse_known(app: &App, home: &Home, name: &str) -> Result<(), CliError
 }
 
 /// Creates a key file in this home if a recovery kit opened the vault, so that the kit can be put away. A passphrase changes nothing.
-async fn own_key(app: &App, home: &Home, open: &OpenVault, entry: &VaultEntry) -> Result<Option<String>, CliError> {
+pub(super) async fn own_key(
+    app: &App,
+    home: &Home,
+    open: &OpenVault,
+    entry: &VaultEntry,
+) -> Result<Option<String>, CliError> {
     if home.has_key(entry.id) || !matches!(open.unlock, Unlock::Kit(_)) {
         return Ok(None);
     }

@@ -11,6 +11,7 @@ mod fleet;
 mod metrics_collector;
 mod page;
 pub(super) mod process;
+mod sites;
 mod state_gauges;
 mod stores;
 
@@ -213,6 +214,10 @@ impl Metrics {
             state_gauges::show_workers(&page, state, seen.presence, seen.now_ms);
             state_gauges::show_machines(&page, state, seen.presence, seen.now_ms);
             state_gauges::show_vaults(&page, state, seen.presence, seen.now);
+            sites::show_plans(
+                &page,
+                &crate::view::sites::all(state, seen.presence, (seen.now, seen.now_ms)),
+            );
             state_gauges::show_channels(&page, state, seen.now);
             let fleet = locked(&self.fleet).clone();
             if let Some(fleet) = fleet {

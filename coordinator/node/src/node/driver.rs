@@ -422,6 +422,7 @@ impl<T: Tables> Driver<T> {
                     let lacks_owners = moves.lacks_owners(state, presence, now.ms);
                     presence.note_owners(lacks_owners, now.ms);
                 }
+                commands.extend(crate::lead::sites::due(state, presence, at, now.ms));
                 commands.extend(copies::due(state, presence, at, now.ms));
                 commands.extend(sweeps::due(state, presence, at, now.ms));
                 commands

@@ -86,7 +86,7 @@ fn rows_that_this_program_did_not_write_are_not_loaded() {
     let (bench, _) = Bench::ready();
     let rows: Vec<_> = bench.stored().collect();
     let load_with = |row: (u8, Vec<u8>, Vec<u8>)| State::load(rows.iter().cloned().chain([row])).unwrap_err();
-    assert_eq!(load_with((39, Vec::new(), vec![1])), LoadError::Table(39));
+    assert_eq!(load_with((42, Vec::new(), vec![1])), LoadError::Table(42));
     let policy = bench.state.policies().get(&POLICY).unwrap();
     let good = postcard::to_extend(policy, vec![1]).unwrap();
     let key = vec![0x33; 16];
@@ -148,7 +148,7 @@ proptest! {
         form.extend(&bytes);
         drop(Entry::decode(&bytes));
         drop(Entry::decode(&form));
-        for table in 0..34 {
+        for table in 0..42 {
             drop(State::load([(table, bytes[..bytes.len().min(16)].to_vec(), bytes.clone())]));
         }
     }

@@ -2,6 +2,7 @@
 
 mod drills;
 mod machines;
+mod sites;
 mod stores;
 mod sweeps;
 
@@ -291,6 +292,7 @@ impl Player {
             Some(Work::Claim) => Outcome::Claimed(claim(1 + self.dice.below(5))),
             Some(Work::Sweep(SweepJob { part, .. })) => self.swept(part),
             Some(Work::Store(StoreJob { task, .. })) => self.seen_to(task),
+            Some(Work::Site(job)) => self.site_outcome(job.task),
             _ => Outcome::Done { counts: counts(3) },
         }
     }
@@ -517,6 +519,9 @@ impl Player {
         }
         if self.dice.one_in(14) {
             return self.store_command();
+        }
+        if self.dice.one_in(30) {
+            return self.site_command();
         }
         // Without a worker or an item, nearly everything is refused.
         let has_workers = self.bench.state.workers().iter().any(|(_, row)| row.life.is_some());

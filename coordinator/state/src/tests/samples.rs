@@ -1,8 +1,11 @@
 //! Commands to try things with: one story in which every kind of command is taken, and commands drawn at random.
 
+mod sites;
 mod stores;
 mod sweeps;
 mod work;
+
+pub(super) use sites::{site_job, site_plan, tagged};
 
 use super::*;
 use crate::SLOTS;
@@ -19,7 +22,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 80;
+pub(super) const KINDS: u8 = 85;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -237,7 +240,8 @@ impl Dice {
     }
 
     fn outcome(&mut self) -> Outcome {
-        match self.below(10) {
+        match self.below(11) {
+            10 => self.site_outcome(),
             9 => self.store_outcome(),
             7 => Outcome::Swept(self.swept()),
             8 => Outcome::Adopted(self.adoption()),
@@ -651,6 +655,7 @@ impl Dice {
                 epoch: Epoch(self.next()),
                 report: drill_report(DrillResult::of(&self.text())),
             },
+            80..85 => self.site_command(kind, vault),
             _ => panic!("there are {KINDS} kinds"),
         }
     }

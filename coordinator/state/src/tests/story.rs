@@ -7,6 +7,7 @@ mod drills;
 mod hosts;
 mod left_out;
 mod sign_ins;
+mod sites;
 
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;
@@ -15,6 +16,7 @@ pub(super) use drills::drills;
 pub(super) use hosts::hosts;
 pub(super) use left_out::left_out;
 pub(super) use sign_ins::visits;
+pub(super) use sites::sites;
 
 use tresor_vocabulary::ids::{MachineId, TokenId, VaultId};
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{
@@ -146,7 +147,8 @@ fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> R
         return Err(Completed::mismatch());
     };
     state.check_machines_done(done.index, (done.vault, done.session), done.work, machines)?;
-    state.take_machines(done.work, (done.started, done.epoch), machines);
+    let is_short = state.replicates(done.job).is_some();
+    state.take_machines(done.work, (done.started, done.epoch), machines, is_short);
     let points = machines.made.iter().map(|made| made.point.point).collect();
     done.owe(state, points, machines.counts);
     state.note_made(done.job, machines);
@@ -163,6 +165,11 @@ fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> R
 }
 
 impl State {
+    /// The plan for which a job makes short points.
+    pub fn replicates(&self, job: tresor_vocabulary::ids::JobId) -> Option<&crate::site::Plan> {
+        self.recovery_plan(self.jobs.get(&job).filter(|job| job.spec.is_replication())?.spec.vault)
+    }
+
     pub(crate) fn check_backup(&self, id: ItemId, spec: &JobSpec) -> Result<(), Refusal> {
         let item = self.items.known("item", &id)?;
         if item.spec.vault != spec.vault {
@@ -204,7 +211,22 @@ fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v
     }
     let point = parent.map(|(_, point)| point);
     let together = item.spec.policy.and_then(|policy| state.together().get(&policy));
-    let together = together.filter(|_| moment != 0).copied();
+    let mut together = together.filter(|_| moment != 0).copied();
+    let (plan, mut row) = (state.replicates(session.job), state.machines().get(&id).cloned());
+    if let Some((plan, row)) = plan.zip(row.as_mut()) {
+        // Only the first point of each period freezes the guest. Each short point checks a slice, and none reads everything.
+        let is_first = |every: i64| point.is_none_or(|point| point.time.0 / every < state.now().0 / every);
+        if !plan.application_every.is_some_and(is_first) {
+            (row.spec.hold, row.spec.hook) = (crate::command::QuiesceMode::Nothing, None);
+        }
+        (row.since_full, row.spec.read_all_every) = (0, u32::MAX);
+        together = (moment != 0).then_some(GroupQuiesce::Freeze);
+    }
+    let lineage = Lineage {
+        term: state.term_of(id),
+        moment: 0,
+        is_short: plan.is_some(),
+    };
     Ok(v1::BackupWork {
         item: id.0.to_vec().into(),
         item_name: item.spec.name.clone(),
@@ -216,7 +238,8 @@ fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v
         allow_live: item.spec.allow_live,
         allow_backing: item.spec.allow_backing,
         helpers: Vec::new(),
-        machine: state.machines().get(&id).map(|row| machine(row, together, moment)),
+        machine: row.map(|row| machine(&row, together, moment)),
+        lineage: tresor_proto::site::lineage_message(lineage),
         together: Vec::new(),
     })
 }

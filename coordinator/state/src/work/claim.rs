@@ -45,6 +45,11 @@ impl JobKind for ClaimJob {
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
         Ok(Message::Claim(v1::ClaimWork {
             make: grant.vault.is_made_by_claim(),
+            term: grant
+                .state
+                .sites
+                .get(&grant.vault_id)
+                .map_or(0, crate::site::Site::term),
             ..Default::default()
         }))
     }

@@ -133,6 +133,10 @@ impl JobKind for DrillJob {
                 .collect(),
             lab: self.lab.unwrap_or(grant.session.job).0,
             lab_worker: self.lab_worker(state),
+            gateways: state
+                .recovery_plan(grant.vault_id)
+                .map(|plan| plan.gateways.clone())
+                .unwrap_or_default(),
             ..Default::default()
         }))
     }

@@ -10,6 +10,7 @@ mod keys;
 mod kind;
 mod restore;
 mod serve;
+mod site;
 mod store;
 mod sweep;
 mod verify;
@@ -27,6 +28,7 @@ pub(crate) use kind::{AttemptEnding, Completed};
 pub use kind::{Grant, JobKind, JobProfile, JobSubjectNames, LeaseError, Mode, Notice, StoreRequirement};
 pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
 pub use serve::ServeJob;
+pub use site::SiteJob;
 pub use store::StoreJob;
 pub use sweep::SweepJob;
 pub use verify::VerifyJob;
@@ -45,6 +47,7 @@ pub const WORDS: &[&str] = &[
     "serve",
     "files",
     "drill",
+    "recovery",
 ];
 
 /// The queue order of jobs: the greater one goes first.
@@ -82,6 +85,11 @@ impl JobSpec {
             priority: self.priority,
         }
     }
+
+    /// Whether the job makes short points. Only replication queues a group backup without an occurrence.
+    pub fn is_replication(&self) -> bool {
+        matches!(self.work, Work::Together(_)) && self.occurrence.is_none()
+    }
 }
 
 /// What a job does. The order of the variants and of their fields is part of the log's format, so new variants come last.
@@ -102,6 +110,7 @@ pub enum Work {
     Files(FilesJob),
     StartMachine(InstantRestoreJob),
     Drill(DrillJob),
+    Site(SiteJob),
 }
 
 impl Work {
@@ -122,6 +131,7 @@ impl Work {
             Self::Files(job) => job,
             Self::StartMachine(job) => job,
             Self::Drill(job) => job,
+            Self::Site(job) => job,
         }
     }
 
@@ -136,7 +146,7 @@ impl Work {
 
     /// Whether a detached process may still run between the job's attempts. A drill ends with its worker.
     pub fn outlives_attempts(&self) -> bool {
-        self.is_detached() && !matches!(self, Self::Drill(_))
+        self.is_detached() && !matches!(self, Self::Drill(_)) && self.point().is_some()
     }
 
     /// Whether a user waits for the data. After the loss of a host, hundreds of backups may be queued, and none is as urgent as one restore.
@@ -209,6 +219,13 @@ impl Work {
             | Self::StartMachine(InstantRestoreJob {
                 point, host, target, ..
             }) => Some((*point, host, target)),
+            _ => None,
+        }
+    }
+
+    pub fn site(&self) -> Option<&SiteJob> {
+        match self {
+            Self::Site(job) => Some(job),
             _ => None,
         }
     }

@@ -215,6 +215,7 @@ fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
         let Some(vault) = state.vaults().get(&id) else {
             continue;
         };
+        said.extend(crate::sites::attention(seen, id));
         if seen.presence.lacks_key(state, id) && state.open_jobs_in(id) > state.running_in(id) {
             said.push(format!(
                 "Jobs in vault {name} wait for its passphrase. They run with the next command that writes to the vault, or with: tresor node start --passphrase-file FILE"
@@ -245,7 +246,7 @@ fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
                 }
             },
             // The next leader continues it.
-            VaultState::Removing => {}
+            VaultState::Removing | VaultState::Standby => {}
             VaultState::Deleting { .. } if state.open_deletion(id).is_some() => {}
             VaultState::Deleting { .. } => said.push(format!(
                 "The data of vault {name} are not deleted completely. To finish, run: tresor vault remove {name} --delete-data"

@@ -116,6 +116,7 @@ fn long_whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
         restore.as_str().unwrap(),
         "/jobs",
         &job,
+        "/plans",
         "/policies",
         "/vaults",
         "/vault?name=main",

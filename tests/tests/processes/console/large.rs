@@ -94,6 +94,7 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
         "/find?q=machine-0777",
         "/jobs",
         "/protect",
+        "/plans",
         "/policies",
         "/vaults",
         "/cluster",

@@ -4,6 +4,7 @@ use tresor_tests::browser::Browser;
 
 use super::{Console, assert_usable, first_of, protect, prove, routes};
 use crate::processes::cluster::{Cluster, Pace};
+use crate::processes::plan::apply_plan;
 use crate::processes::program::until;
 
 /// Makes a certificate for this machine, and gives the options that name it.
@@ -101,6 +102,7 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     prove(&mut browser, &["restore", "mail", "admin"]);
     let second = format!("file://{}", cluster.text("second"));
     cluster.verb(&["vault", "store", "add", "main", &second, "--yes"]);
+    apply_plan(&cluster);
     every_page_can_be_used(&mut browser, &console);
 }
 
@@ -117,6 +119,8 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
         "/items/policy?all=1",
         &job,
         "/jobs",
+        "/plan?name=shop",
+        "/plans",
         "/policies",
         "/policy?name=watched",
         "/protect",

@@ -105,3 +105,41 @@ pub async fn remove_bitmap(image: &Path, bitmap: &str) -> Result<(), QemuError> 
     let words = ["bitmap", "--remove", "-f", "qcow2", "--", image, bitmap];
     tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
 }
+
+/// Creates an empty qcow2 layer above an image. Both paths are absolute.
+pub async fn create_layer(layer: &Path, base: &Node, size: u64) -> Result<(), QemuError> {
+    let (layer, below) = layer.to_str().zip(base.path.to_str()).ok_or(QemuError::Name)?;
+    let words = [
+        "create",
+        "-q",
+        "-f",
+        "qcow2",
+        "-u",
+        "-F",
+        base.format.qemu_name(),
+        "-b",
+        below,
+        "--",
+        layer,
+        &size.to_string(),
+    ];
+    tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
+}
+
+/// Writes a layer into the image below it. The layer stays as it is, so an interrupted merge can be repeated.
+pub async fn merge_layer(layer: &Path) -> Result<(), QemuError> {
+    let words = [
+        "commit",
+        "-q",
+        "-d",
+        "-t",
+        "writeback",
+        "-f",
+        "qcow2",
+        "--",
+        layer.to_str().ok_or(QemuError::Name)?,
+    ];
+    tool::run(PROGRAM, words, Duration::from_secs(24 * 3600))
+        .await
+        .map(drop)
+}

@@ -40,6 +40,15 @@ impl Address {
                     .find(|own| !taken.contains(&own.ip))
             })
     }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (ip, prefix) = text.split_once('/')?;
+        Some(Self {
+            ip: ip.parse().ok()?,
+            prefix: prefix.parse().ok()?,
+        })
+        .filter(|address| address.has_prefix())
+    }
 }
 
 #[derive(Debug)]
@@ -52,6 +61,8 @@ pub(super) struct Card {
     pub(super) old: Vec<Address>,
     /// The addresses that it has shown in the lab.
     seen: Vec<Address>,
+    /// The gateways that the VM's plan names.
+    pub(super) gateways: Vec<Address>,
 }
 
 impl Card {
@@ -74,6 +85,7 @@ impl Card {
             lease,
             old,
             seen: Vec::new(),
+            gateways: Vec::new(),
         }
     }
 
@@ -125,9 +137,13 @@ pub(super) fn plan(cards: &[&Card]) -> (BTreeSet<String>, BTreeSet<String>) {
             .iter()
             .flat_map(|card| card.all().map(|address| (card.bridge, address)))
     };
-    let taken = guests().map(|(_, address)| address.ip).collect();
+    let taken: BTreeSet<_> = guests().map(|(_, address)| address.ip).collect();
     let entries = guests().filter_map(|(bridge, guest)| {
-        let Address { ip, prefix } = guest.neighbour(&taken)?;
+        let mut gateways = cards.iter().flat_map(|card| card.gateways.iter().copied());
+        let gateway = gateways.find(|own| {
+            !taken.contains(&own.ip) && (own.ip.to_bits() ^ guest.ip.to_bits()).leading_zeros() >= own.prefix
+        });
+        let Address { ip, prefix } = gateway.or_else(|| guest.neighbour(&taken))?;
         Some((
             format!("{ip}/{prefix} dev br{bridge}"),
             format!("{} dev br{bridge} src {ip}", guest.ip),
@@ -193,5 +209,15 @@ mod tests {
             ADDRESSES_MAX - 1
         );
         assert_eq!(card.candidates()[0], address(5, 0).ip);
+    }
+
+    #[test]
+    fn the_lab_takes_the_gateway_of_a_plan() {
+        let mut card = Card::new(String::new(), (0, 1), Vec::from_iter(Address::parse("10.1.0.5/24")));
+        card.gateways = ["10.2.0.1/24", "10.1.0.254/24"]
+            .into_iter()
+            .filter_map(Address::parse)
+            .collect();
+        assert_eq!(Vec::from_iter(plan(&[&card]).0), ["10.1.0.254/24 dev br0"]);
     }
 }

@@ -179,8 +179,10 @@ impl Lab {
             shell(&format!("ip link set {name} mtu 9216 master br{bridge} up")).await?;
             let reading = tokio::spawn(send_frames(Arc::clone(&tap), (member, number), self.to_hub.clone()));
             let old = addresses_of(&join.addresses, &card.mac);
+            let mut card = Card::new(card.mac, (bridge, self.taps), old);
+            card.gateways = join.gateways.iter().filter_map(|text| Address::parse(text)).collect();
             ports.push(Port {
-                card: Card::new(card.mac, (bridge, self.taps), old),
+                card,
                 tap,
                 _reading: AbortOnDropHandle::new(reading),
             });

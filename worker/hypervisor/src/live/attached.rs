@@ -33,7 +33,7 @@ pub const PAST: &str = "changes.txt";
 /// Stamps of the image files, in points of stopped VMs.
 pub const STAMPS: &str = "images.txt";
 /// Disks that are not in the point, one per line with the reason.
-const LEFT_OUT: &str = "left-out.txt";
+pub const LEFT_OUT: &str = "left-out.txt";
 const FILE_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub struct VmAttachments {
 
 impl VmAttachments {
     /// Collects the files. `running` is the definition that `domain` was parsed from.
-    pub(super) async fn read(
+    pub async fn read(
         config: &MachineConfig,
         domain: &Domain,
         running: &Element,

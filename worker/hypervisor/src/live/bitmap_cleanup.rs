@@ -251,7 +251,7 @@ pub(super) async fn file(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Resu
 }
 
 /// The same for any image of a definition.
-pub(super) async fn resolve(hypervisor: &dyn Hypervisor, image: &str) -> Result<PathBuf, HypervisorError> {
+pub async fn resolve(hypervisor: &dyn Hypervisor, image: &str) -> Result<PathBuf, HypervisorError> {
     match volume(image) {
         Some((pool, volume)) => hypervisor.volume(pool, volume).await,
         None => Ok(PathBuf::from(image)),

@@ -144,6 +144,17 @@ pub(super) async fn read(
         .map_err(|error| chain(&error))
 }
 
+/// Starts a bitmap on all disks of a VM that has not run yet.
+pub async fn track(config: &MachineConfig, domain: &super::domain::Domain, name: &str) -> Result<(), HypervisorError> {
+    if config.host.bitmaps != Bitmaps::Off {
+        let nodes = nodes(config.hypervisor.as_ref(), domain.machine).await?;
+        for disk in domain.disks.iter().filter(|disk| super::plan::left_out(disk).is_none()) {
+            add(config, domain.machine, (&nodes, disk), name).await?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {

@@ -47,7 +47,7 @@ impl LiveConfig {
     }
 
     /// The directory where libvirt keeps a VM's emulated TPM state, with a subdirectory for each version.
-    pub(super) fn tpm(&self, machine: MachineId) -> PathBuf {
+    pub fn tpm(&self, machine: MachineId) -> PathBuf {
         self.folders.with_file_name("swtpm").join(machine.to_string())
     }
 }

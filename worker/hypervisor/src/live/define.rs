@@ -238,6 +238,11 @@ impl VmRestore {
         }
         Ok(self.notes)
     }
+
+    /// The definition from the point, for changes before the VM is defined.
+    pub fn source_mut(&mut self) -> &mut Element {
+        &mut self.before
+    }
 }
 
 /// Refuses a name or UUID that another VM on this host has. The old VM may be replaced if it is off and has no saved memory.

@@ -31,6 +31,7 @@ pub async fn report(
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     drill_memory: u64,
+    changed: Arc<tokio::sync::Notify>,
     count: impl Fn(Vec<&'static str>),
 ) {
     let hypervisor = hypervisor.as_ref();
@@ -62,7 +63,7 @@ pub async fn report(
             // On most hosts there is no libvirt.
             Err(error) => tracing::debug!(error = chain(&error), "this host shows no VMs"),
         }
-        tokio::time::sleep(EVERY.max(begun.elapsed() * REST)).await;
+        let _ = tokio::time::timeout(EVERY.max(begun.elapsed() * REST), changed.notified()).await;
     }
 }
 

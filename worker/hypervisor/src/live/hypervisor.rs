@@ -233,4 +233,34 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     ///
     /// ◆ Call this only when the file itself holds all data. A crash loses what QEMU has in memory, and nothing would name the backing file any more.
     async fn let_go(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError>;
+
+    async fn manage(&self, _machine: MachineId, _action: VmAction<'_>) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Refused {
+            doing: "manage the VM",
+            why: String::from("site recovery needs libvirt"),
+        })
+    }
+
+    /// The VMs that the hypervisor starts at boot.
+    async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// Why this host cannot run a VM: its machine type, processor, firmware, TPM or networks.
+    async fn incompatibilities(&self, _domain: &Element) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// What site recovery does to a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VmAction<'a> {
+    StartPaused,
+    /// Asks the guest to shut down, and does not wait.
+    Shutdown,
+    /// Keeps disks and firmware variables. A running VM goes on until it stops.
+    Undefine,
+    /// Disconnects the card with this MAC address.
+    LinkDown(&'a str),
+    Autostart(bool),
 }

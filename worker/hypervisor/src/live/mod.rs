@@ -61,12 +61,13 @@ mod pull;
 pub mod saved;
 pub mod scratch_space;
 pub mod source;
+pub mod streams;
 pub mod trust;
 pub mod virsh;
 pub mod vm_inspection;
 pub mod xml;
 
-pub use bitmaps::Bitmaps;
+pub use bitmaps::{Bitmaps, track};
 pub use config::MachineConfig;
 pub use config::{FOLDERS, LiveConfig};
 pub use error::LiveError;

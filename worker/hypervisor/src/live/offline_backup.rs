@@ -25,13 +25,13 @@ use crate::extent::Extent;
 use crate::qemu::{Node, QemuError, QemuExport, contents};
 use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
 
-struct OfflineDisk {
-    source: Arc<dyn DiskSource>,
-    path: PathBuf,
+pub struct OfflineDisk {
+    pub source: Arc<dyn DiskSource>,
+    pub path: PathBuf,
     /// Its backing images that can hold bitmaps.
     below: Vec<PathBuf>,
     /// A line that differs after any write to one of its files.
-    stamp: Option<String>,
+    pub stamp: Option<String>,
 }
 
 pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<LiveJob, LiveError> {
@@ -124,7 +124,7 @@ fn only_running(disk: &DomainDisk, why: impl Into<String>) -> LiveError {
     }
 }
 
-async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<OfflineDisk, LiveError> {
+pub async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<OfflineDisk, LiveError> {
     let spec = spec(disk, bitmap_cleanup::file(hypervisor, disk).await?)?;
     let failed = |source| match source {
         SourceError::Unsupported {

@@ -125,7 +125,7 @@ pub fn plan(now: &CurrentVmState, before: Option<&ParentVmState>) -> Plan {
     plan
 }
 
-pub(super) fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
+pub fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
     match disk.medium {
         _ if disk.image.is_none() => Some(LeftOut::Removable),
         Medium::Removable => Some(LeftOut::Removable),

@@ -13,7 +13,7 @@ use super::hypervisor::StreamProgress;
 pub(super) type QmpCommand = (&'static str, Value);
 
 /// The id of a disk's streaming job.
-fn job(target: &str) -> String {
+pub(super) fn job(target: &str) -> String {
     format!("tresor-pull-{target}")
 }
 

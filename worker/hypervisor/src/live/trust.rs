@@ -127,6 +127,19 @@ pub fn windows(size: u64) -> impl Iterator<Item = (Extent, Range<u64>)> {
     })
 }
 
+/// The clean segments whose turn falls into these Unix seconds. Frequent backups thus compare the whole disk once in 30 days.
+pub fn slice(parents: &[u64], changed: &[Extent], size: u64, seconds: Range<i64>) -> Vec<u64> {
+    const PASS: i64 = 30 * 24 * 3600;
+    let turn = |segment: u64| segment as i64 * PASS / size.div_ceil(SEGMENT).max(1) as i64;
+    let is_due = |segment: &u64| (turn(*segment) - seconds.start).rem_euclid(PASS) < seconds.end - seconds.start;
+    parents
+        .iter()
+        .copied()
+        .filter(is_due)
+        .filter(|segment| is_clean(*segment, changed, size))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,5 +255,16 @@ mod tests {
             let lost = extent::intersect(&full, &extent::complement(&allocated, Extent::new(0, size)));
             prop_assert_eq!(extent::intersect(&lost, &read), lost);
         }
+    }
+
+    #[test]
+    fn the_slices_of_thirty_days_cover_each_segment_once() {
+        let all: Vec<u64> = (0..100).collect();
+        let ticks = (0..30 * 24 * 12).map(|tick| 1_800_000_123 + tick * 300);
+        let mut seen: Vec<u64> = ticks
+            .flat_map(|at| slice(&all, &[], 100 * SEGMENT, at..at + 300))
+            .collect();
+        seen.sort_unstable();
+        assert_eq!(seen, all);
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! `virsh` reports errors only as text, which may change. So no decision parses an error; where the cause matters, libvirt is queried again.
 
+mod compatibility;
+mod shell;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use tresor_proto::v1::LabAddress;
 use tresor_vocabulary::ids::MachineId;
 
 use super::domain::{Domain, DomainError};
-use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmRunState};
+use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmAction, VmRunState};
 use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
@@ -48,6 +51,7 @@ pub struct Virsh {
     program: &'static str,
     uri: String,
     limits: Limits,
+    shells: std::sync::Arc<shell::Shells>,
 }
 
 impl Virsh {
@@ -57,6 +61,7 @@ impl Virsh {
             program: "virsh",
             uri: uri.into(),
             limits: Limits::default(),
+            shells: Default::default(),
         }
     }
 
@@ -66,6 +71,12 @@ impl Virsh {
 
     /// Without `--quiet`: `virsh` would not say how many file systems were frozen.
     pub async fn run(&self, doing: &'static str, words: &[&str], limit: Duration) -> Result<String, HypervisorError> {
+        if self.program == "virsh" {
+            let asked = tokio::time::timeout(limit, self.shells.ask(&self.uri, words)).await;
+            if let Some(answer) = asked.map_err(|_| HypervisorError::Silent { doing, after: limit })? {
+                return answer.map_err(|why| HypervisorError::Refused { doing, why });
+            }
+        }
         let words = ["-c", &self.uri].into_iter().chain(words.iter().copied());
         match tool::output(self.program, words, limit).await {
             Ok(output) if output.is_success => Ok(String::from_utf8_lossy(&output.said).into_owned()),
@@ -453,6 +464,36 @@ impl Hypervisor for Virsh {
         self.order(doing, machine, pull::leave(&node)).await?;
         let words = ["blockpull", &machine.to_string(), image];
         self.run(doing, &words, self.limits.call).await.map(drop)
+    }
+
+    async fn manage(&self, machine: MachineId, action: VmAction<'_>) -> Result<(), HypervisorError> {
+        let (doing, command, options): (_, _, &[&str]) = match action {
+            VmAction::StartPaused => ("start the VM", "start", &["--paused"]),
+            VmAction::Shutdown => ("shut the VM down", "shutdown", &[]),
+            VmAction::Undefine if !self.list(&["--persistent"]).await?.contains(&machine) => return Ok(()),
+            VmAction::Undefine => (
+                "undefine the VM",
+                "undefine",
+                &[
+                    "--keep-nvram",
+                    "--managed-save",
+                    "--snapshots-metadata",
+                    "--checkpoints-metadata",
+                ],
+            ),
+            VmAction::LinkDown(mac) => ("disconnect a network card", "domif-setlink", &[mac, "down"]),
+            VmAction::Autostart(true) => ("turn autostart on", "autostart", &[]),
+            VmAction::Autostart(false) => ("turn autostart off", "autostart", &["--disable"]),
+        };
+        self.look(doing, machine, command, options).await.map(drop)
+    }
+
+    async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        self.list(&["--autostart"]).await
+    }
+
+    async fn incompatibilities(&self, domain: &Element) -> Vec<String> {
+        compatibility::check(self, domain).await
     }
 }
 

@@ -3,11 +3,13 @@
 //! Nothing is cached. The hypervisor is the source of truth and is queried each time.
 
 use std::collections::BTreeSet;
+use tresor_storage::vault::VaultReader;
 
 use tresor_storage::manifest::Manifest;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId};
 
+use super::attached::{DEFINITION, PAST, RUNNING};
 use super::bitmaps::{self, Bitmaps};
 use super::carried_changes::CarriedChanges;
 use super::domain::{Domain, DomainDisk, is_same_disk};
@@ -17,6 +19,7 @@ use super::nodes::Nodes;
 use super::plan::{CurrentVmState, FullReadReason, ParentVmState};
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
+use crate::backup::attachments;
 
 /// A machine as it is now, and as the parent point has it.
 #[derive(Debug)]
@@ -108,4 +111,32 @@ pub async fn look(
         definition,
         nodes,
     })
+}
+
+/// Reads the VM's definition from a point. Without it, all disks are read in full.
+pub async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
+    for name in [RUNNING, DEFINITION] {
+        let why = match attachments::read(reader, point, name).await {
+            Ok(None) => continue,
+            Ok(Some(file)) => match Domain::parse(&String::from_utf8_lossy(&file)) {
+                Ok(domain) => return Some(domain),
+                Err(error) => chain(&error),
+            },
+            Err(error) => chain(&error),
+        };
+        tracing::warn!(point = %point.point, name, why, "cannot read the VM's definition in the last point");
+    }
+    None
+}
+
+/// Reads the dirty extents recorded in the point of a stopped VM. If that fails, the backup looks for the point's own bitmap, and finds none.
+pub async fn past(reader: &VaultReader, point: &Manifest) -> Option<CarriedChanges> {
+    match attachments::read(reader, point, PAST).await {
+        Ok(file) => CarriedChanges::parse(&String::from_utf8_lossy(&file?)),
+        Err(error) => {
+            let error = chain(&error);
+            tracing::warn!(point = %point.point, error, "cannot read what the last point says of the dirty bitmap");
+            None
+        }
+    }
 }

@@ -170,6 +170,7 @@ impl Copier<'_> {
             allow_live: true,
             effort: Effort::default(),
             when_read: None,
+            lineage: branch.lineage,
         })
     }
 

@@ -54,6 +54,7 @@ pub async fn read(vault: &Vault, catalogue: &Catalogue, name: String) -> Result<
         consistency: manifest.consistency,
         held: catalogue.held.get(&manifest.point).cloned(),
         session: None,
+        lineage: manifest.lineage,
     };
     Ok(ManifestProbe::Point(Box::new(point), manifest.writer))
 }

@@ -278,6 +278,7 @@ mod tests {
             bytes_read: 0,
             bytes_new: 0,
             bytes_stored: 0,
+            lineage: Default::default(),
         }
     }
 

@@ -35,6 +35,7 @@ mod unfinished;
 mod write_pipeline;
 
 use std::sync::Arc;
+use tresor_vocabulary::lineage::Lineage;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -151,6 +152,7 @@ pub struct BackupRequest {
     pub allow_live: bool,
     pub effort: Effort,
     pub when_read: Option<Arc<dyn WhenRead>>,
+    pub lineage: Lineage,
 }
 
 /// The CPU budget of a job.

@@ -156,6 +156,7 @@ async fn make(
         sector_size: disk.sector_size.or(disk.source.sector_size()),
     });
     let manifest = Manifest {
+        lineage: request.lineage,
         vault: vault.id,
         item: request.item,
         item_name: request.item_name.clone(),

@@ -64,7 +64,11 @@ pub(super) fn sort(points: &mut [KnownPoint], now: Timestamp) {
     let ahead: HashMap<PointId, Timestamp> = ahead.collect();
     points.sort_by_cached_key(|point| {
         let time = ahead.get(&point.manifest.point).copied();
-        Reverse(point.age(time.unwrap_or_else(|| point.time())))
+        // ◆ A fenced site may have made a later point.
+        Reverse((
+            point.manifest.lineage.term,
+            point.age(time.unwrap_or_else(|| point.time())),
+        ))
     });
 }
 
@@ -227,6 +231,7 @@ mod tests {
                 bytes_read: 0,
                 bytes_new: 0,
                 bytes_stored: 0,
+                lineage: Default::default(),
             },
             removed_at: None,
             held: None,

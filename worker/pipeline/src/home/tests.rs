@@ -171,6 +171,7 @@ async fn make_point(held: &HeldVault) -> Manifest {
         bytes_read: 0,
         bytes_new: 0,
         bytes_stored: 0,
+        lineage: Default::default(),
     };
     let sealed = manifest.seal(&vault.keyring).unwrap();
     vault.backend.create(&manifest.object_name(), &[sealed]).await.unwrap();

@@ -74,6 +74,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
         point: PointId::random(),
         files: Vec::new(),
         when_read: None,
+        lineage: work.lineage,
         item: work.item,
         item_name: work.item_name.clone(),
         disks,
@@ -225,6 +226,7 @@ mod tests {
             helpers: Vec::new(),
             machine: None,
             together: Vec::new(),
+            lineage: Default::default(),
         }
     }
 

@@ -100,6 +100,8 @@ pub(super) async fn write(
         damage: content.damage.to_bytes().into(),
         list: content.list,
         stores: content.stores,
+        site_record: content.site_record,
+        term: content.term,
         ..Catalogue::default()
     };
     let mut states = Vec::new();

@@ -46,19 +46,19 @@ const HOME_SLOT: &str = "home";
 /// The name of the key slot for the passphrase given when the vault is created.
 const PASSPHRASE_SLOT: &str = "passphrase";
 /// Points per call: a few hundred kilobytes, in one log entry.
-const BATCH: usize = 500;
+pub(super) const BATCH: usize = 500;
 /// Timeout for withdrawing a claim, because the failed attempt must still be reported.
 const WITHDRAWING: Duration = Duration::from_secs(60);
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("claim", Mode::NeedsLease);
 
-pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<AttemptSuccess, JobError> {
-    let done = Box::pin(claim(job, make)).await?;
+pub(super) async fn run(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<AttemptSuccess, JobError> {
+    let done = Box::pin(claim(job, make, term)).await?;
     Box::pin(job.reports().survey(&job.lease.vault.url)).await;
     Ok(done)
 }
 
-async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<AttemptSuccess, JobError> {
+async fn claim(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Claiming);
     let (id, url) = (job.lease.id.job, &job.lease.vault.url);
     let opening = job.vaults.opened_for(id, url, make.is_some());
@@ -96,6 +96,8 @@ async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<AttemptSuccess, Jo
         let claim = job.unless_stopped(claim_of_making(&vault)).await?;
         return Ok(done(of_making(claim, vault.header_hash)));
     }
+    let others: Vec<String> = job.lease.vault.stores.iter().map(|store| store.url.clone()).collect();
+    Box::pin(job.unless_stopped(super::standby::check_term(job, &vault, &others, term))).await?;
     take_over(job, &vault).await
 }
 
@@ -192,8 +194,8 @@ async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
     }
 }
 
-async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobError> {
-    let backend = vault.vault.backend.as_ref();
+/// Who claims, and how long a store needs to list a new claim.
+pub(super) fn claimant(job: &Job, vault: &JobVault) -> (Claimant, Duration) {
     let create_only = vault.header.stores.iter().all(|store| store.abilities.create_only);
     let settle = if create_only { Duration::ZERO } else { SETTLING };
     let claimant = Claimant {
@@ -202,6 +204,12 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
         now: now(),
         program: PROGRAM.to_owned(),
     };
+    (claimant, settle)
+}
+
+async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobError> {
+    let backend = vault.vault.backend.as_ref();
+    let (claimant, settle) = claimant(job, vault);
     // Remember the claim before writing it, so that the worker also withdraws a claim whose write got no response.
     let cluster = *job.own_claim.get_or_init(ClusterId::random);
     let claim = job

@@ -68,5 +68,6 @@ async fn read(vault: &Vault, logged: &LoggedPoint) -> Result<Option<AdoptedPoint
         consistency: manifest.consistency,
         hidden_at: None,
         session: None,
+        lineage: manifest.lineage,
     }))
 }

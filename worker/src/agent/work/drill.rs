@@ -45,6 +45,7 @@ pub(super) async fn run(job: &Job, work: &v1::DrillWork) -> Result<AttemptSucces
         job: job.lease.id.job,
         item: of.item,
         begun: job.begun,
+        gateways: work.gateways.clone(),
         checks: work
             .checks
             .iter()

@@ -8,6 +8,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tresor_vocabulary::lineage::Lineage;
 
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
@@ -40,7 +41,7 @@ use crate::blocking::lock;
 use crate::error::WorkerError;
 use crate::extent;
 use crate::limits::paced_source;
-use crate::live::attached::{DEFINITION, PAST, RUNNING, STAMPS};
+use crate::live::attached::{ADDRESSES, PAST, STAMPS};
 use crate::live::bare_qemu::BareQemu;
 use crate::live::carried_changes::CarriedChanges;
 use crate::live::domain::Domain;
@@ -49,7 +50,7 @@ use crate::live::hypervisor::VmRunState;
 use crate::live::job::{JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec};
 use crate::live::plan::FullReadReason;
 use crate::live::source::IncrementalRanges;
-use crate::live::vm_inspection::Parent;
+use crate::live::vm_inspection::{Parent, definition, past};
 use crate::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
 use crate::metrics::CHANGES;
 use crate::slots::Routed;
@@ -95,6 +96,15 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let mut machines = Vec::new();
         for work in works {
             machines.push(job.unless_stopped(Machine::new(job, &vault, claim, work)).await?);
+        }
+        let mut paused = Vec::new();
+        for machine in &machines {
+            paused.push(
+                job.processes
+                    .streams
+                    .pause(machine.config.hypervisor.as_ref(), machine.id)
+                    .await,
+            );
         }
         job.enter(Stage::Reading);
         // ◆ If this future is dropped, the guards release the guests and end the backup jobs.
@@ -161,7 +171,11 @@ impl Machine {
             let index = vault.to_rely_on(index);
             let reader = vault.reader(Some(Arc::clone(&index)));
             let (before, past) = match &parent {
-                Some(parent) => (definition(&reader, parent).await, past(&reader, parent).await),
+                Some(parent) => match crate::site::started_from(job.vaults.worker(), work.item, parent.point) {
+                    // A failover gave the VM new images, and a bitmap that starts at this point.
+                    Some(domain) => (Some(domain), None),
+                    None => (definition(&reader, parent).await, past(&reader, parent).await),
+                },
                 None => (None, None),
             };
             let mut stamps = String::new();
@@ -234,34 +248,6 @@ fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
     };
     let hypervisor = Arc::new(bare.clone());
     (bare.machine(), MachineConfig { hypervisor, host })
-}
-
-/// Reads the VM's definition from a point. Without it, all disks are read in full.
-async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
-    for name in [RUNNING, DEFINITION] {
-        let why = match attachments::read(reader, point, name).await {
-            Ok(None) => continue,
-            Ok(Some(file)) => match Domain::parse(&String::from_utf8_lossy(&file)) {
-                Ok(domain) => return Some(domain),
-                Err(error) => chain(&error),
-            },
-            Err(error) => chain(&error),
-        };
-        tracing::warn!(point = %point.point, name, why, "cannot read the VM's definition in the last point");
-    }
-    None
-}
-
-/// Reads the dirty extents recorded in the point of a stopped VM. If that fails, the backup looks for the point's own bitmap, and finds none.
-async fn past(reader: &VaultReader, point: &Manifest) -> Option<CarriedChanges> {
-    match attachments::read(reader, point, PAST).await {
-        Ok(file) => CarriedChanges::parse(&String::from_utf8_lossy(&file?)),
-        Err(error) => {
-            let error = chain(&error);
-            tracing::warn!(point = %point.point, error, "cannot read what the last point says of the dirty bitmap");
-            None
-        }
-    }
 }
 
 /// An operation on one VM.
@@ -532,7 +518,7 @@ impl GroupBackupContext<'_> {
                         let why = match machine.how.read_all {
                             Some(_) => Some(FullReadReason::Due),
                             None => {
-                                self.sample(source.as_ref(), (&changed, &parent), &mut bytes_sampled)
+                                self.sample(machine, source.as_ref(), (&changed, &parent), &mut bytes_sampled)
                                     .await
                             }
                         };
@@ -593,12 +579,26 @@ impl GroupBackupContext<'_> {
                 damage: Arc::clone(&self.vault.damage),
             };
             let mut files = live.attached.files.clone();
+            // A short point leaves the guest agent alone, so it keeps the addresses that its parent has.
+            if let Some(parent) = machine
+                .parent
+                .as_ref()
+                .filter(|_| work.lineage.is_short && files.iter().all(|(name, _)| name != ADDRESSES))
+                && let Ok(Some(file)) = attachments::read(&machine.reader, parent, ADDRESSES).await
+            {
+                files.push((ADDRESSES.to_owned(), file.into()));
+            }
+
             if let Some(past) = past.filter(|past| live.is_off && !past.changed.is_empty()) {
                 files.push((PAST.to_owned(), past.to_string().into()));
             }
             let request = BackupRequest {
                 point: machine.point,
                 files,
+                lineage: Lineage {
+                    moment: machine.moment.unwrap_or(0),
+                    ..work.lineage
+                },
                 when_read: Some(Arc::new(ReadCompletion {
                     attended: Arc::clone(&live.attended),
                     permit: Mutex::new(permit),
@@ -653,6 +653,7 @@ impl GroupBackupContext<'_> {
     /// Compares some clean segments with the parent point, and adds their size to `bytes`. Returns the reason if a full read is needed.
     async fn sample(
         &self,
+        machine: &Machine,
         disk: &dyn DiskSource,
         (changed, parent): (&IncrementalRanges, &Tree),
         bytes: &mut u64,
@@ -660,7 +661,19 @@ impl GroupBackupContext<'_> {
         let prints = self.vault.vault.fingerprinter().ok()?;
         let size = disk.size().min(parent.root().size);
         let draw = u64::from_le_bytes(random_bytes());
-        let mut segments = trust::samples(&changed.parents, &changed.extents, size, draw);
+        let since = machine
+            .parent
+            .as_ref()
+            .and_then(|parent| parent.time.parse::<jiff::Timestamp>().ok());
+        let mut segments = match since.filter(|_| machine.work.lineage.is_short) {
+            Some(since) => trust::slice(
+                &changed.parents,
+                &changed.extents,
+                size,
+                since.as_second()..jiff::Timestamp::now().as_second(),
+            ),
+            None => trust::samples(&changed.parents, &changed.extents, size, draw),
+        };
         segments.extend(trust::last_clean(&changed.parents, &changed.extents, size));
         for segment in segments {
             *bytes += SEGMENT;

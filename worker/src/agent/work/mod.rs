@@ -13,6 +13,8 @@ mod keys;
 mod machine;
 mod restore;
 mod serve;
+mod site;
+mod standby;
 mod start;
 mod store;
 mod sweep;
@@ -62,6 +64,8 @@ pub(super) enum Mode {
     Fenced,
     /// ◆ Nothing fences a late write or deletion. So the attempt stops when its lease expires by the worker's own clock.
     NeedsLease,
+    /// As `NeedsLease`, but without a permit.
+    Urgent,
     /// The attempt only reads, and needs no permit.
     Reader,
     /// The attempt needs no permit, and its process outlives this worker. The next attempt finds that process.
@@ -84,12 +88,13 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Backup(work) => (backup::PROFILE, runner(|job| backup::run(job, work))),
         Work::Restore(work) => (restore::PROFILE, runner(|job| restore::run(job, work))),
         Work::Verify(work) => (verify::PROFILE, runner(|job| verify::run(job, work))),
-        Work::Claim { make } => (claim::PROFILE, runner(|job| claim::run(job, make.as_ref()))),
+        Work::Claim { make, term } => (claim::PROFILE, runner(|job| claim::run(job, make.as_ref(), *term))),
+        Work::Plain(Message::Site(work)) => (site::profile(work), runner(|job| site::run(job, work))),
         Work::Sweep(work) => (sweep::profile(work), runner(|job| sweep::run(job, work))),
         Work::Store(work) => (store::profile(work), runner(|job| store::run(job, work))),
         Work::Serve(work) => (serve::PROFILE, runner(|job| serve::run(job, work))),
         Work::Files(work) => (files::PROFILE, runner(|job| files::run(job, work))),
-        Work::Start(work) => (start::PROFILE, runner(|job| start::run(job, work))),
+        Work::Start(work) => (start::PROFILE, runner(|job| start::run(job, work, None))),
         Work::Plain(Message::Catalogue(work)) => (catalogue::PROFILE, runner(|job| catalogue::run(job, work.index))),
         Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, &work.name, &work.revision))),
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),

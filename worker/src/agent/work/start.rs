@@ -32,6 +32,7 @@ use crate::live::{LiveConfig, LiveError, MachineConfig};
 use crate::processes::{Process, ProcessCommand};
 use crate::restore::{Existing, PlacedDisk, choose_disks, lacking, place_disks};
 use crate::served::orders::Listen;
+use crate::site::Promotion;
 use crate::source::DiskFormat;
 
 /// The QMP socket of a manually started QEMU, in the directory with its disks.
@@ -52,12 +53,21 @@ struct InstantRecoveryJob<'a> {
     socket: PathBuf,
     /// `None` if the user starts the VM manually.
     libvirt: Option<MachineConfig>,
+    /// Set if the start belongs to a failover.
+    failover: Option<&'a Promotion<'a>>,
 }
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::Detached);
 
-pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess, JobError> {
-    let start = InstantRecoveryJob::of(job, work)?;
+pub(super) async fn run(
+    job: &Job,
+    work: &RestoreWork,
+    failover: Option<&Promotion<'_>>,
+) -> Result<AttemptSuccess, JobError> {
+    let start = InstantRecoveryJob {
+        failover,
+        ..InstantRecoveryJob::of(job, work)?
+    };
     let process = start.process();
     let noted = InstantRestore::load(&start.notes(&process), start.hypervisor()).await?;
     job.stop
@@ -104,6 +114,7 @@ impl<'a> InstantRecoveryJob<'a> {
             target,
             folder,
             socket,
+            failover: None,
             libvirt: config.map(LiveConfig::libvirt).transpose()?,
         })
     }
@@ -157,7 +168,13 @@ impl<'a> InstantRecoveryJob<'a> {
 
     fn place<'p>(&self, point: &'p Manifest) -> Result<Vec<PlacedDisk<'p>>, JobError> {
         let disks = choose_disks(point, &[])?;
-        Ok(place_disks(disks, &self.folder, Some(DiskFormat::Qcow2)))
+        let mut placed = place_disks(disks, &self.folder, Some(DiskFormat::Qcow2));
+        if let Some(failover) = self.failover {
+            placed
+                .iter_mut()
+                .for_each(|one| one.target.path = failover.image(&one.disk.name));
+        }
+        Ok(placed)
     }
 
     /// Finds the same VM in the notes of other jobs, with their processes. Those jobs were abandoned, but the VM still needs its point.
@@ -196,7 +213,7 @@ impl<'a> InstantRecoveryJob<'a> {
         let planning = InstantRestore::plan(&notes, self.hypervisor(), named, &placed, &self.socket);
         let moving = self.job.unless_stopped(planning).await?;
         if let (Some(config), false) = (&self.libvirt, moving.is_prepared()) {
-            let looks = define::look(config, &reader, &point, self.target, false);
+            let looks = define::look(config, &reader, &point, self.target, self.failover.is_some());
             self.job.unless_stopped(looks).await?;
         }
         // The whole disks will be copied here, not only the guest's writes.
@@ -225,7 +242,8 @@ impl<'a> InstantRecoveryJob<'a> {
             ..self.target.clone()
         };
         let target = (&target, moving.machine());
-        let anew = VmRestore::new(config, &reader, &point, target, &self.folder, true).await?;
+        let mut anew = VmRestore::new(config, &reader, &point, target, &self.folder, true).await?;
+        self.failover.inspect(|failover| failover.adapt(&mut anew));
         moving.make_images(&reader, &placed).await?;
         let machine = anew.machine();
         warnings.extend(anew.define(moving.images(), Some(moving)).await?);
@@ -269,13 +287,15 @@ impl<'a> InstantRecoveryJob<'a> {
         progress.set_total(moving.total());
         let (mut done, mut servers, mut is_told) = (0, 0, false);
         let (mut failures, mut starts) = (0, 0);
+        let mut turn;
         loop {
             let begun = server.begun.load(Ordering::Relaxed);
             if begun > servers {
                 servers = begun;
                 moving.serves_anew()?;
             }
-            let step = self.take_step(moving, warnings).await;
+            turn = self.job.processes.streams.register(moving.machine());
+            let step = self.take_step(moving, &turn, warnings).await;
             self.job.stop.set_needed(moving.is_prepared());
             if moving.is_prepared() && self.job.stop.was_cancelled() && !std::mem::replace(&mut is_told, true) {
                 tracing::warn!("the job goes on: the VM needs the recovery point until its disks are complete");
@@ -309,11 +329,20 @@ impl<'a> InstantRecoveryJob<'a> {
     }
 
     /// Determines the next step and runs it.
-    async fn take_step(&self, moving: &mut InstantRestore, warnings: &mut Vec<String>) -> Result<Step, JobError> {
+    async fn take_step(
+        &self,
+        moving: &mut InstantRestore,
+        turn: &tokio::sync::Mutex<()>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Step, JobError> {
+        let turn = turn.try_lock();
         let step = moving.next().await?;
-        match step {
-            Step::Prepare => warnings.extend(Box::pin(self.prepare(moving)).await?),
-            step => moving.act(step).await?,
+        match (step, self.failover) {
+            // A backup has paused the streams.
+            (Step::Pull | Step::Flush | Step::LetGo, _) if turn.is_err() => return Ok(Step::Wait),
+            (Step::Start, Some(failover)) => failover.start().await?,
+            (Step::Prepare, _) => warnings.extend(Box::pin(self.prepare(moving)).await?),
+            _ => moving.act(step).await?,
         }
         Ok(step)
     }

@@ -84,6 +84,7 @@ impl Cluster {
         let worker = cluster.start("worker");
         let job = cluster.fake.enqueue(Work::Claim {
             make: Some(FirstSlot::Cluster),
+            term: 0,
         });
         cluster.fake.done(job).await;
         (cluster, worker)
@@ -149,6 +150,7 @@ impl Cluster {
             helpers: Vec::new(),
             machine: None,
             together: Vec::new(),
+            lineage: Default::default(),
         })
     }
 

@@ -22,6 +22,7 @@ mod policies;
 mod removal_checks;
 mod search;
 mod sign_ins;
+mod sites;
 mod stores;
 mod sweeps;
 mod tokens;

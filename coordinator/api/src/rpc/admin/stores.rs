@@ -58,7 +58,12 @@ impl Services {
         let region = fields::line("region", message.region, REGION_MAX)?;
         let role = role(&message.role)?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
-        let add = self.change(caller, Kind::AddStore, &message.idempotency_key, |state| {
+        let kind = if message.at.is_empty() {
+            Kind::AddStore
+        } else {
+            Kind::AddStoreAt
+        };
+        let add = self.change(caller, kind, &message.idempotency_key, |state| {
             let vault = resolve::vault(state, &message.vault)?;
             check_ready(
                 &copies::unready(state, &presence, now_ms),
@@ -78,7 +83,10 @@ impl Services {
                 region,
                 replaces,
             };
-            Ok(Command::AddStore { vault, spec })
+            Ok(match fields::future("at", &message.at, self.now(state))? {
+                Some(at) => Command::AddStoreAt { vault, spec, at },
+                None => Command::AddStore { vault, spec },
+            })
         });
         let vault = changed!(Vault, add.await?)?;
         self.copy_what_is_due(vault).await?;

@@ -43,6 +43,7 @@ impl AgentService {
             let (row, attempt) = own_attempt(state, worker, job, epoch)?;
             let compares_dates = match row.spec.work {
                 Work::Catalogue => true,
+                Work::Site(_) => false,
                 // Before any deletion, the store's catalogue must name the pack list that the deletion follows.
                 Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
@@ -72,7 +73,14 @@ impl AgentService {
             (list.map(list_name), stores::of_catalogue(state, vault))
         });
         let messages = undated_messages(undated).chain(catalogue_messages(catalogue, list, stores));
-        Ok(stream::iter(messages.map(Ok)).boxed())
+        let record = handle
+            .read(|state| state.site_record(vault))
+            .map(|record| v1::CataloguePiece {
+                site_record: record.encode().into(),
+                term: record.plan.map_or(0, |_| record.stamp.term),
+                ..Default::default()
+            });
+        Ok(stream::iter(messages.chain(record).map(Ok)).boxed())
     }
 
     /// Points of a vault whose dates are to be compared with their manifests.

@@ -35,7 +35,7 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
         session,
     })?;
     let parents = match job.spec.work.items() {
-        [] => None,
+        [] if job.spec.work.site().is_none() || !job.spec.work.writes_packs() => None,
         _ => Some(session.pins.as_slice()),
     };
     let told = vault_message(state, job.spec.vault, vault);
@@ -75,7 +75,9 @@ fn damage(state: &State, job: &Job) -> Damage {
     let vault = job.spec.vault;
     let known = state.known_damage(vault);
     match state.stores().get(&vault) {
-        Some(row) if !job.spec.work.items().is_empty() => known.with(&state.only_elsewhere(vault, &row.writing())),
+        Some(row) if job.spec.work.writes_packs() && !matches!(job.spec.work, Work::Sweep(_)) => {
+            known.with(&state.only_elsewhere(vault, &row.writing()))
+        }
         _ => known,
     }
 }
@@ -86,7 +88,7 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
         VaultState::Ready(claim) | VaultState::Deleting { claim, .. } => {
             (claim.n, claim.cluster, claim.header.to_vec())
         }
-        VaultState::Claiming | VaultState::Removing => (0, 0, Vec::new()),
+        VaultState::Claiming | VaultState::Removing | VaultState::Standby => (0, 0, Vec::new()),
     };
     let lists = lists(state, id);
     v1::LeaseVault {

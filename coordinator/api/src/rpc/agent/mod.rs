@@ -23,6 +23,7 @@ mod machines;
 mod regrant;
 mod report_parsing;
 mod reports;
+mod sites;
 mod slot_map;
 mod stores;
 mod watch;

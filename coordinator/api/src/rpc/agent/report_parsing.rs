@@ -291,33 +291,11 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
                 damage_is_all: findings.damage_is_all,
             })
         }
-        Some(OutcomeMessage::Claimed(claimed)) => {
-            let claim = VaultClaim {
-                n: claimed.n,
-                cluster: claimed.cluster,
-                header: fixed("header", &claimed.header)?,
-            };
-            let outcome = match (damage(&claimed.damage)?, claimed.list) {
-                (damage, Some(list)) => Outcome::Adopted(Adoption {
-                    claim,
-                    damage,
-                    list: ListName {
-                        cluster: list.cluster,
-                        begin: list.begin,
-                        session: SessionId(list.session),
-                    },
-                }),
-                (damage, None) if damage.is_empty() => Outcome::Claimed(claim),
-                (damage, None) => Outcome::TakenOver { claim, damage },
-            };
-            match stores::inherited(claimed.stores) {
-                stores if stores.is_empty() => outcome,
-                stores => Outcome::Inherited {
-                    outcome: Box::new(outcome),
-                    stores,
-                },
-            }
-        }
+        Some(OutcomeMessage::Claimed(claimed)) => claim(claimed)?,
+        Some(OutcomeMessage::Site(report)) => Outcome::Site(
+            Box::new(super::sites::result(&report)?),
+            report.claimed.map(claim).transpose()?.map(Box::new),
+        ),
         Some(OutcomeMessage::Copied(copied)) => Outcome::Copied {
             counts,
             copied: stores::copied(&copied)?,
@@ -369,6 +347,8 @@ pub(super) fn failure(request: &v1::FailRequest) -> Failure {
 /// The adopted points that the catalogue lists as held, with their reasons.
 pub(super) fn held(points: &[v1::AdoptedPoint]) -> Answer<Vec<(PointId, String)>> {
     let held = points.iter().filter(|point| !point.held.is_empty());
+    // The site that made a failover releases its hold with the commit.
+    let held = held.filter(|point| point.held != crate::state::site::FAILOVER_HOLD);
     let read = |point: &v1::AdoptedPoint| {
         let mut reason: String = point
             .held
@@ -480,6 +460,34 @@ pub(super) fn share((subject, given): (&LimitSubject, &ShareGrant)) -> v1::Share
         millionths: given.share,
         uses: 0,
     }
+}
+
+fn claim(claimed: v1::Claimed) -> Answer<Outcome> {
+    let claim = VaultClaim {
+        n: claimed.n,
+        cluster: claimed.cluster,
+        header: fixed("header", &claimed.header)?,
+    };
+    let outcome = match (damage(&claimed.damage)?, claimed.list) {
+        (damage, Some(list)) => Outcome::Adopted(Adoption {
+            claim,
+            damage,
+            list: ListName {
+                cluster: list.cluster,
+                begin: list.begin,
+                session: SessionId(list.session),
+            },
+        }),
+        (damage, None) if damage.is_empty() => Outcome::Claimed(claim),
+        (damage, None) => Outcome::TakenOver { claim, damage },
+    };
+    Ok(match stores::inherited(claimed.stores) {
+        stores if stores.is_empty() => outcome,
+        stores => Outcome::Inherited {
+            outcome: Box::new(outcome),
+            stores,
+        },
+    })
 }
 
 #[cfg(test)]

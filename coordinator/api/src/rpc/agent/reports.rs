@@ -140,7 +140,7 @@ impl AgentService {
     fn vault_of(&self, job: JobId) -> Option<VaultId> {
         self.services.handle.read(|state| {
             let job = state.jobs().get(&job)?;
-            (!matches!(job.spec.work, Work::Store(_))).then_some(job.spec.vault)
+            (!matches!(job.spec.work, Work::Store(_) | Work::Site(_))).then_some(job.spec.vault)
         })
     }
 
@@ -242,6 +242,10 @@ impl AgentService {
         let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         // Reject a log that could not be decoded later.
         attempt_log::decode(&request.log).map_err(|error| Refused::invalid("log", error.to_string()))?;
+        // Each log costs an entry, and nobody reads those of thousands of successes.
+        if self.services.handle.read(|state| state.is_routine(job)) {
+            return Ok(v1::ReportLogResponse {});
+        }
         let command = Command::KeepLog {
             job,
             epoch,
@@ -263,6 +267,11 @@ impl AgentService {
         let held = report_parsing::held(&request.points)?;
         let deleted = report_parsing::deleted(&request.deleted)?;
         let makers: Vec<_> = request.points.iter().map(|point| SessionId(point.session)).collect();
+        let lineages: std::collections::BTreeMap<PointId, _> = request
+            .points
+            .iter()
+            .filter_map(|point| Some((PointId::from_slice(&point.point).ok()?, point.lineage?)))
+            .collect();
         let points = report_parsing::adopted(request.points)?;
         let handle = &self.services.handle;
         handle.barrier().await?;
@@ -277,6 +286,7 @@ impl AgentService {
                     part: SweepPart::Alone | SweepPart::Names,
                     ..
                 }) => AdoptionScope::Points,
+                Work::Site(_) if state.is_standby(row.spec.vault) => AdoptionScope::All,
                 Work::Catalogue => AdoptionScope::Dates,
                 Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
@@ -329,7 +339,19 @@ impl AgentService {
                 continue;
             }
             let key = report_key(&format!("adopt {number}"), worker, lease, &content);
-            let command = Command::AdoptPoints { vault, points };
+            let is_tagged = lineages.values().any(|lineage| lineage.term > 0)
+                || handle.read(|state| state.sites().contains(&vault));
+            let tagged = |found: AdoptedPoint| {
+                let lineage = lineages.get(&found.point).copied();
+                (found, lineage.unwrap_or_default().into())
+            };
+            let command = match is_tagged {
+                true => Command::AdoptTagged {
+                    vault,
+                    points: points.into_iter().map(tagged).collect(),
+                },
+                false => Command::AdoptPoints { vault, points },
+            };
             let applied = handle.change(Actor::Worker(worker), Some(key), command).await?;
             if let Reply::Changed(count) = applied.reply {
                 adopted += count;
@@ -343,7 +365,9 @@ impl AgentService {
             let command = if let AdoptionScope::Store(store) = finds {
                 Command::NoteDeleted { vault, store, points }
             } else {
-                tracing::warn!(%vault, points = points.len(), "the manifests of some points are not in the vault any more, or do not count, so the cluster forgets them");
+                if !handle.read(|state| state.is_standby(vault)) {
+                    tracing::warn!(%vault, points = points.len(), "the manifests of some points are not in the vault any more, or do not count, so the cluster forgets them");
+                }
                 Command::LosePoints { vault, points }
             };
             // No idempotency key is needed, because a retry finds the points already dropped.

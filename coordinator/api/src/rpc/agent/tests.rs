@@ -825,6 +825,7 @@ fn found(point: u16) -> v1::AdoptedPoint {
         hidden_at: String::new(),
         held: String::new(),
         session: 0,
+        lineage: None,
     }
 }
 

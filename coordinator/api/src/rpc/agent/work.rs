@@ -208,11 +208,13 @@ impl AgentService {
                 let secret = tickets::secret(&self.key, job, point);
                 work.secret = bytes::Bytes::copy_from_slice(secret.as_ref());
             }
-            if let Some(v1::lease::Work::Drill(work)) = &mut message.work {
-                let secret = self
-                    .key
-                    .derive("tresor control v1 lab of a drill", &work.lab.to_be_bytes());
-                work.lab_secret = bytes::Bytes::copy_from_slice(secret.as_ref());
+            if let Some(
+                v1::lease::Work::Drill(v1::DrillWork { lab, lab_secret, .. })
+                | v1::lease::Work::Site(v1::SiteWork { lab, lab_secret, .. }),
+            ) = &mut message.work
+            {
+                let secret = self.key.derive("tresor control v1 lab of a drill", &lab.to_be_bytes());
+                *lab_secret = bytes::Bytes::copy_from_slice(secret.as_ref());
             }
             message.limit = self.watches.limit_of(state, job, self.services.now(state));
             Ok(message)

@@ -323,12 +323,12 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     };
     let claim = |row: &Vault| match row.state {
         VaultState::Ready(claim) => Some(claim),
-        VaultState::Claiming | VaultState::Removing | VaultState::Deleting { .. } => None,
+        VaultState::Claiming | VaultState::Standby | VaultState::Removing | VaultState::Deleting { .. } => None,
     };
     each(
         "tresor_coordinator_vault_ready",
         "1 if this cluster holds the claim on the vault.",
-        &|_, row| Some(fact(claim(row).is_some())),
+        &|id, row| (!state.is_standby(id)).then(|| fact(claim(row).is_some())),
     );
     each(
         "tresor_coordinator_vault_claim",
@@ -358,7 +358,7 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     each(
         "tresor_coordinator_vault_added_timestamp_seconds",
         "When the vault was added to the cluster.",
-        &|_, row| Some(seconds(row.added.0)),
+        &|id, row| (!state.is_standby(id)).then(|| seconds(row.added.0)),
     );
     each(
         "tresor_coordinator_vault_verified_timestamp_seconds",

@@ -75,7 +75,7 @@ impl Dice {
         u16::try_from(self.below(4)).unwrap()
     }
 
-    fn store_spec(&mut self) -> StoreSpec {
+    pub(super) fn store_spec(&mut self) -> StoreSpec {
         StoreSpec {
             url: self.text(),
             region: self.text(),

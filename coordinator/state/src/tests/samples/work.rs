@@ -27,7 +27,8 @@ impl Dice {
     }
 
     pub(super) fn job_spec(&mut self) -> JobSpec {
-        let work = match self.below(12) {
+        let work = match self.below(13) {
+            12 => self.site_work(),
             10 => self.store_work(),
             6 => Work::Sweep(SweepJob {
                 begin: self.next(),

@@ -552,6 +552,7 @@ impl Fleet {
                 cores: 1,
                 compression_level: Some(1),
             },
+            lineage: Default::default(),
         };
         Box::pin(backup::run(&engine, request, Steering::default())).await
     }

@@ -211,6 +211,8 @@ impl Coordinator for AsWorker {
                 undated: state.undated.clone(),
                 list: state.list.map(|list| list.id),
                 stores: Vec::new(),
+                site_record: Default::default(),
+                term: 0,
             }),
         )
     }

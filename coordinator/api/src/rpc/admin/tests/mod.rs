@@ -9,6 +9,7 @@ mod nodes;
 mod points;
 mod policies;
 mod search;
+mod sites;
 mod stores;
 mod sweeps;
 mod tokens;

@@ -86,7 +86,7 @@ impl Refusal {
 
     /// A stable code for the audit trail, so members of two versions must write the same text.
     /// The message for users may change with every version, and is never stored.
-    pub(super) fn code(&self) -> String {
+    pub fn code(&self) -> String {
         match self {
             Self::Missing { what, name } => format!("missing {what} {name}"),
             Self::Exists { what, name, .. } => format!("exists {what} {name}"),
@@ -99,18 +99,18 @@ impl Refusal {
         }
     }
 
-    pub(super) fn missing(what: &str, name: impl std::fmt::Display) -> Self {
+    pub fn missing(what: &str, name: impl std::fmt::Display) -> Self {
         Self::Missing {
             what: what.to_owned(),
             name: name.to_string(),
         }
     }
 
-    pub(super) fn exists(what: &str, name: impl std::fmt::Display) -> Self {
+    pub fn exists(what: &str, name: impl std::fmt::Display) -> Self {
         Self::exists_beside(what, name, String::new())
     }
 
-    pub(super) fn exists_beside(what: &str, name: impl std::fmt::Display, beside: String) -> Self {
+    pub fn exists_beside(what: &str, name: impl std::fmt::Display, beside: String) -> Self {
         Self::Exists {
             what: what.to_owned(),
             name: name.to_string(),
@@ -119,7 +119,7 @@ impl Refusal {
     }
 
     /// Refuses an addition if `count` has reached `max`.
-    pub(super) fn check_room(what: impl Into<String>, count: usize, max: u64) -> Result<(), Self> {
+    pub fn check_room(what: impl Into<String>, count: usize, max: u64) -> Result<(), Self> {
         if (count as u64) < max {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Refusal {
         Self::Held(why.into())
     }
 
-    pub(super) fn fenced(why: impl Into<String>) -> Self {
+    pub fn fenced(why: impl Into<String>) -> Self {
         Self::Fenced(why.into())
     }
 
@@ -141,7 +141,7 @@ impl Refusal {
         }
     }
 
-    pub(super) fn denied(why: impl Into<String>) -> Self {
+    pub fn denied(why: impl Into<String>) -> Self {
         Self::Denied(why.into())
     }
 }

@@ -59,6 +59,15 @@ impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::PointI
     }
 }
 
+impl RowKey for String {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::from_utf8(bytes.to_vec()).ok()
+    }
+}
+
 /// The key of a single-row table.
 impl RowKey for () {
     fn to_bytes(&self) -> Vec<u8> {
@@ -157,21 +166,21 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
     }
 
     /// Like `get`, but a missing row is a refusal.
-    pub(super) fn known(&self, what: &str, key: &K) -> Result<&V, Refusal>
+    pub fn known(&self, what: &str, key: &K) -> Result<&V, Refusal>
     where
         K: Display,
     {
         self.get(key).ok_or_else(|| Refusal::missing(what, key))
     }
 
-    pub(super) fn change(&mut self, key: &K, change: impl FnOnce(&mut V)) {
+    pub fn change(&mut self, key: &K, change: impl FnOnce(&mut V)) {
         if let Some(row) = self.get_mut(key) {
             change(row);
         }
     }
 
     /// Applies `change` to all rows, and marks only those that differ afterwards.
-    pub(super) fn change_all(&mut self, change: impl Fn(&mut V))
+    pub fn change_all(&mut self, change: impl Fn(&mut V))
     where
         V: Clone + PartialEq,
     {
@@ -184,7 +193,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         }
     }
 
-    pub(super) fn retain(&mut self, stays: impl Fn(&K, &V) -> bool) {
+    pub fn retain(&mut self, stays: impl Fn(&K, &V) -> bool) {
         let changed = &mut self.changed;
         self.rows.retain(|key, row| {
             let stays = stays(key, row);
@@ -195,7 +204,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         });
     }
 
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.retain(|_, _| false);
     }
 
@@ -228,17 +237,17 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
     }
 
     /// Appends what changed since the last call, in key order.
-    pub(super) fn collect_changes(&mut self, table: u8, changes: &mut Vec<RowChange>) {
+    pub fn collect_changes(&mut self, table: u8, changes: &mut Vec<RowChange>) {
         let changed = std::mem::take(&mut self.changed).into_iter();
         changes.extend(changed.map(|key| stored(table, &key, self.rows.get(&key))));
     }
 
-    pub(super) fn all(&self, table: u8) -> impl Iterator<Item = RowChange> + '_ {
+    pub fn all(&self, table: u8) -> impl Iterator<Item = RowChange> + '_ {
         self.rows.iter().map(move |(key, row)| stored(table, key, Some(row)))
     }
 
     /// Encodes the rows after `key` until `bytes_max` is reached. Returns at least one row if any is left.
-    pub(super) fn after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
+    pub fn after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
         let from = match key.and_then(K::from_bytes) {
             Some(key) => Bound::Excluded(key),
             None => Bound::Unbounded,
@@ -256,11 +265,11 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         rows
     }
 
-    pub(super) fn stored(&self, table: u8, key: &K) -> Option<RowChange> {
+    pub fn stored(&self, table: u8, key: &K) -> Option<RowChange> {
         self.rows.get(key).map(|row| stored(table, key, Some(row)))
     }
 
-    pub(super) fn load(&mut self, table: u8, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+    pub fn load(&mut self, table: u8, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let (key, row) = read_row(table, key, value)?;
         self.rows.insert(key, row);
         Ok(())
@@ -275,11 +284,7 @@ fn stored<K: RowKey, V: Serialize>(table: u8, key: &K, row: Option<&V>) -> RowCh
     }
 }
 
-pub(super) fn read_row<K: RowKey, V: DeserializeOwned>(
-    table: u8,
-    key: &[u8],
-    value: &[u8],
-) -> Result<(K, V), LoadError> {
+pub fn read_row<K: RowKey, V: DeserializeOwned>(table: u8, key: &[u8], value: &[u8]) -> Result<(K, V), LoadError> {
     let bad = |why: &str| LoadError::Row {
         table,
         why: why.to_owned(),
@@ -296,7 +301,7 @@ pub(super) fn read_row<K: RowKey, V: DeserializeOwned>(
     }
 }
 
-pub(super) fn encode_row<V: Serialize>(row: &V) -> Vec<u8> {
+pub fn encode_row<V: Serialize>(row: &V) -> Vec<u8> {
     postcard::to_extend(row, vec![ROW_FORM]).expect("rows are plain data and memory can be had")
 }
 
@@ -309,7 +314,7 @@ pub mod looks {
         static LOOKS: Cell<u64> = const { Cell::new(0) };
     }
 
-    pub(super) fn count() {
+    pub fn count() {
         LOOKS.set(LOOKS.get() + 1);
     }
 

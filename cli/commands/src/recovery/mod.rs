@@ -1,5 +1,10 @@
 //! `tresor recovery …`.
 
+mod output;
+mod plans;
+
+pub use plans::fail_over;
+
 use serde_json::json;
 use tresor_console::report::recovery::{DrillRow, DrillsRow};
 use tresor_proto::drill::DrillResult;
@@ -15,9 +20,27 @@ use crate::human;
 use crate::screen::Answer;
 
 pub async fn run(app: &App, verb: RecoveryVerb) -> Result<Answer, CliError> {
+    let cluster = || app.need_cluster("recovery");
     match verb {
         RecoveryVerb::Drill(args) => Box::pin(drill(app, args)).await,
         RecoveryVerb::Set(args) => Box::pin(set(app, args)).await,
+        RecoveryVerb::Apply { file, dry_run, yes } => {
+            Box::pin(plans::apply(app, &cluster()?, &file, dry_run, yes.yes)).await
+        }
+        RecoveryVerb::List => Box::pin(plans::list(app)).await,
+        RecoveryVerb::Show { plan, toml } => Box::pin(plans::show(app, &cluster()?, &plan.name, toml)).await,
+        RecoveryVerb::Check(plan) => Box::pin(plans::check(app, &cluster()?, &plan.name)).await,
+        RecoveryVerb::Remove { plan, yes } => Box::pin(plans::remove(app, &cluster()?, &plan.name, yes.yes)).await,
+        RecoveryVerb::Release { run, yes } => Box::pin(plans::release(app, &cluster()?, &run, yes.yes)).await,
+        RecoveryVerb::Failover(args) | RecoveryVerb::Failback(args) => {
+            Box::pin(fail_over(app, &cluster()?, args)).await
+        }
+        RecoveryVerb::Continue { run, skip } => Box::pin(plans::resume(app, &cluster()?, &run, skip)).await,
+        RecoveryVerb::Cancel(run) => Box::pin(plans::cancel(app, &cluster()?, &run)).await,
+        RecoveryVerb::Commit(plan) => Box::pin(plans::commit(app, &cluster()?, &plan.name)).await,
+        RecoveryVerb::Adopt { item, images, yes } => {
+            Box::pin(plans::adopt(app, &cluster()?, item, &images, yes.yes)).await
+        }
     }
 }
 
@@ -29,6 +52,9 @@ async fn drill(app: &App, args: DrillArgs) -> Result<Answer, CliError> {
             "the drill would end with this command",
             "run `tresor node start`, or leave out --detach",
         ));
+    }
+    if cluster.get_recovery_plan(&args.point).await.is_ok() {
+        return Box::pin(plans::drill(app, &cluster, &args)).await;
     }
     let request = StartDrillRequest {
         point: named_point(app, &cluster, &args.point).await?,

@@ -1,0 +1,373 @@
+//! The verbs of recovery plans and their runs.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tresor_proto::v1::{self, RecoveryPlan, RecoveryRun};
+
+use super::output;
+use crate::app::App;
+use crate::args::{DrillArgs, FailoverArgs, RunArgs};
+use crate::cluster::Cluster;
+use crate::confirm::confirm;
+use crate::error::{CliError, ResultContext as _};
+use crate::exit::Code;
+use crate::human;
+use crate::job::{JobOutput, wait_done};
+use crate::screen::Answer;
+
+type Reply = Result<Answer, CliError>;
+
+pub(super) async fn apply(app: &App, cluster: &Cluster, file: &Path, dry_run: bool, yes: bool) -> Reply {
+    let doing = || format!("could not apply {}", file.display());
+    let toml = String::from_utf8(std::fs::read(file).map_err(CliError::file("read", file))?)
+        .map_err(|_| CliError::usage("the file is not UTF-8"))
+        .doing(doing)?;
+    let request = |dry_run| v1::ApplyRecoveryPlanRequest {
+        toml: toml.clone(),
+        dry_run,
+        ..Default::default()
+    };
+    let preview = cluster.apply_recovery_plan(request(true)).await.doing(doing)?;
+    let changes = Vec::from_iter(preview.changes.iter().map(|line| human::plain(line))).join("\n");
+    if changes.is_empty() {
+        return Ok(app
+            .screen
+            .answer(&preview, || format!("plan {} is unchanged", preview.name)));
+    }
+    if dry_run {
+        return Ok(app.screen.answer(&preview, || changes));
+    }
+    app.screen.note(&changes);
+    confirm(&app.screen, yes, &format!("apply plan {}?", preview.name))?;
+    let applied = cluster.apply_recovery_plan(request(false)).await.doing(doing)?;
+    if app.is_node_brief() {
+        app.screen
+            .say("warning: a home replicates only while `tresor node start` runs");
+    }
+    Ok(app.screen.answer(&applied, || {
+        format!("applied version {} of plan {}", applied.version, applied.name)
+    }))
+}
+
+pub(super) async fn list(app: &App) -> Reply {
+    let plans = match app.cluster_to_list("recovery list")? {
+        Some(cluster) => cluster.list_recovery_plans(Default::default()).await?.plans,
+        None => Vec::new(),
+    };
+    Ok(app.screen.rows("plans", plans.into_iter(), output::table))
+}
+
+pub(super) async fn show(app: &App, cluster: &Cluster, name: &str, toml: Option<Option<u64>>) -> Reply {
+    let plan = cluster.get_recovery_plan(name).await?;
+    let Some(version) = toml.map(|version| version.unwrap_or(plan.version)) else {
+        return Ok(app.screen.answer(&plan, || output::plan(&plan)));
+    };
+    let text = plan
+        .files
+        .get(&version)
+        .ok_or_else(|| CliError::usage(format!("this site has no version {version} of the plan")))?;
+    Ok(app.screen.answer(&json!({ "version": version, "toml": text }), || {
+        text.trim_end().to_owned()
+    }))
+}
+
+/// Reads the plan until `is_done`.
+async fn until(
+    app: &App,
+    cluster: &Cluster,
+    mut plan: RecoveryPlan,
+    mut is_done: impl FnMut(&RecoveryPlan) -> bool,
+) -> Result<RecoveryPlan, CliError> {
+    let (_signals, interrupted) = app.signals()?;
+    while !is_done(&plan) {
+        if tokio::time::timeout(
+            Duration::from_millis(250 + plan.machines.len() as u64),
+            interrupted.cancelled(),
+        )
+        .await
+        .is_ok()
+        {
+            app.screen.say(&format!(
+                "nothing is cancelled; `tresor recovery show {}` shows the progress",
+                plan.name
+            ));
+            return Err(CliError::Interrupted);
+        }
+        plan = cluster.get_recovery_plan(&plan.vault_id).await?;
+    }
+    Ok(plan)
+}
+
+pub(super) async fn check(app: &App, cluster: &Cluster, name: &str) -> Reply {
+    let plan = until(app, cluster, cluster.check_recovery_plan(name).await?, |plan| {
+        !plan.checking
+    })
+    .await?;
+    Ok(app
+        .screen
+        .answer(&plan, || output::readiness(&plan))
+        .with_code_if(plan.state != "ready", Code::Failed))
+}
+
+pub(super) async fn remove(app: &App, cluster: &Cluster, name: &str, yes: bool) -> Reply {
+    let name = &cluster.get_recovery_plan(name).await?.name;
+    confirm(
+        &app.screen,
+        yes,
+        &format!("end the replication of plan {name}, so that no site can fail over?"),
+    )?;
+    cluster.remove_recovery_plan(name).await?;
+    Ok(app.screen.answer(&json!({ "removed": name }), || {
+        format!("removed plan {name}; its VMs stay protected by their policies")
+    }))
+}
+
+/// Tells each step as it begins, until the run has ended or halted.
+async fn follow(
+    app: &App,
+    cluster: &Cluster,
+    plan: RecoveryPlan,
+    which: fn(&RecoveryPlan) -> &Option<RecoveryRun>,
+    detach: bool,
+) -> Reply {
+    // The node of a home may end with this command.
+    let is_brief = cluster.is_of_home() && app.is_node_brief();
+    let mut told = which(&plan)
+        .iter()
+        .flat_map(|run| &run.steps)
+        .position(|step| step.state == "running")
+        .unwrap_or(usize::MAX);
+    let mut plan = until(app, cluster, plan, |plan| {
+        which(plan).as_ref().is_none_or(|run| {
+            for step in run.steps.iter().take_while(|step| step.state != "waiting").skip(told) {
+                told += 1;
+                app.screen.note(&format!(
+                    "site {}, step {told} of {}: {}",
+                    human::plain(&plan.site),
+                    run.steps.len(),
+                    human::plain(&step.what)
+                ));
+            }
+            run.state != "running" || detach && !is_brief
+        })
+    })
+    .await?;
+    let run = which(&plan).clone().unwrap_or_default();
+    if is_brief && run.state == "done" && run.kind == "failover" {
+        app.screen.note("the VMs run, and this command waits until their disks are complete; `tresor node start` then keeps them protected");
+        plan = until(app, cluster, plan, |plan| plan.streaming == 0).await?;
+    }
+    let has_failed =
+        !matches!(&*run.state, "running" | "done" | "committed") || run.steps.iter().any(|step| step.state == "failed");
+    Ok(app
+        .screen
+        .answer(&plan, || output::run(&plan, &run))
+        .with_code_if(has_failed, Code::Failed))
+}
+
+pub(super) async fn drill(app: &App, cluster: &Cluster, args: &DrillArgs) -> Reply {
+    if !args.checks.checks.is_empty() || args.checks.timeout.is_some() || args.lab.is_some() || args.worker.is_some() {
+        return Err(CliError::usage("a plan has its own checks, timeouts, hosts and lab"));
+    }
+    if args.keep.is_some() && app.is_node_brief() {
+        return Err(CliError::usage_hint(
+            "the VMs would end with this command",
+            "run `tresor node start`, or leave out --keep",
+        ));
+    }
+    let request = v1::DrillRecoveryPlanRequest {
+        name: args.point.clone(),
+        keep: args.keep.clone().unwrap_or_default(),
+        ..Default::default()
+    };
+    follow(
+        app,
+        cluster,
+        cluster.drill_recovery_plan(request).await?,
+        |plan| &plan.drill,
+        args.detach.detach,
+    )
+    .await
+}
+
+pub(super) async fn release(app: &App, cluster: &Cluster, args: &RunArgs, yes: bool) -> Reply {
+    let plan = cluster.get_recovery_plan(&args.plan.name).await?;
+    confirm(
+        &app.screen,
+        yes,
+        &format!(
+            "shut down {} at site {}?",
+            human::many(plan.machines.len(), "VM"),
+            human::plain(&plan.site)
+        ),
+    )?;
+    follow(
+        app,
+        cluster,
+        cluster.release_recovery_plan(&plan.vault_id).await?,
+        |plan| &plan.run,
+        args.detach,
+    )
+    .await
+}
+
+pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Reply {
+    let plan = cluster.get_recovery_plan(&args.run.plan.name).await?;
+    let (count, here, other) = (
+        human::many(plan.machines.len(), "VM"),
+        human::plain(&plan.site),
+        human::plain(&plan.other_site),
+    );
+    let question = match (args.now, plan.role == "standby", plan.fence_hook.as_str()) {
+        (false, ..) => format!("move {count} from site {other} to site {here}?"),
+        (_, false, _) if !args.old_disks => format!("stop {count} here, and start them from other points?"),
+        (.., "") => format!("start {count} at site {here}? You confirm that site {other} runs none of them"),
+        (.., hook) => format!("fence site {other} with hook {hook}, and start {count} at site {here}?"),
+    };
+    confirm(&app.screen, args.yes.yes, &question)?;
+    if let Some(target) = &args.from {
+        let from = app
+            .cluster_at(target)?
+            .ok_or_else(|| CliError::usage("--from needs the name of the other site's cluster"))?;
+        let released = Box::pin(release_for(app, (cluster, &from), &plan))
+            .await
+            .doing(|| format!("could not release the plan at site {other}"))?;
+        if released.code == Code::Failed {
+            return Ok(released);
+        }
+    }
+    if app.is_node_brief() && args.now {
+        until(app, cluster, plan.clone(), {
+            let mut tries = 0..40;
+            move |plan| plan.machines.iter().any(|vm| !vm.host.is_empty()) || tries.next().is_none()
+        })
+        .await?;
+    }
+    let request = v1::StartFailoverRequest {
+        name: plan.vault_id,
+        now: args.now,
+        fenced: args.now && plan.fence_hook.is_empty(),
+        at: args.at.unwrap_or_default(),
+        consistency: args.consistency.unwrap_or_default(),
+        old_disks: args.old_disks,
+        ..Default::default()
+    };
+    follow(
+        app,
+        cluster,
+        cluster.start_failover(request).await?,
+        |plan| &plan.run,
+        args.run.detach,
+    )
+    .await
+}
+
+/// Shuts the VMs down only if this site is ready for them.
+async fn release_for(app: &App, (cluster, from): (&Cluster, &Cluster), plan: &RecoveryPlan) -> Reply {
+    let mut there = from.get_recovery_plan(&plan.vault_id).await?;
+    if plan.role != "standby" || there.role == "standby" {
+        return Err(CliError::usage(
+            "a planned failover needs the standby in --cluster, and the primary in --from",
+        ));
+    }
+    if there.role == "primary"
+        && !there
+            .run
+            .as_ref()
+            .is_some_and(|run| run.kind == "release" && run.ended.is_empty())
+    {
+        let here = until(
+            app,
+            cluster,
+            cluster.check_recovery_plan(&plan.vault_id).await?,
+            |plan| !plan.checking,
+        )
+        .await?;
+        let open = here
+            .run
+            .as_ref()
+            .filter(|run| run.state == "running")
+            .map(|run| format!("a {} is running", run.kind));
+        if let Some(problem) = here.problems.first().or(open.as_ref()) {
+            return Err(CliError::usage_hint(
+                format!("this site is not ready: {}", human::plain(problem)),
+                "to go on anyway, run `tresor recovery release` there, and fail over without --from",
+            ));
+        }
+        there = from.release_recovery_plan(&plan.vault_id).await?;
+    }
+    follow(app, from, there, |plan| &plan.run, false).await
+}
+
+pub(super) async fn resume(app: &App, cluster: &Cluster, args: &RunArgs, skip: bool) -> Reply {
+    let before = cluster.get_recovery_plan(&args.plan.name).await?;
+    let state = before.run.as_ref().map_or("", |run| &run.state);
+    if state == "running" && !skip {
+        return follow(app, cluster, before, |plan| &plan.run, args.detach).await;
+    }
+    let plan = cluster
+        .continue_recovery_run(v1::ContinueRecoveryRunRequest {
+            name: before.vault_id,
+            skip,
+            ..Default::default()
+        })
+        .await?;
+    if before.waits_for_boot && state != "halted" {
+        return check(app, cluster, &plan.vault_id).await;
+    }
+    follow(app, cluster, plan, |plan| &plan.run, args.detach).await
+}
+
+pub(super) async fn cancel(app: &App, cluster: &Cluster, args: &RunArgs) -> Reply {
+    let plan = cluster.cancel_recovery_run(&args.plan.name).await?;
+    if plan.run.as_ref().is_some_and(|run| run.state == "running") {
+        return follow(app, cluster, plan, |plan| &plan.run, args.detach).await;
+    }
+    Ok(app.screen.answer(&plan, || {
+        format!(
+            "cancelled; this site is the {} of plan {}, and runs {} of its VMs",
+            plan.role, plan.name, plan.running
+        )
+    }))
+}
+
+pub(super) async fn commit(app: &App, cluster: &Cluster, name: &str) -> Reply {
+    let plan = cluster.commit_failover(name).await?;
+    Ok(app.screen.answer(&plan, || {
+        format!("committed the failover of plan {}; branch points stay held", plan.name)
+    }))
+}
+
+pub(super) async fn adopt(app: &App, cluster: &Cluster, item: String, images: &[String], yes: bool) -> Reply {
+    let host = images
+        .first()
+        .and_then(|image| image.split_once(':'))
+        .map_or("", |(host, _)| host);
+    let paths = images
+        .iter()
+        .map(|image| Some(image.strip_prefix(host)?.strip_prefix(':')?.to_owned()))
+        .collect::<Option<Vec<_>>>();
+    let paths = paths.ok_or_else(|| CliError::usage("name each image as HOST:PATH, all on one host"))?;
+    let (images, name) = (human::plain(&images.join(", ")), human::plain(&item));
+    confirm(
+        &app.screen,
+        yes,
+        &format!("overwrite {images} with the disks of {name}?"),
+    )?;
+    let job = cluster
+        .adopt_replica(v1::AdoptReplicaRequest {
+            item,
+            host: host.to_owned(),
+            paths,
+            ..Default::default()
+        })
+        .await?;
+    let job = Box::pin(wait_done(app, cluster, job))
+        .await
+        .doing(|| format!("could not adopt {images}"))?;
+    Ok(app.screen.answer(&JobOutput::from(job), || {
+        format!("the replica of {name} is now {images}")
+    }))
+}

@@ -1,0 +1,180 @@
+//! `tresor vault standby` and `export-key`, and the failover from a store and a key alone.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tresor_proto::v1;
+use tresor_storage::keys::{KeyFile, Unlock, create_secret};
+use tresor_vocabulary::key_file;
+use tresor_worker::home::{self, OpenVault, VaultEntry, VaultSelector};
+
+use super::VaultOutput;
+use crate::app::App;
+use crate::args::FailoverArgs;
+use crate::cluster::Cluster;
+use crate::error::{CliError, ResultContext as _};
+use crate::human;
+use crate::screen::Answer;
+use crate::verb::bootstrap::adopt;
+use crate::verb::{recovery, wait_done};
+
+pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &Path) -> Result<Answer, CliError> {
+    let key = cluster
+        .export_vault_key(name)
+        .await
+        .doing(|| format!("could not export the key of vault {}", human::plain(name)))?;
+    create_secret(file, &key.text)?;
+    Ok(app.screen.answer(&json!({ "vault": name, "key_file": file }), || {
+        format!("wrote {}; keep it secret, and outside this site", file.display())
+    }))
+}
+
+pub(super) async fn run(app: &App, cluster: &Cluster, name: &str, region: Option<String>) -> Result<Answer, CliError> {
+    let (vault, _) = Box::pin(add(app, cluster, name, region)).await?;
+    if vault.state != "standby" {
+        return Err(CliError::usage(format!(
+            "this site holds vault {}; run `tresor vault standby` at the other site",
+            vault.name
+        )));
+    }
+    let plans = cluster.list_recovery_plans(Default::default()).await?.plans;
+    let plan = plans
+        .iter()
+        .find(|plan| plan.vault_id == vault.id)
+        .map_or(String::from("it has no recovery plan yet"), |plan| {
+            format!("`tresor recovery check {}` checks its plan", plan.name)
+        });
+    let text = format!(
+        "this site is the standby of vault {}, with {}; {plan}",
+        vault.name,
+        human::many(vault.points as usize, "point")
+    );
+    Ok(app.screen.answer(&VaultOutput::from(vault), || text))
+}
+
+/// Adds the standby unless the vault is known, and waits for its first read.
+async fn add(
+    app: &App,
+    cluster: &Cluster,
+    name: &str,
+    region: Option<String>,
+) -> Result<(v1::Vault, Option<OpenVault>), CliError> {
+    let url = app
+        .store()
+        .ok_or_else(|| CliError::usage_hint("a standby needs this site's store of the vault", "use --store URL"))?;
+    // With a key file, only the workers of a cluster must reach the store.
+    let (key, open) = match app.secrets.key_file().filter(|_| !cluster.is_of_home()) {
+        Some(path) => (KeyFile::load(path, None)?.to_text(), None),
+        None => {
+            let open = Box::pin(home::open_for_reading(
+                None,
+                VaultSelector::Url(url),
+                &app.secrets,
+                &app.stores,
+            ))
+            .await?;
+            open.vault.cutter()?;
+            (key_file::write(open.vault.id, open.keys.secret().expose()), Some(open))
+        }
+    };
+    let (id, url) = (
+        key_file::read(&key).map_err(CliError::usage)?.0,
+        open.as_ref().map_or(url, |open| &open.url).to_owned(),
+    );
+    if let Some(seat) = app.seat() {
+        seat.work().await?;
+    }
+    match cluster.get_vault(&id.to_string()).await {
+        Ok(known) if known.url.trim_end_matches('/') != url.trim_end_matches('/') && known.state == "standby" => {
+            return Err(CliError::usage(format!(
+                "vault {} is already a standby, at {}",
+                known.name,
+                human::url(&known.url)
+            )));
+        }
+        Ok(_) => {}
+        Err(_) => {
+            let doing = || format!("could not follow vault {}", human::plain(name));
+            let request = v1::AddStandbyRequest {
+                name: name.to_owned(),
+                url: url.clone(),
+                region: region.unwrap_or_default(),
+                key_file: key.as_bytes().to_vec().into(),
+                ..Default::default()
+            };
+            let before = last_job(cluster, "").await?.map_or(0, |job| job.id);
+            cluster.add_standby(request).await.doing(doing)?;
+            if let Err(error) = Box::pin(first_read(app, cluster, &id.to_string(), before)).await {
+                let _ = cluster.remove_vault(&id.to_string()).await;
+                return Err(error).doing(doing);
+            }
+        }
+    }
+    let vault = cluster.get_vault(&id.to_string()).await?;
+    if let Some(open) = open.as_ref().filter(|_| cluster.is_of_home()) {
+        let home = app.home("vault standby")?;
+        if let (Unlock::File(key), false) = (&open.unlock, home.has_key(id)) {
+            KeyFile::create(&home.key_path(id), id, key)?;
+        }
+        if home.vaults()?.iter().all(|known| known.id != id) {
+            home.add_vault(
+                &home.lock_vaults(Duration::from_secs(30))?,
+                &VaultEntry {
+                    name: vault.name.clone(),
+                    id,
+                    url,
+                    others: Vec::new(),
+                    added_at: home::now(),
+                },
+            )?;
+        }
+    }
+    Ok((vault, open))
+}
+
+async fn last_job(cluster: &Cluster, vault: &str) -> Result<Option<v1::Job>, CliError> {
+    let request = v1::ListJobsRequest {
+        vault: vault.to_owned(),
+        page_size: 1,
+        ..Default::default()
+    };
+    Ok(cluster.list_jobs(request).await?.jobs.pop())
+}
+
+async fn first_read(app: &App, cluster: &Cluster, vault: &str, after: u64) -> Result<(), CliError> {
+    for _ in 0..300 {
+        if let Some(job) = last_job(cluster, vault).await?.filter(|job| job.id > after) {
+            return Box::pin(wait_done(app, cluster, job)).await.map(drop);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Err(CliError::usage_hint(
+        "no worker of this version reaches the store",
+        "`tresor worker list` shows the workers",
+    ))
+}
+
+pub(crate) async fn fail_over(app: &App, args: FailoverArgs) -> Result<Answer, CliError> {
+    let cluster = app
+        .cluster_with_store()?
+        .ok_or_else(|| app.none_chosen("recovery failover"))?;
+    let (vault, open) = Box::pin(add(app, &cluster, &app.settings.vault.value, None)).await?;
+    let answer = Box::pin(recovery::fail_over(app, &cluster, args)).await?;
+    if let Some(open) = open.filter(|_| cluster.is_of_home())
+        && cluster.get_vault(&vault.id).await?.state == "ready"
+    {
+        let keeping = async {
+            let home = app.home("recovery failover")?;
+            adopt(app, &home, &cluster, &vault.name).await?;
+            super::take_over::own_key(app, &home, &open, &home.vault(&vault.name)?).await
+        };
+        if let Err(error) = Box::pin(keeping).await {
+            app.screen.say(&format!(
+                "warning: this home has no key file of its own: {}",
+                error.chain()
+            ));
+        }
+    }
+    Ok(answer)
+}

@@ -1,0 +1,13 @@
+//! What the replicated state is built from: tables, time, replies, checked texts and plain values.
+
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod admission;
+pub mod error;
+pub mod reply;
+pub mod sweeps;
+pub mod table;
+pub mod texts;
+mod time;
+
+pub use time::Time;

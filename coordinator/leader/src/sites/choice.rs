@@ -1,0 +1,263 @@
+//! Chooses the point and the host of each VM.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::SiteView;
+use crate::inventory::PowerState;
+use crate::state::State;
+use crate::state::rows::Worker;
+use crate::state::site::{PlanStep, RunKind, RunMachine, RunOptions, Site};
+use crate::state::stores::Store;
+
+/// The memory that a VM or host counts with until a readiness check has measured it.
+const UNKNOWN_MEMORY: u64 = 1 << 30;
+
+/// The other site's store.
+pub(super) fn peer<'s>(state: &'s State, vault: VaultId, site: &Site) -> Option<(u16, &'s Store)> {
+    state
+        .stores()
+        .get(&vault)?
+        .taking()
+        .find(|(_, store)| Some(store.region.as_str()) == site.other_site())
+}
+
+/// The newest points among the `usable` ones, and what is wrong with that set.
+pub(super) fn newest_set(
+    state: &State,
+    site: &Site,
+    usable: &dyn Fn(PointId) -> bool,
+) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+    let (mut chosen, mut gaps) = (BTreeMap::new(), Vec::new());
+    let points = |item: ItemId| {
+        state.points_of(item).filter(|id| {
+            state
+                .points()
+                .get(id)
+                .is_some_and(|row| !row.harmed && row.hidden.is_none())
+                && usable(*id)
+        })
+    };
+    for (step, group) in site.record.plan.iter().flat_map(|plan| plan.groups()) {
+        let mut items = Vec::new();
+        for (item, member) in site.record.members.iter().filter(|(_, member)| member.step == step) {
+            // A point of the present term ends the search, because none can have a higher one.
+            let newest = points(*item)
+                .next()
+                .filter(|id| state.tag(*id).lineage.term >= site.term());
+            match newest.or_else(|| points(*item).max_by_key(|id| state.rank(*id))) {
+                Some(point) => {
+                    chosen.insert(*item, point);
+                    items.push(*item);
+                }
+                None => gaps.push(format!("{} has no suitable point at the standby site", member.name)),
+            }
+        }
+        if !group.is_together || items.len() < 2 || !holds(Rule::Moment) {
+            continue;
+        }
+        // ◆ A copy may have stopped between two manifests, so the newest points may be of different instants.
+        let moment = |id: PointId| state.tag(id).lineage.moment;
+        let mut moments = points(items[0]).map(moment).filter(|moment| *moment != 0);
+        let whole = moments.find_map(|wanted| {
+            items
+                .iter()
+                .map(|item| Some((*item, points(*item).find(|id| moment(*id) == wanted)?)))
+                .collect::<Option<Vec<_>>>()
+        });
+        match whole {
+            Some(whole) => chosen.extend(whole),
+            None => gaps.push(format!(
+                "the VMs {} have no points of one instant",
+                group.patterns.join(", ")
+            )),
+        }
+    }
+    (chosen, gaps)
+}
+
+impl<'s> SiteView<'s> {
+    /// The points that a failover with these options would use here.
+    pub fn points(self, options: &RunOptions) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+        let (state, site) = (self.state, self.site);
+        let release = if self.is_standby() {
+            site.record.release.as_ref()
+        } else {
+            Some(&site.released)
+        };
+        let is_default = options.at.is_none() && options.consistency.is_none();
+        let is_newest = |(item, point): (&ItemId, &PointId)| {
+            state.points().contains(point)
+                && state.newest_point(*item).and_then(|id| state.rank(id)) <= state.rank(*point)
+        };
+        if let Some(release) = release.filter(|release| {
+            !release.is_empty() && is_default && (options.is_planned || release.iter().all(is_newest))
+        }) {
+            return (release.clone(), Vec::new());
+        }
+        // Before its commit, a failover may be repeated with a point that it passed over.
+        let passed_over = |id: PointId, item| {
+            !self.is_standby()
+                && options.at.is_some()
+                && site
+                    .record
+                    .forks
+                    .get(item)
+                    .and_then(|forks| forks.last())
+                    .is_some_and(|fork| fork.rank.0 == state.tag(id).lineage.term)
+        };
+        let usable = |id| {
+            state.points().get(&id).is_some_and(|row| {
+                (state.is_current(id) || passed_over(id, &row.item))
+                    && options.at.is_none_or(|at| row.time <= at)
+                    && options.consistency.is_none_or(|least| row.consistency >= least)
+            })
+        };
+        newest_set(state, site, &usable)
+    }
+
+    /// The points that the standby site has, as far as this site knows.
+    pub fn replicated(self) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+        if self.is_standby() {
+            return self.points(&RunOptions::default());
+        }
+        let (state, peer) = (self.state, peer(self.state, self.vault, self.site));
+        newest_set(state, self.site, &|id| {
+            state.is_current(id) && peer.is_some_and(|(store, _)| state.restores(self.vault, store, id))
+        })
+    }
+
+    pub(super) fn has_label(self, step: &PlanStep, worker: &Worker) -> bool {
+        step.hosts
+            .get(&self.site.name)
+            .is_none_or(|(key, value)| worker.facts.labels.get(key) == Some(value))
+    }
+
+    /// Hooks always run on the first fitting worker, so that readiness checks the right host.
+    pub(super) fn hook_host(self, step: Option<&PlanStep>) -> Option<&'s str> {
+        self.workers()
+            .find(|(_, worker)| step.is_none_or(|step| self.has_label(step, worker)))
+            .map(|(_, worker)| worker.name.as_str())
+    }
+
+    /// Gives each VM the host of its replica, or else the fitting host whose memory is least used.
+    pub fn placement(self) -> BTreeMap<ItemId, &'s str> {
+        let site = self.site;
+        let hypervisors: BTreeSet<_> = self.presence.machines().workers().collect();
+        let hosts = self
+            .workers()
+            .filter(|(id, _)| hypervisors.contains(id) || self.presence.is_of_home());
+        let size = |worker: &Worker| {
+            site.hosts
+                .get(&worker.name)
+                .map(|host| host.result.memory)
+                .filter(|memory| *memory > 0)
+        };
+        let largest = site
+            .hosts
+            .values()
+            .map(|host| host.result.memory)
+            .fold(UNKNOWN_MEMORY, u64::max);
+        let mut hosts: Vec<_> = hosts
+            .map(|(_, worker)| (worker, 0, size(worker).unwrap_or(largest).div_ceil(UNKNOWN_MEMORY)))
+            .collect();
+        let mut members: Vec<_> = site.record.members.iter().collect();
+        members.sort_by_key(|(item, _)| !site.replicas.contains_key(item));
+        let place = |(item, member): (&ItemId, &crate::state::site::Member)| {
+            let step = site.record.plan.as_ref()?.steps.get(member.step)?;
+            let (memory, replica) = (
+                site.memory.get(item).copied().unwrap_or(UNKNOWN_MEMORY),
+                site.replicas.get(item).map(|replica| &replica.host),
+            );
+            let fitting = hosts
+                .iter_mut()
+                .filter(|(worker, ..)| replica == Some(&worker.name) || self.has_label(step, worker));
+            let (worker, used, _) =
+                fitting.min_by_key(|(worker, used, size)| (replica != Some(&worker.name), (used + memory) / size))?;
+            *used += memory;
+            let worker: &'s Worker = worker;
+            Some((*item, worker.name.as_str()))
+        };
+        members.into_iter().filter_map(place).collect()
+    }
+
+    /// The VMs of a run, or what keeps it from starting them.
+    pub fn choose(self, kind: RunKind, options: &RunOptions) -> Result<BTreeMap<ItemId, RunMachine>, String> {
+        let (state, site) = (self.state, self.site);
+        let stays = kind == RunKind::Release || options.uses_old_disks;
+        let ((points, mut gaps), hosts) = if stays {
+            Default::default()
+        } else {
+            (self.points(options), self.placement())
+        };
+        if kind == RunKind::Release
+            && !peer(state, self.vault, site).is_some_and(|(number, store)| {
+                store.is_present()
+                    && store.failing.is_none()
+                    && state
+                        .condition(self.vault, number)
+                        .is_none_or(|known| known.fault.is_none())
+            })
+        {
+            gaps.push(String::from("the other site's store is unreachable or not in sync"));
+        }
+        let mut machines = BTreeMap::new();
+        for (&item, member) in &site.record.members {
+            let seen = self.sightings(item).first().copied();
+            let old = site
+                .old_disks
+                .keys()
+                .rfind(|(of, ..)| *of == item)
+                .filter(|_| options.uses_old_disks);
+            let newest_until = |term| {
+                let points = state.points_of(item).filter(|id| state.tag(*id).lineage.term <= term);
+                points.max_by_key(|id| state.rank(*id))
+            };
+            let (host, point) = match (stays, old) {
+                (false, _) if !points.contains_key(&item) => continue,
+                (false, _) => (hosts.get(&item).copied(), points.get(&item).copied()),
+                // The new term continues the old disks, so all points of the other site become branch points.
+                (true, Some((_, term, host))) if seen.is_none_or(|(at, _)| at == host) => {
+                    (Some(host.as_str()), newest_until((*term).min(site.last_term)))
+                }
+                (true, _) if options.uses_old_disks => (seen.map(|(host, _)| host), newest_until(site.last_term)),
+                (true, _) => (seen.map(|(host, _)| host), None),
+            };
+            let Some(host) = host else {
+                gaps.push(format!(
+                    "no host {} {}",
+                    if stays { "has" } else { "can run" },
+                    member.name
+                ));
+                continue;
+            };
+            let point = point.and_then(|id| Some((id, state.points().get(&id)?.time)));
+            if point.is_none() && !stays {
+                gaps.push(format!("the released point of {} is gone", member.name));
+                continue;
+            }
+            let stays_off = match kind {
+                RunKind::Release => seen.is_some_and(|(_, power)| power == PowerState::Off),
+                RunKind::Failover => options.is_planned && site.record.were_off.contains(&item),
+                RunKind::Restart | RunKind::Drill => false,
+            };
+            machines.insert(
+                item,
+                RunMachine {
+                    step: member.step,
+                    host: host.to_owned(),
+                    point,
+                    stays_off,
+                    ..RunMachine::default()
+                },
+            );
+        }
+        match (gaps.is_empty(), machines.is_empty()) {
+            (true, true) => Err(String::from("the plan has no VM")),
+            (false, none) if none || !options.accepts_gaps => Err(gaps.join("; ")),
+            _ => Ok(machines),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The checks and hooks of a real failover. They run in the host's network.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tresor_proto::drill::Check;
+use tresor_proto::v1;
+use tresor_storage::vault::VaultReader;
+use tresor_worker_pipeline::backup::attachments;
+
+use crate::live::hypervisor::VmRunState;
+use crate::live::{addresses, attached, hooks};
+use crate::{Result, SiteError, SiteHost, Vm, fail, notes};
+
+async fn hook(
+    folder: &Path,
+    work: &v1::SiteWork,
+    words: &[&str],
+    (machines, address): (&[v1::SiteMachine], &str),
+) -> Result<()> {
+    let [name, arguments @ ..] = words else {
+        return fail("the lease names no hook");
+    };
+    let machines: Value = machines
+        .iter()
+        .map(|vm| json!({ "item": vm.name, "old_addresses": vm.old_addresses, "addresses": vm.addresses }))
+        .collect();
+    let mut command = hooks::command(&hooks::program(folder, name).map_err(SiteError)?);
+    command
+        .args(arguments)
+        .env("TRESOR_PLAN", &work.plan)
+        .env("TRESOR_MACHINES", machines.to_string())
+        .env("TRESOR_ADDRESS", address);
+    match hooks::finish(command, Duration::from_millis(work.timeout_ms)).await {
+        Ok(Some(output)) if output.is_success => Ok(()),
+        Ok(Some(output)) => fail(format!("{name} failed: {}", output.complaint())),
+        Ok(None) => fail(format!("{name} took longer than {} s", work.timeout_ms / 1000)),
+        Err(error) => fail(format!("could not start {name}: {error}")),
+    }
+}
+
+/// Runs the hook of a step. The job's arguments are its name and its own arguments.
+pub async fn run_hook(folder: &Path, work: &v1::SiteWork) -> Result<()> {
+    let words = Vec::from_iter(work.arguments.iter().map(String::as_str));
+    hook(folder, work, &words, (&work.machines, "")).await
+}
+
+fn texts(addresses: &[v1::LabAddress]) -> Vec<String> {
+    addresses
+        .iter()
+        .map(|address| Ipv4Addr::from_bits(address.ip))
+        .filter(|ip| !ip.is_link_local())
+        .map(|ip| ip.to_string())
+        .collect()
+}
+
+impl SiteHost<'_> {
+    /// Waits until the VM runs, and until each check has passed once.
+    pub(crate) async fn check(&self, vm: &Vm, reader: &VaultReader) -> Result<v1::SiteMachineReport> {
+        let mut checks: Vec<Check> = self
+            .work
+            .arguments
+            .iter()
+            .map(|check| check.parse().map_err(SiteError))
+            .collect::<Result<_>>()?;
+        let mut known = v1::SiteMachine {
+            name: vm.name.clone(),
+            ..Default::default()
+        };
+        if let Ok(point) = vm.manifest(reader).await
+            && let Ok(Some(file)) = attachments::read(reader, &point, attached::ADDRESSES).await
+        {
+            known.old_addresses = texts(&addresses::parse(&String::from_utf8_lossy(&file)));
+        }
+        let mut why = String::from("a check gives no answer");
+        let checking = async {
+            while let Err(error) = self.try_checks(vm, &mut checks, &mut known).await {
+                why = error.0;
+                sleep(Duration::from_millis(500)).await;
+            }
+        };
+        if timeout(Duration::from_millis(self.work.timeout_ms), checking)
+            .await
+            .is_err()
+        {
+            return fail(format!("after {} s, {why}", self.work.timeout_ms / 1000));
+        }
+        let copy = self.report_copy(vm, &mut self.lock(vm.item).await?)?;
+        Ok(v1::SiteMachineReport {
+            old_addresses: known.old_addresses,
+            addresses: known.addresses,
+            ..copy
+        })
+    }
+
+    async fn try_checks(&self, vm: &Vm, checks: &mut Vec<Check>, known: &mut v1::SiteMachine) -> Result<()> {
+        // A copy of an earlier term must not pass for the new one.
+        let is_ours = notes::read(self.worker, vm.item)?
+            .start
+            .is_some_and(|start| start.term == self.work.term && !start.is_paused);
+        if !is_ours || self.config.hypervisor.state(vm.uuid).await? != VmRunState::Running {
+            return fail("the VM does not run");
+        }
+        let agent = match checks.is_empty() {
+            true => None,
+            false => self.config.hypervisor.addresses(vm.uuid).await,
+        };
+        known.addresses = texts(agent.as_deref().unwrap_or_default());
+        while let Some(check) = checks.first() {
+            match check {
+                Check::Agent if agent.is_none() => return fail("the guest agent does not answer"),
+                Check::Agent => {}
+                Check::Hook(name) => {
+                    hook(
+                        self.hooks,
+                        self.work,
+                        &[name, "failover", &vm.name],
+                        (
+                            std::slice::from_ref(known),
+                            known.addresses.first().map_or("", String::as_str),
+                        ),
+                    )
+                    .await?;
+                }
+                Check::Port(named, port) => {
+                    // An old address may still lead to the old copy.
+                    let (addresses, mut answers) = (
+                        named.map_or_else(|| known.addresses.clone(), |ip| vec![ip.to_string()]),
+                        false,
+                    );
+                    if addresses.is_empty() {
+                        return fail(format!(
+                            "the guest agent names no address; without an agent, check port:ADDRESS:{port}"
+                        ));
+                    }
+                    for ip in &addresses {
+                        answers = answers
+                            || matches!(
+                                timeout(Duration::from_secs(2), TcpStream::connect((ip.as_str(), port.get()))).await,
+                                Ok(Ok(_))
+                            );
+                    }
+                    if !answers {
+                        return fail(format!("port {port} of {} does not answer", addresses.join(", ")));
+                    }
+                }
+            }
+            checks.remove(0);
+        }
+        Ok(())
+    }
+}

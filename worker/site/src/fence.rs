@@ -1,0 +1,368 @@
+//! Ends a VM's copy on this host, for a release or after another site's failover, and keeps its disks.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tresor_proto::v1::SiteMachineReport;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::lineage::Lineage;
+use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_disk::source::{self, DiskFormat};
+use tresor_worker_pipeline::backup::{BackupDisk, BackupRequest, Changes, Effort, attachments};
+use tresor_worker_pipeline::{files, home};
+
+use crate::live::attached::{DEFINITION, RUNNING, STAMPS, TPMS, VmAttachments};
+use crate::live::domain::{Domain, DomainDisk};
+use crate::live::hypervisor::VmAction;
+use crate::live::offline_backup::open_disk;
+use crate::live::plan::left_out;
+use crate::live::xml::Element;
+use crate::notes::{self, Image, Locked, Replica, Start, StoppedCopy};
+use crate::{Result, SiteError, SiteHost, Vm, at, fail, replica};
+
+/// How long a disconnected guest has to flush its writes.
+const FENCED_SHUTDOWN: Duration = Duration::from_secs(60);
+
+fn saved(folder: &Path, name: &str) -> Result<Element> {
+    let path = folder.join(name);
+    Ok(Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?)
+}
+
+fn disks(domain: &Domain) -> Vec<&DomainDisk> {
+    domain.disks.iter().filter(|disk| left_out(disk).is_none()).collect()
+}
+
+impl SiteHost<'_> {
+    /// Saves all that libvirt would delete, and then undefines the VM.
+    pub(crate) async fn undefine(&self, vm: &Vm, locked: &mut Locked, term: u64) -> Result<()> {
+        if !self.is_defined(vm).await? {
+            return Ok(());
+        }
+        if !locked.notes.copies.contains_key(&term) {
+            let (running, folder) = (
+                self.config.hypervisor.domain(vm.uuid).await?,
+                locked.folder.join(term.to_string()),
+            );
+            let domain = Domain::of(&running)?;
+            let attached = VmAttachments::read(&self.config, &domain, &running, &[]).await;
+            if attached.files.iter().all(|(name, _)| name != DEFINITION) {
+                return fail(attached.lacks.join("; "));
+            }
+            files::make_folder(&folder)?;
+            attached
+                .files
+                .iter()
+                .try_for_each(|(name, bytes)| files::replace(&folder.join(name), bytes))?;
+            let paths = disks(&domain)
+                .into_iter()
+                .filter_map(|disk| disk.image.clone())
+                .collect();
+            locked.notes.copies.insert(
+                term,
+                StoppedCopy {
+                    paths,
+                    time: home::now(),
+                    ..StoppedCopy::default()
+                },
+            );
+            locked.save()?;
+        }
+        Ok(self.config.hypervisor.manage(vm.uuid, VmAction::Undefine).await?)
+    }
+
+    /// Returns whether the guest has shut down in time. A guest that still boots misses the first request.
+    async fn shut_down(&self, vm: &Vm, limit: Duration) -> Result<bool> {
+        let waiting = async {
+            for round in 0_u32.. {
+                if self.is_off(vm).await? {
+                    break;
+                }
+                if round % 40 == 0
+                    && let Err(error) = self.config.hypervisor.manage(vm.uuid, VmAction::Shutdown).await
+                {
+                    tracing::info!(%error, "the guest has not accepted the shutdown");
+                }
+                sleep(Duration::from_millis(250)).await;
+            }
+            Ok::<_, SiteError>(true)
+        };
+        timeout(limit, waiting).await.unwrap_or(Ok(false))
+    }
+
+    /// ◆ Undefines first, so that no cluster manager or reboot starts the VM again.
+    async fn end_copy(&self, vm: &Vm, locked: &mut Locked, term: u64) -> Result<()> {
+        self.undefine(vm, locked, term).await?;
+        let hypervisor = &self.config.hypervisor;
+        if self.is_off(vm).await? {
+            return Ok(());
+        }
+        let (running, mut limit) = (hypervisor.domain(vm.uuid).await?, FENCED_SHUTDOWN);
+        let cards = running
+            .children("devices")
+            .flat_map(|devices| devices.children("interface"));
+        let macs: Vec<&str> = cards
+            .filter_map(|card| card.child("mac")?.attribute("address"))
+            .collect();
+        for mac in macs {
+            if let Err(error) = hypervisor.manage(vm.uuid, VmAction::LinkDown(mac)).await {
+                tracing::warn!(%error, "the VM stays connected, so it gets less time");
+                limit = FENCED_SHUTDOWN / 6;
+            }
+        }
+        if !self.shut_down(vm, limit).await? {
+            hypervisor.destroy(vm.uuid).await?;
+        }
+        tracing::warn!(vm = vm.name, "stopped and undefined the VM; its disks stay");
+        Ok(())
+    }
+
+    /// Reports the newest copy, if no job of an earlier term has.
+    pub(crate) fn report_copy(&self, vm: &Vm, locked: &mut Locked) -> Result<SiteMachineReport> {
+        let newest = locked.notes.copies.iter_mut().next_back();
+        let Some((&term, copy)) = newest.filter(|(_, copy)| copy.reported.is_none_or(|term| term == self.work.term))
+        else {
+            return Ok(vm.report());
+        };
+        copy.reported = Some(self.work.term);
+        let report = SiteMachineReport {
+            old_term: Some(term),
+            paths: copy.paths.clone(),
+            ..vm.report()
+        };
+        locked.save().map(|()| report)
+    }
+
+    /// The copies of earlier terms that are still defined here, after an attempt to fence them.
+    pub async fn unfenced(&self, vms: &[Vm]) -> Result<Vec<String>> {
+        let (defined, mut left) = (self.config.hypervisor.machines().await?, Vec::new());
+        for vm in vms.iter().filter(|vm| defined.contains(&vm.uuid)) {
+            let start = notes::read(self.worker, vm.item)?.start;
+            if start.is_none_or(|start| start.term != self.work.term) {
+                left.push(format!("{} may be an old copy", vm.name));
+            }
+        }
+        Ok(left)
+    }
+
+    pub(crate) async fn fence(&self, vm: &Vm) -> Result<SiteMachineReport> {
+        let mut locked = self.lock(vm.item).await?;
+        let is_live = locked
+            .notes
+            .start
+            .as_ref()
+            .is_some_and(|start| start.term == self.work.term);
+        let is_spared = self.work.arguments.contains(&vm.item.to_string());
+        if is_live || is_spared || !self.work.force && !self.is_off(vm).await? {
+            return Ok(vm.report());
+        }
+        self.end_copy(vm, &mut locked, self.work.term.saturating_sub(1)).await?;
+        // ◆ Old disks become the replica only while they equal a released point. All others may have the only copy of the last writes.
+        let is_intact = |replica: &Replica| {
+            !replica.images.is_empty() && (replica.images.values().all(Image::is_unchanged) || !holds(Rule::OldDisks))
+        };
+        if let Some(copy) = locked
+            .notes
+            .copies
+            .last_entry()
+            .filter(|copy| self.work.standby && copy.get().released.as_ref().is_some_and(is_intact))
+        {
+            let (term, copy) = copy.remove_entry();
+            let report = copy
+                .released
+                .as_ref()
+                .map(|replica| replica.report(vm))
+                .unwrap_or_default();
+            locked.notes.replica = copy.released;
+            return locked.save().map(|()| SiteMachineReport {
+                old_term: Some(term),
+                ..report
+            });
+        }
+        self.report_copy(vm, &mut locked)
+    }
+
+    /// ◆ A release never powers a guest off, because that would lose the writes in its memory.
+    pub(crate) async fn stop(&self, vm: &Vm) -> Result<SiteMachineReport> {
+        let _locked = self.lock(vm.item).await?;
+        if !self.is_defined(vm).await? {
+            return fail("the VM has left this host");
+        }
+        if self.config.hypervisor.saved().await?.contains(&vm.uuid) {
+            return fail("the VM has saved memory, which no point can have; start it first");
+        }
+        if !self.shut_down(vm, Duration::from_millis(self.work.timeout_ms)).await? {
+            return fail("the guest does not shut down; shut it down yourself, and continue");
+        }
+        Ok(vm.report())
+    }
+
+    /// ◆ Compares after the undefine, because until then a cluster manager could start the guest again.
+    pub(crate) async fn retire(&self, vm: &Vm, reader: &Arc<VaultReader>) -> Result<SiteMachineReport> {
+        let (mut locked, term) = (self.lock(vm.item).await?, self.work.term);
+        if self.work.force {
+            self.end_copy(vm, &mut locked, term).await?;
+            return self.report_copy(vm, &mut locked);
+        }
+        let changed = || fail("the VM has run since its last point; cancel the release, and start it again");
+        if !self.is_off(vm).await? {
+            return changed();
+        }
+        self.undefine(vm, &mut locked, term).await?;
+        let (point, domain) = (
+            vm.manifest(reader).await?,
+            Domain::of(&saved(&locked.folder.join(term.to_string()), RUNNING)?)?,
+        );
+        let stamps =
+            String::from_utf8_lossy(&attachments::read(reader, &point, STAMPS).await?.unwrap_or_default()).into_owned();
+        let (mut released, mut are_plain) = (
+            Replica {
+                point: vm.point,
+                ..Replica::default()
+            },
+            true,
+        );
+        for disk in disks(&domain) {
+            let Some(root) = point
+                .disks
+                .iter()
+                .find(|saved| saved.name == disk.target)
+                .map(|saved| saved.root)
+            else {
+                return changed();
+            };
+            let opened = open_disk(self.config.hypervisor.as_ref(), disk).await?;
+            let format = opened.source.description().format;
+            let image = Image::new(opened.path, format, root.size);
+            let is_untouched = stamps.lines().any(|line| Some(line) == opened.stamp.as_deref());
+            if !is_untouched
+                && holds(Rule::Release)
+                && !replica::compare(opened.source.as_ref(), reader, root).await?.is_empty()
+            {
+                return changed();
+            }
+            are_plain &= matches!(format, DiskFormat::Raw | DiskFormat::Qcow2)
+                && source::examine(&image.path, format, false, true)?.files.len() == 1;
+            released.images.insert(disk.target.clone(), image);
+        }
+        if self.is_defined(vm).await? {
+            return changed();
+        }
+        released.images.retain(|_, _| are_plain);
+        let copy = locked.notes.copies.entry(term).or_default();
+        copy.released = Some(released);
+        let report = SiteMachineReport {
+            old_term: Some(term),
+            saved: true,
+            paths: copy.paths.clone(),
+            ..vm.report()
+        };
+        locked.save().map(|()| report)
+    }
+
+    /// Defines the newest copy again, with its own disks.
+    pub(crate) async fn restart(&self, vm: &Vm) -> Result<SiteMachineReport> {
+        let (mut locked, hypervisor) = (self.lock(vm.item).await?, &self.config.hypervisor);
+        let is_defined = self.is_defined(vm).await?;
+        let images: Vec<String> = match is_defined {
+            true => disks(&Domain::of(&hypervisor.domain(vm.uuid).await?)?)
+                .into_iter()
+                .filter_map(|disk| disk.image.clone())
+                .collect(),
+            false => Vec::new(),
+        };
+        let newest = locked
+            .notes
+            .copies
+            .last_key_value()
+            .filter(|(_, copy)| !is_defined || copy.paths == images)
+            .map(|(term, _)| *term);
+        // ◆ A cancelled release must not fall back to the copy of an earlier term.
+        let last_start = locked.notes.start.as_ref().map_or(0, |start| start.term);
+        match newest.filter(|term| *term >= last_start) {
+            None if !is_defined => return fail("this host has no old disks of the VM"),
+            None => {}
+            Some(term) => {
+                let folder = locked.folder.join(term.to_string());
+                for (version, name) in TPMS {
+                    let tpm = self.config.host.tpm(vm.uuid);
+                    let path = tpm.join(version).join(name);
+                    if let (false, Ok(state)) = (path.exists(), std::fs::read(folder.join(version))) {
+                        crate::live::define::make_folder(&tpm)?;
+                        files::make_folder(&tpm.join(version))?;
+                        files::replace(&path, &state)?;
+                    }
+                }
+                hypervisor
+                    .define(
+                        &crate::live::definition::as_it_ran(&saved(&folder, DEFINITION)?, &saved(&folder, RUNNING)?)?.0,
+                    )
+                    .await?;
+                locked.notes.copies.remove(&term);
+            }
+        }
+        locked.notes.start = Some(Start {
+            term: self.work.term,
+            ..Start::default()
+        });
+        locked.save()?;
+        if self.work.force && self.is_off(vm).await? {
+            self.check_confirmed()?;
+            hypervisor.start(vm.uuid).await?;
+        }
+        Ok(SiteMachineReport {
+            old_term: newest,
+            ..vm.report()
+        })
+    }
+
+    /// The backup of the copy that ran in the job's term.
+    pub async fn backup_of_old_disks(&self, vm: &Vm, effort: Effort) -> Result<BackupRequest> {
+        let (term, folder) = (
+            self.work.term,
+            notes::folder(self.worker, vm.item).join(self.work.term.to_string()),
+        );
+        let Some(copy) = notes::read(self.worker, vm.item)?.copies.remove(&term) else {
+            return fail("this host has no old disks of the VM");
+        };
+        let (domain, mut opened, mut files) = (Domain::of(&saved(&folder, RUNNING)?)?, Vec::new(), Vec::new());
+        for disk in disks(&domain) {
+            opened.push(BackupDisk {
+                name: disk.target.clone(),
+                source: open_disk(self.config.hypervisor.as_ref(), disk).await?.source,
+                changes: Changes::Unknown,
+                follows: None,
+                sector_size: disk.sector_size,
+            });
+        }
+        for file in std::fs::read_dir(&folder)? {
+            let file = file?;
+            files.push((
+                file.file_name().to_string_lossy().into_owned(),
+                std::fs::read(file.path())?.into(),
+            ));
+        }
+        Ok(BackupRequest {
+            item: vm.item,
+            item_name: vm.name.clone(),
+            point: PointId::random(),
+            disks: opened,
+            files,
+            parent: None,
+            time: copy.time,
+            keep_until: None,
+            consistency: Consistency::Crash,
+            consistency_reason: String::from("these are the disks of a fenced VM"),
+            allow_live: false,
+            effort,
+            when_read: None,
+            lineage: Lineage {
+                term,
+                ..Lineage::default()
+            },
+        })
+    }
+}

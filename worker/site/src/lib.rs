@@ -1,0 +1,166 @@
+//! Site recovery on one host: warm replicas, the start of a VM in a failover, and the fencing of its old copy.
+//!
+//! Begin with `notes`, which has all that a host remembers of a VM. Every task looks at what is there first, so it can be repeated.
+
+#![allow(missing_docs, reason = "inner crate")]
+
+mod autostart;
+mod checks;
+mod fence;
+mod inspect;
+mod mapping;
+mod notes;
+mod promote;
+mod replica;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tresor_proto::site::SiteTask;
+use tresor_proto::v1;
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
+use tresor_worker_hypervisor::live::{self, MachineConfig};
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_pipeline::control::manifests::read_logged;
+
+pub use autostart::guests_service;
+pub use checks::run_hook;
+pub use promote::{Promotion, started_from};
+
+/// Why a task failed, in words for the person who decides how the run goes on.
+#[derive(Debug)]
+pub struct SiteError(pub String);
+
+type Result<T> = std::result::Result<T, SiteError>;
+
+impl<E: std::error::Error + 'static> From<E> for SiteError {
+    fn from(error: E) -> Self {
+        Self(chain(&error))
+    }
+}
+
+impl From<SiteError> for JobError {
+    fn from(error: SiteError) -> Self {
+        Self::Recovery(error.0)
+    }
+}
+
+fn fail<T>(why: impl Into<String>) -> Result<T> {
+    Err(SiteError(why.into()))
+}
+
+fn at(path: &Path) -> impl Fn(std::io::Error) -> SiteError {
+    move |error| SiteError(format!("{}: {error}", path.display()))
+}
+
+#[derive(Debug, Clone)]
+pub struct Vm {
+    pub item: ItemId,
+    pub name: String,
+    pub uuid: MachineId,
+    /// The point, and the hash of its manifest.
+    pub point: Option<(PointId, [u8; 32])>,
+}
+
+impl Vm {
+    pub fn of(message: &v1::SiteMachine) -> Result<Self> {
+        Ok(Self {
+            item: ItemId(message.item[..].try_into()?),
+            name: message.name.clone(),
+            uuid: MachineId(message.uuid[..].try_into()?),
+            point: message.point[..]
+                .try_into()
+                .ok()
+                .map(PointId)
+                .zip(message.manifest[..].try_into().ok()),
+        })
+    }
+
+    async fn manifest(&self, reader: &VaultReader) -> Result<Manifest> {
+        let Some((point, hash)) = &self.point else {
+            return fail("its point is gone");
+        };
+        Ok(read_logged(reader.vault(), self.item, *point, hash).await?)
+    }
+
+    fn report(&self) -> v1::SiteMachineReport {
+        v1::SiteMachineReport {
+            item: self.item.0.to_vec().into(),
+            ..Default::default()
+        }
+    }
+}
+
+/// A host during one job.
+#[derive(Clone)]
+pub struct SiteHost<'a> {
+    pub config: MachineConfig,
+    /// The worker's directory.
+    pub worker: &'a Path,
+    pub hooks: &'a Path,
+    pub vault: VaultId,
+    pub work: &'a v1::SiteWork,
+}
+
+impl SiteHost<'_> {
+    /// Runs a task for all VMs side by side. One VM's failure stops no other.
+    pub async fn each(
+        &self,
+        task: SiteTask,
+        vms: &[Vm],
+        reader: Option<&Arc<VaultReader>>,
+    ) -> Result<Vec<v1::SiteMachineReport>> {
+        let defined = self.config.hypervisor.machines().await?;
+        // Each host is asked to fence all VMs of the plan.
+        let is_for_all = task == SiteTask::Fence || task == SiteTask::Retire && self.work.force;
+        let vms: Vec<&Vm> = vms
+            .iter()
+            .filter(|vm| !is_for_all || defined.contains(&vm.uuid) || notes::folder(self.worker, vm.item).exists())
+            .collect();
+        let mut tasks: Vec<futures::future::BoxFuture<'_, Result<v1::SiteMachineReport>>> = Vec::new();
+        for vm in &vms {
+            tasks.push(Box::pin(async move {
+                match (task, reader) {
+                    (SiteTask::Fence, _) => self.fence(vm).await,
+                    (SiteTask::Stop, _) => self.stop(vm).await,
+                    (SiteTask::Restart, _) => self.restart(vm).await,
+                    (SiteTask::Discard, _) => self.discard(vm).await,
+                    (SiteTask::Retire, Some(reader)) => self.retire(vm, reader).await,
+                    (SiteTask::Check, Some(reader)) => self.check(vm, reader).await,
+                    _ => fail("the lease does not fit its task"),
+                }
+            }));
+        }
+        let done = join_all(tasks).await;
+        let failures: Vec<String> = vms
+            .iter()
+            .zip(&done)
+            .filter_map(|(vm, done)| Some(format!("{}: {}", vm.name, done.as_ref().err()?.0)))
+            .collect();
+        if failures.is_empty() {
+            done.into_iter().collect()
+        } else {
+            fail(failures.join("; "))
+        }
+    }
+
+    /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.
+    fn check_confirmed(&self) -> Result<()> {
+        if self.work.unconfirmed {
+            return fail("the worker restarted during the run; continue if the other site does not run the VM");
+        }
+        Ok(())
+    }
+
+    async fn is_defined(&self, vm: &Vm) -> Result<bool> {
+        Ok(self.config.hypervisor.machines().await?.contains(&vm.uuid))
+    }
+
+    async fn is_off(&self, vm: &Vm) -> Result<bool> {
+        Ok(self.config.hypervisor.state(vm.uuid).await? == live::hypervisor::VmRunState::Off)
+    }
+}

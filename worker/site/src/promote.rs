@@ -1,0 +1,221 @@
+//! Starts a VM in a failover, from its replica or as an instant recovery. It keeps its UUID and MAC addresses.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::durable;
+use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_worker_lease::port::RestoreWork;
+use tresor_worker_lease::port::machine::MachineTarget;
+
+use crate::live::define::{self, VmRestore};
+use crate::live::domain::Domain;
+use crate::live::hypervisor::{VmAction, VmRunState};
+use crate::notes::{self, Start};
+use crate::{Result, SiteHost, Vm, fail, live, mapping};
+
+pub struct Promotion<'a> {
+    host: SiteHost<'a>,
+    vm: &'a Vm,
+    point: Manifest,
+    domain: Domain,
+    /// This attempt has defined the VM, so nobody else has run it.
+    is_fresh: AtomicBool,
+}
+
+/// The definition with which a failover started a VM here, if its bitmaps start at this point.
+pub fn started_from(worker: &Path, item: ItemId, point: PointId) -> Option<Domain> {
+    let (_, definition) = notes::read(worker, item)
+        .ok()?
+        .start?
+        .tracked
+        .filter(|(from, _)| *from == point)?;
+    Domain::parse(&definition).ok()
+}
+
+impl<'a> Promotion<'a> {
+    /// Starts the VM from its replica, or returns the instant recovery that must start it.
+    pub async fn begin(
+        host: &SiteHost<'a>,
+        vm: &'a Vm,
+        reader: &Arc<VaultReader>,
+    ) -> Result<Option<(Self, RestoreWork)>> {
+        let point = vm.manifest(reader).await?;
+        let (mut definition, domain, _) = define::definition(reader, &point).await?;
+        if domain.machine != vm.uuid {
+            return fail(format!("the point is of another VM, {}", domain.machine));
+        }
+        let target = MachineTarget {
+            name: domain.name.clone(),
+            same_identity: true,
+            networks: mapping::connect(&mut definition, host.work, point.lineage.term).0,
+            start: false,
+        };
+        let this = Self {
+            host: host.clone(),
+            vm,
+            point,
+            domain,
+            is_fresh: AtomicBool::new(false),
+        };
+        let Some(first) = this.point.disks.first() else {
+            return fail("the point has no disk");
+        };
+        let start =
+            || notes::read(host.worker, vm.item).map(|notes| notes.start.filter(|start| start.term == host.work.term));
+        if start()?.is_none() {
+            Box::pin(this.choose_disks(reader)).await?;
+        }
+        let start = start()?.unwrap_or_default();
+        if let Some(replica) = start.replica {
+            if !host.is_defined(vm).await? {
+                // ◆ The VM may have migrated since, and these images would be stale.
+                if start.has_run {
+                    return fail("the VM has run here, and libvirt no longer has it");
+                }
+                let image = host.new_image(vm, &this.domain, &first.name, replica.id);
+                let mut restore = VmRestore::new(
+                    host.config.clone(),
+                    reader,
+                    &this.point,
+                    (&target, vm.uuid),
+                    durable::folder_of(&image),
+                    true,
+                )
+                .await?;
+                this.adapt(&mut restore);
+                restore
+                    .define(
+                        replica
+                            .images
+                            .iter()
+                            .map(|(disk, image)| (disk.clone(), (image.path.clone(), image.format().qemu_name())))
+                            .collect(),
+                        None,
+                    )
+                    .await?;
+            }
+            if host.work.force {
+                this.start().await?;
+            }
+            return Ok(None);
+        }
+        if start.is_paused && !host.is_off(vm).await? {
+            this.start().await?;
+        }
+        for disk in &this.point.disks {
+            define::make_folder(durable::folder_of(&this.image(&disk.name)))?;
+        }
+        let restore = RestoreWork {
+            point: this.point.point,
+            item: vm.item,
+            manifest: vm.point.map(|(_, hash)| hash).unwrap_or_default(),
+            disk: String::new(),
+            path: format!("{}/", durable::folder_of(&this.image(&first.name)).display()),
+            format: String::from("qcow2"),
+            overwrite: false,
+            in_place: false,
+            machine: Some(target),
+        };
+        Ok(Some((this, restore)))
+    }
+
+    /// ◆ One rename promotes the replica, before libvirt knows it. No update or deletion finds it afterwards.
+    async fn choose_disks(&self, reader: &Arc<VaultReader>) -> Result<()> {
+        let (host, vm) = (&self.host, self.vm);
+        let mut locked = host.lock(vm.item).await?;
+        if locked
+            .notes
+            .start
+            .as_ref()
+            .is_some_and(|start| start.term == host.work.term)
+        {
+            return Ok(());
+        }
+        if !host.is_off(vm).await? {
+            return fail("a copy of the VM already runs on this host; shut it down, or skip the step to keep it");
+        }
+        host.undefine(vm, &mut locked, host.work.term.saturating_sub(1)).await?;
+        let mut replica = None;
+        if !host.work.force {
+            // Only a running VM can stream its disks, so one that stays off is restored in full.
+            replica = Some(host.update(vm, &mut locked, reader, &self.point).await?);
+        } else if locked
+            .notes
+            .replica
+            .as_ref()
+            .is_some_and(|replica| replica.point.is_some())
+        {
+            replica = host
+                .update(vm, &mut locked, reader, &self.point)
+                .await
+                .inspect_err(|error| {
+                    tracing::warn!(
+                        error = error.0,
+                        "cannot use the replica, so the VM starts from the store"
+                    );
+                })
+                .ok();
+        }
+        locked.notes.replica.take_if(|_| replica.is_some());
+        locked.notes.start = Some(Start {
+            term: host.work.term,
+            replica,
+            ..Start::default()
+        });
+        locked.notes.autostart = host.work.force.then(|| host.started_now(vm));
+        locked.save()
+    }
+
+    pub fn image(&self, disk: &str) -> PathBuf {
+        self.host.new_image(self.vm, &self.domain, disk, self.host.work.nonce)
+    }
+
+    pub fn adapt(&self, restore: &mut VmRestore) {
+        mapping::connect(restore.source_mut(), self.host.work, self.point.lineage.term);
+        self.is_fresh.store(true, Ordering::Relaxed);
+    }
+
+    /// Starts the VM paused, and adds the point's bitmaps, so that the first backup here reads only changes.
+    ///
+    /// ◆ Only the very first start adds them. A later bitmap would miss the guest's earlier writes.
+    pub async fn start(&self) -> Result<()> {
+        let (hypervisor, vm) = (&self.host.config.hypervisor, self.vm);
+        let mut locked = self.host.lock(vm.item).await?;
+        if self.host.is_off(vm).await? {
+            self.host.check_confirmed()?;
+            let start = locked.notes.start.get_or_insert_default();
+            let is_first = self.is_fresh.load(Ordering::Relaxed) && !start.has_run;
+            (start.has_run, start.is_paused) = (true, true);
+            locked.save()?;
+            hypervisor.manage(vm.uuid, VmAction::StartPaused).await?;
+            if is_first {
+                locked.notes.start.get_or_insert_default().tracked = self
+                    .track()
+                    .await
+                    .inspect_err(|error| tracing::warn!(error = error.0, "the first backup will read all disks"))
+                    .ok();
+            }
+        }
+        if std::mem::take(&mut locked.notes.start.get_or_insert_default().is_paused)
+            && matches!(hypervisor.state(vm.uuid).await?, VmRunState::Paused(_))
+        {
+            hypervisor.resume(vm.uuid).await?;
+        }
+        locked.save()
+    }
+
+    async fn track(&self) -> Result<(PointId, String)> {
+        let definition = self.host.config.hypervisor.domain(self.vm.uuid).await?;
+        live::track(
+            &self.host.config,
+            &Domain::of(&definition)?,
+            &live::name::bitmap(self.vm.item, self.point.point),
+        )
+        .await?;
+        Ok((self.point.point, definition.to_string()))
+    }
+}

@@ -1,0 +1,432 @@
+//! Warm replicas: local images that follow a VM's newest point.
+//!
+//! ◆ A replica changes only through layers. Each disk's difference goes into a synced qcow2 layer, and one rename of the notes switches all disks.
+//! Only then are the layers merged. A killed merge leaves a mixed image, but its layer still covers every mixed cluster.
+//! So the notes always name disks that hold exactly one point.
+
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tresor_proto::v1;
+use tresor_storage::bounds::SEGMENT;
+use tresor_storage::manifest::{Manifest, ManifestDisk};
+use tresor_storage::recipe::{Root, Tree, diff};
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::durable;
+use tresor_vocabulary::ids::random_bytes;
+use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_disk::qemu::{self, Access, Node, QemuExport};
+use tresor_worker_disk::sink::{self, SinkSpec};
+use tresor_worker_disk::source::{self, DiskFormat, DiskSource, SourceSpec};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
+use tresor_worker_pipeline::{files, restore};
+
+use crate::live::define;
+use crate::live::domain::Domain;
+use crate::notes::{Image, Locked, Replica, stamp};
+use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping};
+
+const CLUSTER: u64 = 64 << 10;
+
+fn tree(reader: &Arc<VaultReader>, root: Root) -> Tree {
+    Tree::new(root, reader.vault().ids.clone(), Arc::clone(reader) as _)
+}
+
+/// Reads a whole disk, and returns the clusters in which it differs from a point. Fingerprints spare most reads from the store.
+pub(crate) async fn compare(disk: &dyn DiskSource, reader: &Arc<VaultReader>, root: Root) -> Result<Vec<Extent>> {
+    if disk.size() != root.size {
+        return fail(format!(
+            "{} has {} bytes, and the point's disk has {}",
+            disk.description().path.display(),
+            disk.size(),
+            root.size
+        ));
+    }
+    let (tree, point, prints) = (
+        tree(reader, root),
+        PointDisk::new(Arc::clone(reader), root),
+        reader.vault().fingerprinter()?,
+    );
+    let mut differing = Vec::new();
+    for segment in 0..root.segments() {
+        let all = Extent::between(segment * SEGMENT, root.size.min((segment + 1) * SEGMENT));
+        let leaf = tree.child(0, segment).await?;
+        if leaf.is_none() && disk.allocated(all).await?.is_empty() {
+            continue;
+        }
+        let here = disk.read(all.offset, source::buffer(all.length as usize)).await?;
+        if leaf.and_then(|leaf| leaf.print) == Some(prints.of(&here)) {
+            continue;
+        }
+        let mut there = Vec::with_capacity(here.len());
+        for piece in point.read(all.offset, all.length).await? {
+            match piece {
+                Piece::Data(bytes) => there.extend_from_slice(&bytes),
+                Piece::Hole(length) => there.resize(there.len() + length as usize, 0),
+            }
+        }
+        let clusters = (0..).zip(here.chunks(CLUSTER as usize).zip(there.chunks(CLUSTER as usize)));
+        differing.extend(
+            clusters
+                .filter(|(_, (here, there))| here != there)
+                .map(|(at, (here, _))| Extent::new(all.offset + at * CLUSTER, here.len() as u64)),
+        );
+    }
+    match disk.finish().await? {
+        source::ReadStability::Steady => Ok(extent::normalise(differing)),
+        source::ReadStability::Changed { why } => fail(why),
+    }
+}
+
+async fn sync(path: PathBuf) -> Result<()> {
+    blocking(move || {
+        File::open(&path)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| durable::sync_folder_of(&path))
+            .map_err(at(&path))
+    })
+    .await
+}
+
+async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Result<()> {
+    let (layer, base) = (image.layer(), Node::file(&image.path, image.format()));
+    files::remove(&layer)?;
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&layer)
+        .map_err(at(&layer))?;
+    qemu::create_layer(&layer, &base, image.size).await?;
+    let target = if holds(Rule::Layer) {
+        Node {
+            backing: Some(Box::new(base)),
+            ..Node::file(&layer, DiskFormat::Qcow2)
+        }
+    } else {
+        base
+    };
+    let export = &QemuExport::open(&target, Access::Fill).await?;
+    let parts: Vec<Extent> = changed
+        .iter()
+        .flat_map(|all| {
+            (all.offset..all.end())
+                .step_by(SEGMENT as usize)
+                .map(|at| Extent::new(at, SEGMENT).clip(*all))
+        })
+        .collect();
+    let write = |part: Extent| async move {
+        let mut offset = part.offset;
+        for piece in point.read(offset, part.length).await? {
+            offset += match piece {
+                Piece::Data(bytes) => {
+                    let length = bytes.len() as u64;
+                    export.client.write(offset, vec![bytes]).await.map(|()| length)?
+                }
+                Piece::Hole(length) => export.client.zero(Extent::new(offset, length)).await.map(|()| length)?,
+            };
+        }
+        Ok::<_, SiteError>(())
+    };
+    let written = stream::iter(parts)
+        .map(write)
+        .buffer_unordered(4)
+        .try_collect::<()>()
+        .await;
+    export.client.flush().await?;
+    export.close().await?;
+    written?;
+    sync(layer).await
+}
+
+async fn seed(path: PathBuf, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Image> {
+    define::make_folder(durable::folder_of(&path))?;
+    let sink = sink::create(&SinkSpec {
+        format: Some(DiskFormat::Qcow2),
+        overwrite: true,
+        durable: true,
+        ..SinkSpec::new(&path, disk.root.size)
+    })
+    .await?;
+    let request = restore::RestoreRequest {
+        disk: disk.name.clone(),
+        root: disk.root,
+        sink,
+        in_place: false,
+        allow_damage: false,
+        merge_gap: CLUSTER,
+        cores: 2,
+        side_by_side: 1,
+        progress: Arc::default(),
+        cancel: Default::default(),
+    };
+    Box::pin(restore::run(reader, request)).await?;
+    Ok(Image::new(path, DiskFormat::Qcow2, disk.root.size))
+}
+
+fn layered(locked: &mut Locked) -> Vec<&mut Image> {
+    let images = locked
+        .notes
+        .replica
+        .iter_mut()
+        .flat_map(|replica| replica.images.values_mut());
+    images.filter(|image| image.has_layer).collect()
+}
+
+/// Merges the layers that the notes name. Each image is synced before the notes forget its layer.
+async fn merge(locked: &mut Locked) -> Result<()> {
+    let mut layers = Vec::new();
+    for image in layered(locked) {
+        let is_there = image.layer().exists() && image.path.exists();
+        if is_there {
+            qemu::merge_layer(&image.layer()).await?;
+            sync(image.path.clone()).await?;
+        }
+        (image.has_layer, image.stamp) = (false, image.stamp.as_ref().and(stamp(&image.path)).filter(|_| is_there));
+        layers.push(image.layer());
+    }
+    if !layers.is_empty() {
+        locked.save()?;
+    }
+    Ok(layers.iter().try_for_each(|layer| files::remove(layer))?)
+}
+
+impl Replica {
+    pub(crate) fn report(&self, vm: &Vm) -> v1::SiteMachineReport {
+        v1::SiteMachineReport {
+            replica: self.point.map(|(point, _)| point.0.to_vec().into()).unwrap_or_default(),
+            paths: self
+                .images
+                .values()
+                .map(|image| image.path.display().to_string())
+                .collect(),
+            ..vm.report()
+        }
+    }
+}
+
+impl SiteHost<'_> {
+    /// Updates the replicas one after another. The arguments name images to adopt.
+    pub async fn replicate(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
+        for vm in vms {
+            let updating = async {
+                let (mut locked, point) = (self.lock(vm.item).await?, vm.manifest(reader).await?);
+                if !self.work.arguments.is_empty() {
+                    locked.notes.replica = Some(self.adopt(&point).await?);
+                }
+                self.update(vm, &mut locked, reader, &point).await
+            };
+            match Box::pin(updating).await {
+                Ok(replica) => report.machines.push(replica.report(vm)),
+                Err(error) if !self.work.arguments.is_empty() => return Err(error),
+                Err(error) => report
+                    .problems
+                    .push(format!("the replica of {} is behind: {}", vm.name, error.0)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn adopt(&self, point: &Manifest) -> Result<Replica> {
+        let names: Vec<&str> = point.disks.iter().map(|disk| disk.name.as_str()).collect();
+        if names.len() != self.work.arguments.len() {
+            return fail(format!(
+                "name one image for each disk, in this order: {}",
+                names.join(", ")
+            ));
+        }
+        let mut replica = Replica::default();
+        for (disk, path) in point.disks.iter().zip(&self.work.arguments) {
+            let (format, path) = (
+                SourceSpec::new(path).format(),
+                Path::new(path).canonicalize().map_err(at(Path::new(path)))?,
+            );
+            if !matches!(format, DiskFormat::Raw | DiskFormat::Qcow2) || !path.is_file() {
+                return fail(format!("{} is no raw or qcow2 file", path.display()));
+            }
+            // ◆ The disks of a fenced VM may have the only copy of its last writes.
+            let is_same = |other: &Path| other.canonicalize().is_ok_and(|other| other == path);
+            for item in self.known_items() {
+                let notes = crate::notes::read(self.worker, item)?;
+                let replicas = notes
+                    .replica
+                    .iter()
+                    .filter(|_| item != point.item)
+                    .flat_map(|replica| replica.images.values());
+                if notes
+                    .copies
+                    .values()
+                    .flat_map(|copy| &copy.paths)
+                    .map(Path::new)
+                    .chain(replicas.map(|image| &*image.path))
+                    .any(is_same)
+                {
+                    return fail(format!(
+                        "{} belongs to a fenced VM or to a replica; adopt a copy of it",
+                        path.display()
+                    ));
+                }
+            }
+            if replica.images.values().any(|image| image.path == path) {
+                return fail(format!("{} is named twice", path.display()));
+            }
+            replica.images.insert(
+                disk.name.clone(),
+                Image {
+                    stamp: None,
+                    ..Image::new(path, format, disk.root.size)
+                },
+            );
+        }
+        Ok(replica)
+    }
+
+    /// ◆ libvirt must not know a replica. An image in any definition may be a VM's live disk.
+    async fn check_unused(&self, image: &Path) -> Result<()> {
+        let (hypervisor, Ok(image)) = (&self.config.hypervisor, image.canonicalize()) else {
+            return Ok(());
+        };
+        for machine in hypervisor.machines().await? {
+            let domain = Domain::of(&hypervisor.domain(machine).await?)?;
+            let names = Vec::from_iter(
+                domain
+                    .disks
+                    .iter()
+                    .flat_map(|disk| disk.image.iter().chain(&disk.below)),
+            );
+            for name in names {
+                let file = crate::live::bitmap_cleanup::resolve(hypervisor.as_ref(), name).await;
+                if file.is_ok_and(|file| file.canonicalize().is_ok_and(|file| file == image)) {
+                    return fail(format!("VM {} uses {}", domain.name, image.display()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the replica to a point, which may also be an earlier one.
+    pub(crate) async fn update(
+        &self,
+        vm: &Vm,
+        locked: &mut Locked,
+        reader: &Arc<VaultReader>,
+        point: &Manifest,
+    ) -> Result<Replica> {
+        // An earlier merge was interrupted, so the file's times say nothing about other writers.
+        for image in layered(locked) {
+            self.check_unused(&image.path).await?;
+            image.stamp = None;
+        }
+        merge(locked).await?;
+        let old = locked.notes.replica.get_or_insert_default();
+        if old.id == 0 {
+            old.id = u64::from_le_bytes(random_bytes());
+        }
+        let old = old.clone();
+        if old.images.is_empty() {
+            locked.save()?;
+        }
+        let before = Vm {
+            point: old.point,
+            ..vm.clone()
+        }
+        .manifest(reader)
+        .await
+        .ok();
+        let mut new = Replica {
+            id: old.id,
+            point: vm.point,
+            ..Replica::default()
+        };
+        for disk in &point.disks {
+            let image = match old.images.get(&disk.name) {
+                Some(image) if image.size == disk.root.size && image.path.exists() => {
+                    let changed = self.difference(image, before.as_ref(), reader, disk).await?;
+                    if !changed.is_empty() {
+                        write_layer(image, &PointDisk::new(Arc::clone(reader), disk.root), &changed).await?;
+                    }
+                    Image {
+                        has_layer: !changed.is_empty(),
+                        stamp: stamp(&image.path),
+                        ..image.clone()
+                    }
+                }
+                other => {
+                    let path = self.new_image(vm, &define::definition(reader, point).await?.1, &disk.name, old.id);
+                    let is_taken = other.is_some_and(|image| image.path == path && path.exists());
+                    seed(
+                        if is_taken { path.with_extension("2.qcow2") } else { path },
+                        reader,
+                        disk,
+                    )
+                    .await?
+                }
+            };
+            new.images.insert(disk.name.clone(), image);
+        }
+        locked.notes.replica = Some(new.clone());
+        locked.save()?;
+        merge(locked).await?;
+        for image in old.images.values().filter(|image| {
+            image.is_unchanged()
+                && mapping::is_ours(durable::folder_of(&image.path))
+                && new.images.values().all(|kept| kept.path != image.path)
+        }) {
+            files::remove(&image.path)?;
+        }
+        Ok(new)
+    }
+
+    async fn difference(
+        &self,
+        image: &Image,
+        before: Option<&Manifest>,
+        reader: &Arc<VaultReader>,
+        disk: &ManifestDisk,
+    ) -> Result<Vec<Extent>> {
+        if let Some(before) = before
+            .filter(|_| image.is_unchanged())
+            .and_then(|before| before.disks.iter().find(|old| old.name == disk.name))
+            && let Ok(ranges) = diff(&tree(reader, before.root), &tree(reader, disk.root)).await
+        {
+            return Ok(extent::align(
+                &Vec::from_iter(ranges.into_iter().map(|(offset, length)| Extent::new(offset, length))),
+                CLUSTER,
+                image.size,
+            ));
+        }
+        self.check_unused(&image.path).await?;
+        tracing::info!(image = %image.path.display(), "comparing a whole replica");
+        let source = source::open(&SourceSpec {
+            format: Some(image.format()),
+            ..SourceSpec::new(&image.path)
+        })
+        .await?;
+        compare(source.as_ref(), reader, disk.root).await
+    }
+
+    /// Forgets a replica. ◆ An image that anybody else has changed is never deleted.
+    pub(crate) async fn discard(&self, vm: &Vm) -> Result<v1::SiteMachineReport> {
+        let mut locked = self.lock(vm.item).await?;
+        merge(&mut locked).await?;
+        for image in locked.notes.replica.take().unwrap_or_default().images.into_values() {
+            files::remove(&image.layer())?;
+            if self.work.force && image.is_unchanged() && self.check_unused(&image.path).await.is_ok() {
+                files::remove(&image.path)?;
+                let _ = image
+                    .path
+                    .parent()
+                    .filter(|folder| mapping::is_ours(folder))
+                    .map(std::fs::remove_dir);
+            } else {
+                tracing::info!(image = %image.path.display(), "the image of a former replica stays");
+            }
+        }
+        locked.save().map(|()| vm.report())
+    }
+}

@@ -1,0 +1,182 @@
+//! Runs one task of a recovery plan. [`crate::site`] does the work on this host, and `standby` the work in the stores.
+
+use futures::FutureExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use tresor_proto::site::SiteTask;
+use tresor_proto::v1;
+use tresor_vocabulary::counts::Counts;
+
+use super::{AttemptSuccess, JobProfile, Mode, catalogue, standby, start};
+use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
+use crate::agent::port::Outcome;
+use crate::backup::{self, Engine, Shares, Steering};
+use crate::live::{LiveError, hooks};
+use crate::site::{Promotion, SiteHost, Vm, run_hook};
+
+pub(super) fn profile(work: &v1::SiteWork) -> JobProfile {
+    JobProfile::new(
+        "recovery",
+        if work.task == SiteTask::Start.word() {
+            Mode::Detached
+        } else {
+            Mode::Urgent
+        },
+    )
+}
+
+fn done(outcome: Outcome) -> AttemptSuccess {
+    AttemptSuccess::Report {
+        outcome,
+        counts: Counts::default(),
+        report: None,
+    }
+}
+
+fn hook_folder(job: &Job) -> &Path {
+    job.drills
+        .as_ref()
+        .map_or(Path::new(hooks::FOLDER), |drills| drills.hooks())
+}
+
+fn host<'a>(job: &'a Job, work: &'a v1::SiteWork) -> Result<SiteHost<'a>, JobError> {
+    Ok(SiteHost {
+        config: job.machines.clone().ok_or(LiveError::Off)?.libvirt()?,
+        worker: job.vaults.worker(),
+        hooks: hook_folder(job),
+        vault: job.lease.vault.id,
+        work,
+    })
+}
+
+pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess, JobError> {
+    let task = SiteTask::of(&work.task).ok_or(JobError::Unable("recovery"))?;
+    let vms = work.machines.iter().map(Vm::of).collect::<Result<Vec<_>, _>>()?;
+    match (task, vms.as_slice()) {
+        (SiteTask::Start, [vm]) => {
+            let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
+            let streams = process.is_some_and(|process| job.processes.need_of(&process).is_some());
+            job.stop.set_needed(streams);
+            let (host, reader) = (host(job, work)?, job.open_vault().await?.reader(None));
+            let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader).boxed())).await;
+            match begun.map_err(|error| match error {
+                JobError::Recovery(why) if streams => JobError::Streaming(why),
+                other => other,
+            })? {
+                Some((promotion, restore)) => start::run(job, &restore, Some(&promotion)).boxed().await,
+                None => Ok(done(Outcome::Nothing)),
+            }
+        }
+        (SiteTask::Save, [vm]) => Box::pin(save(job, work, vm)).await,
+        (SiteTask::Claim, _) => job.unless_stopped(standby::claim(job, work).boxed()).await.map(done),
+        (SiteTask::Record, _) => match Box::pin(catalogue::run(job, job.lease.session.0)).await {
+            // That catalogue has the record, too.
+            Err(JobError::LaterCatalogue { .. }) => Ok(done(Outcome::Nothing)),
+            written => written,
+        },
+        _ => {
+            let report = job.unless_stopped(report(job, work, task, &vms).boxed()).await;
+            if matches!(
+                task,
+                SiteTask::Check | SiteTask::Fence | SiteTask::Retire | SiteTask::Restart
+            ) {
+                job.processes.vms_changed.notify_one();
+            }
+            Ok(done(Outcome::Site(Box::new(report?), None)))
+        }
+    }
+}
+
+async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> Result<v1::SiteReport, JobError> {
+    let mut report = v1::SiteReport::default();
+    let reader = || async { Ok::<_, JobError>(job.open_vault().await?.reader(None)) };
+    match task {
+        SiteTask::Read => return Box::pin(standby::read(job, work)).await,
+        SiteTask::Hook if work.lab == 0 => run_hook(hook_folder(job), work).await?,
+        SiteTask::Hook => {
+            let (drills, hook) = job
+                .drills
+                .as_ref()
+                .zip(work.arguments.first())
+                .ok_or(JobError::Unable("drill"))?;
+            let ran = drills
+                .run_hook(
+                    &v1::LabTicket {
+                        job: work.lab,
+                        secret: work.lab_secret.clone(),
+                    },
+                    &work.plan,
+                    hook,
+                )
+                .await;
+            ran.map_err(|error| JobError::Recovery(error.to_string()))?;
+        }
+        SiteTask::Inspect => {
+            let names = work.arguments.iter().filter_map(|check| check.strip_prefix("hook:"));
+            report
+                .problems
+                .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
+            report.memory = crate::drill::host::memory("MemAvailable").unwrap_or(0);
+            if !vms.is_empty() {
+                Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await;
+            }
+        }
+        SiteTask::Autostart => {
+            let host = host(job, work)?;
+            let waiting = host.take_autostart(vms).await?;
+            report.warnings.extend(crate::site::guests_service(Path::new("/")));
+            if !waiting.is_empty() {
+                let stores = standby::survey(job, &job.open_vault().await?, &work.stores).await;
+                let stores = stores.into_iter().map(|(mut store, term)| {
+                    store.outranks |= term > work.term;
+                    store
+                });
+                host.autostart(&waiting, &Vec::from_iter(stores), &mut report).await?;
+            }
+        }
+        SiteTask::Replicate => Box::pin(host(job, work)?.replicate(vms, &reader().await?, &mut report)).await?,
+        SiteTask::Check | SiteTask::Retire => {
+            report.machines = Box::pin(host(job, work)?.each(task, vms, Some(&reader().await?))).await?;
+        }
+        SiteTask::Fence => {
+            let host = host(job, work)?;
+            report.machines = Box::pin(host.each(task, vms, None)).await?;
+            report.problems = host.unfenced(vms).await?;
+        }
+        _ => report.machines = Box::pin(host(job, work)?.each(task, vms, None)).await?,
+    }
+    Ok(report)
+}
+
+async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess, JobError> {
+    let (claim, vault) = (job.claim()?, job.open_vault().await?);
+    let routed = job.routed(&vault, claim).await?;
+    let control = job.control(&vault, claim, Vec::new(), routed.clone());
+    job.unless_stopped(control.check_log()).await?;
+    let index = vault.to_rely_on(match &routed {
+        Some(routed) => Arc::new(routed.clone()),
+        None => job.vaults.index(&vault, claim).await?,
+    });
+    let engine = Engine {
+        vault: Arc::clone(&vault.vault),
+        reader: vault.reader(Some(Arc::clone(&index))),
+        index,
+        control,
+        shares: routed.map(|routed| Arc::new(routed) as Arc<dyn Shares>),
+        helpers: Vec::new(),
+        damage: Arc::clone(&vault.damage),
+    };
+    let request = host(job, work)?.backup_of_old_disks(vm, job.effort).await?;
+    Box::pin(backup::run(
+        &engine,
+        request,
+        Steering {
+            progress: job.activity.count(),
+            cancel: job.stop.token(),
+        },
+    ))
+    .await?;
+    Ok(AttemptSuccess::Committed)
+}
