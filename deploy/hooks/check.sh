@@ -62,7 +62,7 @@ import json, sys
 pairs = [word.rsplit("=", 1) for word in sys.argv[1:]]
 print(json.dumps([{"item": item, "old_addresses": [], "addresses": [ip for ip in ips.split(",") if ip]} for item, ips in pairs]))' "$@")
 }
-hook() { env -i PATH="$PATH" LC_ALL=C TRESOR_PLAN=shop TRESOR_MACHINES="$machines" "$work/dns-update" "$@"; }
+hook() { env -i PATH="$PATH" LC_ALL=C TRESOR_PLAN=shop TRESOR_MACHINES_FILE=<(echo "$machines") "$work/dns-update" "$@"; }
 fails() { # text [arguments]
     local text=$1 said
     shift

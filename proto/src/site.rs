@@ -24,7 +24,7 @@ pub enum SiteTask {
     Start,
     /// Defines one VM with the disks that it had here. `force`: also starts it.
     Restart,
-    /// Waits until VMs run and pass their checks.
+    /// Waits until VMs run and pass their checks. `force`: only asks for their addresses.
     Check,
     /// Runs a hook. `force`: it may run twice.
     Hook,
@@ -63,6 +63,12 @@ impl SiteTask {
     #[must_use]
     pub fn word(self) -> &'static str {
         Self::WORDS[self as usize].1
+    }
+
+    /// Whether a repeated step runs this task again after its success, because the result may be out of date.
+    #[must_use]
+    pub fn is_repeated(self, force: bool) -> bool {
+        matches!(self, Self::Read | Self::Record) || self == Self::Check && force
     }
 
     /// Parses [`Self::word`].

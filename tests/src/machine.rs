@@ -24,7 +24,7 @@ use tokio::task::AbortHandle;
 use tresor_testkit::wait::Wait;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker::live::domain::{Domain, DomainDisk};
-use tresor_worker::live::hypervisor::HypervisorError;
+use tresor_worker::live::hypervisor::{Hypervisor as _, HypervisorError};
 use tresor_worker::live::xml::Element;
 use tresor_worker::live::{Bitmaps, LiveConfig};
 
@@ -119,6 +119,10 @@ pub struct Host {
     transient: Mutex<BTreeSet<MachineId>>,
     /// Whether every new definition becomes a played VM.
     pub plays_all: AtomicBool,
+    /// QEMU refuses to stream, so a VM keeps reading from its point.
+    pub refuses_streams: AtomicBool,
+    /// Guests and guards run here, because they outlive a worker's runtime.
+    runtime: tokio::runtime::Handle,
 }
 
 impl Host {
@@ -171,6 +175,8 @@ impl Host {
             autostart: Mutex::default(),
             transient: Mutex::default(),
             plays_all: AtomicBool::new(false),
+            refuses_streams: AtomicBool::new(false),
+            runtime: tokio::runtime::Handle::current(),
         })
     }
 
@@ -246,6 +252,50 @@ impl Host {
             }
             wait.tick("the machine runs").await;
         }
+    }
+
+    /// Whether the host has a VM, and it is on.
+    pub async fn runs(&self, name: &str) -> bool {
+        self.running(name).await.is_some()
+    }
+
+    async fn running(&self, name: &str) -> Option<OwnedMutexGuard<Machine>> {
+        let machine = Arc::clone(&self.there().get(name)?.1);
+        Some(machine.lock_owned().await).filter(|machine| machine.daemon.is_some())
+    }
+
+    /// The first disk of a VM, if that is on.
+    pub async fn live_disk(&self, name: &str) -> Option<Vec<u8>> {
+        Some(self.running(name).await?.disks[0].bytes.clone())
+    }
+
+    /// The guest writes to its first disk and syncs. Returns false if it is off or paused.
+    pub async fn write_durably(&self, name: &str, offset: usize, data: Vec<u8>) -> bool {
+        let Some(mut machine) = self.running(name).await.filter(|machine| machine.paused.is_none()) else {
+            return false;
+        };
+        assert!(machine.write(0, offset, &data.into()).await);
+        machine.disks[0].guest.as_ref().unwrap().flush().await.is_ok()
+    }
+
+    /// The host loses power.
+    pub async fn cut_power(&self) {
+        self.kill_guards().await;
+        let machines = Vec::from_iter(self.there().values().map(|(id, _)| *id));
+        for machine in machines {
+            let _ = self.destroy(machine).await;
+        }
+        // A boot empties the directories of running VMs.
+        for folder in std::fs::read_dir(self.folder.path().join("run")).into_iter().flatten() {
+            for file in std::fs::read_dir(folder.as_ref().unwrap().path()).into_iter().flatten() {
+                let _ = std::fs::remove_file(file.unwrap().path());
+            }
+        }
+    }
+
+    /// The directory with the host's files.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
     }
 
     /// The UUID of a machine.

@@ -25,5 +25,6 @@ mod released;
 mod restore_flow;
 mod serve;
 mod side_by_side;
+mod sites;
 mod sweeps;
 mod verify_levels;

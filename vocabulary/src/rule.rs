@@ -1,7 +1,7 @@
 //! Safety rules without which Tresor loses data. Mutation tests disable one, and show that data is then lost.
 //!
 //! Code that enforces a rule calls [`holds`]. It is constantly true without the feature `mutations`, which only tests enable.
-//! [`without`] applies to one thread, so a test that uses it runs everything on one thread.
+//! `without` applies to one thread. `drop_everywhere` applies to the whole process, and nextest gives each test its own.
 
 /// A rule of garbage collection, of replication between stores, or of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +82,10 @@ pub enum Rule {
     Barrier,
     /// Points that a failover has passed over are held, and are never the newest.
     Branch,
+    /// The points that only a returning store has are saved before anything is deleted there.
+    Returning,
+    /// A higher claim in any store fences the cluster.
+    Outranked,
     /// A cluster that sees a higher term becomes the standby.
     Term,
     /// A failover stores its term before it starts a VM.
@@ -108,7 +112,7 @@ pub enum Rule {
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 51] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -147,6 +151,8 @@ impl Rule {
         Self::Lineage,
         Self::Barrier,
         Self::Branch,
+        Self::Returning,
+        Self::Outranked,
         Self::Term,
         Self::Record,
         Self::Autostart,
@@ -166,6 +172,9 @@ thread_local! {
     static MISSING: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
 }
 
+#[cfg(feature = "mutations")]
+static DROPPED: std::sync::OnceLock<Rule> = std::sync::OnceLock::new();
+
 /// Whether a rule is enforced: always, without the feature `mutations`.
 #[cfg(not(feature = "mutations"))]
 #[inline]
@@ -176,7 +185,16 @@ pub const fn holds(_: Rule) -> bool {
 /// Whether a rule is enforced in this thread.
 #[cfg(feature = "mutations")]
 pub fn holds(rule: Rule) -> bool {
-    MISSING.get() != Some(rule)
+    MISSING.get() != Some(rule) && DROPPED.get() != Some(&rule)
+}
+
+/// Disables one rule in all threads, for the rest of the process.
+///
+/// # Panics
+/// If a rule is already disabled in this way.
+#[cfg(feature = "mutations")]
+pub fn drop_everywhere(rule: Rule) {
+    DROPPED.set(rule).expect("each test has its own process");
 }
 
 /// Runs a closure with one rule disabled in this thread.

@@ -286,14 +286,18 @@ impl ReplicaPlanner<'_> {
     /// so it resumes them at once.
     fn after_failure(self, store: &Store) -> Time {
         let is_one_command = self.presence.is_of_one_command();
+        // The RPO of a recovery plan grows while a job waits.
+        let (has_plan, beat) = (
+            self.state.recovery_plan(self.vault).is_some(),
+            self.presence.timing().beat_ms as i64,
+        );
+        let pause = if has_plan { beat / 5 } else { PAUSE };
         match &store.failing {
             Some(failing) if failing.newest.failure.kind == failure::Kind::Cancelled && is_one_command => self.now,
-            Some(failing) if self.state.recovery_plan(self.vault).is_some() => {
-                self.now.max(failing.newest.time.plus(PAUSE * 2))
-            }
+            Some(failing) if has_plan => self.now.max(failing.newest.time.plus(beat)),
             Some(failing) => self.now.max(failing.newest.time.plus(HOUR)),
             None if is_one_command => self.now,
-            None => store.heard.map_or(self.now, |heard| self.now.max(heard.plus(PAUSE))),
+            None => store.heard.map_or(self.now, |heard| self.now.max(heard.plus(pause))),
         }
     }
 

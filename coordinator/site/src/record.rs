@@ -85,6 +85,15 @@ impl Record {
         (self.primary, self.release) = (site.to_owned(), None);
     }
 
+    /// A term and a time, such that no older point of that term is a branch point.
+    pub fn superseded(&self) -> Option<(u64, Time)> {
+        let forks = || self.forks.values().flatten();
+        let term = forks().map(|fork| fork.rank.0).max()?;
+        let has_fork = |item| self.forks.get(item).into_iter().flatten().any(|fork| fork.term > term);
+        let first = forks().filter(|fork| fork.term > term).map(|fork| fork.rank).min()?;
+        (first.0 == term && self.members.keys().all(has_fork)).then_some(first)
+    }
+
     /// Notes that the present term begins from a point. That replaces the forks of the terms after the point's own.
     pub fn fork(&mut self, item: ItemId, point: PointId, rank: (u64, Time)) {
         let forks = self.forks.entry(item).or_default();

@@ -155,6 +155,12 @@ impl Run {
         })
     }
 
+    /// ◆ Whether a person must confirm before a host boots a VM. The other site may have taken over since the last command.
+    pub fn is_unconfirmed(&self, host: &str, now: Time) -> bool {
+        let is_late = |action| now.since(self.since) > self.timeout(action);
+        self.restarted.contains(host) || self.action().is_some_and(is_late)
+    }
+
     pub fn jobs(&self) -> impl Iterator<Item = JobId> {
         self.steps.iter().flat_map(|step| step.jobs.values().copied())
     }

@@ -315,7 +315,10 @@ impl Site {
                 .and_then(|run| run.machines.get_mut(item))
                 .filter(|_| task == SiteTask::Check)
             {
-                (known.old_addresses, known.addresses) = (machine.old_addresses.clone(), machine.addresses.clone());
+                known.old_addresses.clone_from(&machine.old_addresses);
+                if !machine.addresses.is_empty() {
+                    known.addresses.clone_from(&machine.addresses);
+                }
             }
         }
     }

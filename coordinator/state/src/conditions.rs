@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::entry::Time;
@@ -144,7 +145,7 @@ impl State {
     /// With a single store, each job reads the claims itself.
     pub fn check_not_fenced(&self, id: VaultId) -> Result<(), Refusal> {
         let stores = self.stores_of(id);
-        for (number, url) in stores.iter().filter(|_| stores.len() > 1) {
+        for (number, url) in stores.iter().filter(|_| stores.len() > 1 && holds(Rule::Outranked)) {
             if let Some((Fault::TakenOver, _, why)) = self.condition(id, *number).and_then(|known| known.fault.as_ref())
             {
                 return Err(Refusal::fenced(format!("in store {url}, {why}")));

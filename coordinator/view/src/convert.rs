@@ -300,7 +300,10 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
     };
     let target = match job.spec.work.restore() {
         Some((_, host, target)) => Some(format!("{host}:{}", target.path)),
-        None => job.spec.work.host().map(str::to_owned),
+        None => match job.spec.work.site() {
+            Some(work) => Some(format!("{} on {}", work.task.word(), work.host)),
+            None => job.spec.work.host().map(str::to_owned),
+        },
     };
     let last_failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
     let last_failure = job.failure.as_ref().or(last_failure);

@@ -33,9 +33,13 @@ pub(super) struct Tasks(pub(super) Arc<Host>);
 impl Guards for Tasks {
     async fn start(&self) -> io::Result<UnixStream> {
         let (near, far) = UnixStream::pair()?;
+        let far = far.into_std()?;
         let hypervisor = Arc::clone(&self.0) as Arc<dyn Hypervisor>;
         let hooks = self.0.hooks();
-        let guard = tokio::spawn(process::run(far, Some(hypervisor), hooks, CancellationToken::new()));
+        let guard = self.0.runtime.spawn(async move {
+            let far = UnixStream::from_std(far).unwrap();
+            process::run(far, Some(hypervisor), hooks, CancellationToken::new()).await
+        });
         self.0.guards.lock().await.push(guard.abort_handle());
         Ok(near)
     }
@@ -54,6 +58,24 @@ async fn with_qemu<T: Send + 'static>(
 ) -> T {
     let done = tokio::task::spawn_blocking(move || work(&mut machine)).await;
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+impl Host {
+    /// Like a call of libvirt, a start comes to its end when the caller has gone.
+    async fn boot(&self, mut machine: OwnedMutexGuard<Machine>, paused: Option<PauseReason>) {
+        let booting = self.runtime.spawn(async move {
+            machine.start().await;
+            machine.paused = paused;
+        });
+        booting.await.unwrap();
+    }
+
+    /// Forgets an undefined VM once it is off.
+    async fn reap(&self, machine: &Machine) {
+        if machine.daemon.is_none() && self.transient.lock().await.remove(&machine.id) {
+            self.there().remove(&machine.name);
+        }
+    }
 }
 
 #[async_trait]
@@ -197,14 +219,16 @@ impl Hypervisor for Host {
         if self.refuses_start.swap(false, Ordering::Relaxed) {
             return Err(refused("start the machine")(String::from("Connection refused")));
         }
-        if let Ok(mut machine) = self.by_id(machine).await {
-            machine.start().await;
+        if let Ok(machine) = self.by_id(machine).await {
+            self.boot(machine, None).await;
         }
         Ok(())
     }
 
     async fn destroy(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.by_id(machine).await?.has_stopped();
+        let mut machine = self.by_id(machine).await?;
+        machine.has_stopped();
+        self.reap(&machine).await;
         Ok(())
     }
 
@@ -224,6 +248,9 @@ impl Hypervisor for Host {
     }
 
     async fn pull(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError> {
+        if self.refuses_streams.load(Ordering::Relaxed) {
+            return Err(refused("move data into an image")(String::from("it is not its day")));
+        }
         let machine = self.by_id(machine).await?;
         let target = machine.target_of(image);
         let order = json!({ "job-id": format!("tresor-pull-{target}"), "device": target, "speed": PULLED, "auto-finalize": false });
@@ -233,10 +260,10 @@ impl Hypervisor for Host {
 
     async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<StreamProgress>, HypervisorError> {
         let machine = self.by_id(machine).await?;
-        let id = format!("tresor-pull-{}", machine.target_of(image));
-        if machine.daemon.is_none() {
+        if machine.daemon.is_none() || self.refuses_streams.load(Ordering::Relaxed) {
             return Ok(None);
         }
+        let id = format!("tresor-pull-{}", machine.target_of(image));
         let jobs = with_qemu(machine, |machine| machine.qemu()?.ask("query-block-jobs", &json!({})));
         let jobs = jobs.await.unwrap();
         let job = jobs.as_array().unwrap().iter().find(|job| job["device"] == *id);
@@ -258,18 +285,18 @@ impl Hypervisor for Host {
         self.note(&format!("{action:?} {}", machine.name));
         match action {
             VmAction::StartPaused => {
-                machine.start().await;
-                machine.paused = Some(PauseReason::Other(String::from("user")));
+                self.boot(machine, Some(PauseReason::Other(String::from("user")))).await;
+                return Ok(());
             }
-            VmAction::Shutdown if machine.agent != Agent::Silent => machine.power_off().await,
+            VmAction::Shutdown if machine.agent != Agent::Silent && machine.daemon.is_some() => {
+                machine.power_off().await;
+            }
             VmAction::Undefine => drop(self.transient.lock().await.insert(id)),
             VmAction::Autostart(true) => drop(self.autostart.lock().await.insert(id)),
             VmAction::Autostart(false) => drop(self.autostart.lock().await.remove(&id)),
             VmAction::Shutdown | VmAction::LinkDown(_) => {}
         }
-        if machine.daemon.is_none() && self.transient.lock().await.remove(&id) {
-            self.there().remove(&machine.name);
-        }
+        self.reap(&machine).await;
         Ok(())
     }
 

@@ -212,7 +212,12 @@ impl Cluster {
         let lease = self.begins_job(Work::Store(StoreJob { store, task }))?;
         let received = self.received(lease);
         let port::Work::Store(StoreWork {
-            task: port::store::StoreTask::Copy { from, keeps },
+            task:
+                port::store::StoreTask::Copy {
+                    from,
+                    keeps,
+                    superseded,
+                },
             ..
         }) = received.work
         else {
@@ -226,6 +231,7 @@ impl Cluster {
             store: place.unwrap().clone(),
             from,
             keeps,
+            superseded,
             port: Arc::new(Port {
                 cluster: Arc::clone(self),
                 lease,

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -28,7 +29,8 @@ use tresor_worker::live::LiveConfig;
 /// Longest that anything may take before a test fails.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 /// How many times shorter the leader's times are than in production: nobody has to wait for what only time brings.
-const FASTER: u32 = 4;
+/// A test may change it before it founds a cluster, because it has its own process.
+pub(crate) static FASTER: AtomicU32 = AtomicU32::new(4);
 
 pub(crate) struct Cluster {
     pub(crate) folder: Arc<tempfile::TempDir>,
@@ -274,7 +276,7 @@ pub(crate) async fn serve(folder: Folder, address: &str) -> (CancellationToken, 
         timing: Timing {
             lease_ms: Timing::default().lease_ms,
             silent_ms: Timing::default().silent_ms,
-            ..Timing::faster(FASTER)
+            ..Timing::faster(FASTER.load(Ordering::Relaxed))
         },
     };
     let stop = CancellationToken::new();

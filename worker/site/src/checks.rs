@@ -10,11 +10,15 @@ use tokio::time::{sleep, timeout};
 use tresor_proto::drill::Check;
 use tresor_proto::v1;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::qemu::PrivateFolder;
 use tresor_worker_pipeline::backup::attachments;
 
 use crate::live::hypervisor::VmRunState;
 use crate::live::{addresses, attached, hooks};
-use crate::{Result, SiteError, SiteHost, Vm, fail, notes};
+use crate::{Result, SiteError, SiteHost, Vm, at, fail, notes};
+
+/// Linux starts no program with a variable of 128 KiB.
+const VARIABLE_MAX: usize = 100_000;
 
 async fn hook(
     folder: &Path,
@@ -30,10 +34,14 @@ async fn hook(
         .map(|vm| json!({ "item": vm.name, "old_addresses": vm.old_addresses, "addresses": vm.addresses }))
         .collect();
     let mut command = hooks::command(&hooks::program(folder, name).map_err(SiteError)?);
+    let (private, machines) = (PrivateFolder::new()?, machines.to_string());
+    let file = private.0.join("machines.json");
+    std::fs::write(&file, &machines).map_err(at(&file))?;
     command
         .args(arguments)
         .env("TRESOR_PLAN", &work.plan)
-        .env("TRESOR_MACHINES", machines.to_string())
+        .env("TRESOR_MACHINES_FILE", file)
+        .envs((machines.len() <= VARIABLE_MAX).then_some(("TRESOR_MACHINES", machines)))
         .env("TRESOR_ADDRESS", address);
     match hooks::finish(command, Duration::from_millis(work.timeout_ms)).await {
         Ok(Some(output)) if output.is_success => Ok(()),
@@ -78,6 +86,10 @@ impl SiteHost<'_> {
         }
         let mut why = String::from("a check gives no answer");
         let checking = async {
+            if self.work.force {
+                known.addresses = texts(&self.config.hypervisor.addresses(vm.uuid).await.unwrap_or_default());
+                return;
+            }
             while let Err(error) = self.try_checks(vm, &mut checks, &mut known).await {
                 why = error.0;
                 sleep(Duration::from_millis(500)).await;

@@ -8,10 +8,11 @@ use tokio::time::{sleep, timeout};
 use tresor_proto::v1::SiteMachineReport;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
-use tresor_worker_disk::source::{self, DiskFormat};
+use tresor_worker_disk::source::{self, BackingState, DiskFormat};
 use tresor_worker_pipeline::backup::{BackupDisk, BackupRequest, Changes, Effort, attachments};
 use tresor_worker_pipeline::{files, home};
 
@@ -22,14 +23,32 @@ use crate::live::offline_backup::open_disk;
 use crate::live::plan::left_out;
 use crate::live::xml::Element;
 use crate::notes::{self, Image, Locked, Replica, Start, StoppedCopy};
-use crate::{Result, SiteError, SiteHost, Vm, at, fail, replica};
+use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping, replica};
 
 /// How long a disconnected guest has to flush its writes.
 const FENCED_SHUTDOWN: Duration = Duration::from_secs(60);
 
+/// A stopped copy's definition. If its VM was streaming, the job of that start completes the images.
 fn saved(folder: &Path, name: &str) -> Result<Element> {
     let path = folder.join(name);
-    Ok(Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?)
+    let mut definition = Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?;
+    crate::live::instant_restore::definition::remove_points(&mut definition);
+    Ok(definition)
+}
+
+fn check_complete(copy: &StoppedCopy) -> Result<()> {
+    let is_partial = |path: &&String| match source::look_below(Path::new(path)) {
+        Ok(BackingState::Named(below)) => {
+            below.starts_with("json:") && mapping::is_ours(durable::folder_of(Path::new(path)))
+        }
+        state => matches!(state, Ok(BackingState::Torn)),
+    };
+    match copy.paths.iter().find(is_partial) {
+        Some(path) => fail(format!(
+            "{path} still needs data from the store; wait for the job that started its VM"
+        )),
+        None => Ok(()),
+    }
 }
 
 fn disks(domain: &Domain) -> Vec<&DomainDisk> {
@@ -286,6 +305,7 @@ impl SiteHost<'_> {
             None if !is_defined => return fail("this host has no old disks of the VM"),
             None => {}
             Some(term) => {
+                check_complete(&locked.notes.copies[&term])?;
                 let folder = locked.folder.join(term.to_string());
                 for (version, name) in TPMS {
                     let tpm = self.config.host.tpm(vm.uuid);
@@ -328,6 +348,7 @@ impl SiteHost<'_> {
         let Some(copy) = notes::read(self.worker, vm.item)?.copies.remove(&term) else {
             return fail("this host has no old disks of the VM");
         };
+        check_complete(&copy)?;
         let (domain, mut opened, mut files) = (Domain::of(&saved(&folder, RUNNING)?)?, Vec::new(), Vec::new());
         for disk in disks(&domain) {
             opened.push(BackupDisk {

@@ -151,7 +151,7 @@ impl SiteHost<'_> {
     /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.
     fn check_confirmed(&self) -> Result<()> {
         if self.work.unconfirmed {
-            return fail("the worker restarted during the run; continue if the other site does not run the VM");
+            return fail("the worker restarted, or the step timed out; continue if the other site does not run the VM");
         }
         Ok(())
     }

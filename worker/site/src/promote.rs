@@ -8,14 +8,17 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_worker_disk::qemu;
+use tresor_worker_disk::source::{BackingState, look_below};
 use tresor_worker_lease::port::RestoreWork;
 use tresor_worker_lease::port::machine::MachineTarget;
+use tresor_worker_pipeline::files;
 
 use crate::live::define::{self, VmRestore};
 use crate::live::domain::Domain;
 use crate::live::hypervisor::{VmAction, VmRunState};
 use crate::notes::{self, Start};
-use crate::{Result, SiteHost, Vm, fail, live, mapping};
+use crate::{Result, SiteHost, Vm, at, fail, live, mapping, replica};
 
 pub struct Promotion<'a> {
     host: SiteHost<'a>,
@@ -37,11 +40,12 @@ pub fn started_from(worker: &Path, item: ItemId, point: PointId) -> Option<Domai
 }
 
 impl<'a> Promotion<'a> {
-    /// Starts the VM from its replica, or returns the instant recovery that must start it.
+    /// Starts the VM from its replica, or returns the instant recovery that must start it. `streams`: an earlier attempt has begun that.
     pub async fn begin(
         host: &SiteHost<'a>,
         vm: &'a Vm,
         reader: &Arc<VaultReader>,
+        streams: bool,
     ) -> Result<Option<(Self, RestoreWork)>> {
         let point = vm.manifest(reader).await?;
         let (mut definition, domain, _) = define::definition(reader, &point).await?;
@@ -66,7 +70,7 @@ impl<'a> Promotion<'a> {
         };
         let start =
             || notes::read(host.worker, vm.item).map(|notes| notes.start.filter(|start| start.term == host.work.term));
-        if start()?.is_none() {
+        if start()?.is_none() && !streams {
             Box::pin(this.choose_disks(reader)).await?;
         }
         let start = start()?.unwrap_or_default();
@@ -172,6 +176,33 @@ impl<'a> Promotion<'a> {
 
     pub fn image(&self, disk: &str) -> PathBuf {
         self.host.new_image(self.vm, &self.domain, disk, self.host.work.nonce)
+    }
+
+    /// Completes the images of a VM that was fenced while it streamed, so that they can be saved. Returns whether it changed one.
+    ///
+    /// ◆ The images have the VM's last writes. Only a complete and synced copy replaces one, and no job starts a VM on an incomplete one.
+    pub async fn complete_fenced(&self) -> Result<bool> {
+        let notes = notes::read(self.host.worker, self.vm.item)?;
+        let is_replaced = notes.start.is_some_and(|start| start.term > self.host.work.term);
+        let mut has_changed = false;
+        for image in self.point.disks.iter().map(|disk| self.image(&disk.name)) {
+            let mut fenced = notes.copies.values().flat_map(|copy| &copy.paths);
+            if !fenced.any(|path| Path::new(path) == image)
+                || !matches!(look_below(&image), Ok(BackingState::Named(_)))
+                || !is_replaced && !self.host.is_off(self.vm).await?
+            {
+                continue;
+            }
+            let copy = image.with_extension("complete");
+            files::replace(&copy, &[])?;
+            qemu::flatten(&image, &copy).await?;
+            replica::sync(copy.clone()).await?;
+            std::fs::rename(&copy, &image)
+                .and_then(|()| durable::sync_folder_of(&image))
+                .map_err(at(&image))?;
+            has_changed = true;
+        }
+        Ok(has_changed)
     }
 
     pub fn adapt(&self, restore: &mut VmRestore) {

@@ -83,7 +83,7 @@ pub(crate) async fn compare(disk: &dyn DiskSource, reader: &Arc<VaultReader>, ro
     }
 }
 
-async fn sync(path: PathBuf) -> Result<()> {
+pub(crate) async fn sync(path: PathBuf) -> Result<()> {
     blocking(move || {
         File::open(&path)
             .and_then(|file| file.sync_all())

@@ -234,7 +234,11 @@ async fn what_was_moved_comes_back_with_the_only_store_that_has_it() {
         .fake
         .change_store(0, |store| store.standing = LeaseStoreState::Doubted);
     let from = cluster.fake.copied(second).reached;
-    let task = StoreTask::Copy { from, keeps: true };
+    let task = StoreTask::Copy {
+        from,
+        keeps: true,
+        superseded: (0, 0),
+    };
     cluster.run(Work::Store(StoreWork { store: 0, task })).await;
     assert!(cluster.fake.copied(0).harmed.is_empty());
 
@@ -257,7 +261,11 @@ async fn a_main_store_that_is_behind_gets_what_another_one_has_moved() {
     let url = cluster.url("second");
     cluster.fake.change_vault(|vault| vault.url = url);
     let from = cluster.fake.copied(second).reached;
-    let task = StoreTask::Copy { from, keeps: true };
+    let task = StoreTask::Copy {
+        from,
+        keeps: true,
+        superseded: (0, 0),
+    };
     cluster.run(Work::Store(StoreWork { store: second, task })).await;
     let copied = cluster.fake.copied(second);
     assert!(copied.lost.is_empty() && copied.harmed.is_empty(), "{copied:?}");

@@ -174,7 +174,7 @@ pub struct FailoverArgs {
     pub run: RunArgs,
     /// Release the plan in this cluster first; a name from `tresor login`
     #[arg(long, value_name = "CLUSTER", conflicts_with = "now")]
-    pub from: Option<crate::config::address::Target>,
+    pub from: Option<String>,
     /// Do not wait for the other site; its writes since the last replicated points are left behind
     #[arg(long)]
     pub now: bool,

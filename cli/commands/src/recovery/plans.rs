@@ -229,7 +229,7 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
     confirm(&app.screen, args.yes.yes, &question)?;
     if let Some(target) = &args.from {
         let from = app
-            .cluster_at(target)?
+            .cluster_at(&target.parse().map_err(CliError::usage)?)?
             .ok_or_else(|| CliError::usage("--from needs the name of the other site's cluster"))?;
         let released = Box::pin(release_for(app, (cluster, &from), &plan))
             .await

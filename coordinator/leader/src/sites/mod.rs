@@ -301,3 +301,7 @@ impl<'s> SiteView<'s> {
         })
     }
 }
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -54,6 +54,11 @@ impl<'s> SiteView<'s> {
         commands
     }
 
+    /// The heartbeat interval, ten seconds. Short pauses are multiples of it.
+    fn beat(self) -> i64 {
+        self.presence.timing().beat_ms as i64
+    }
+
     pub(super) fn is_due(self, job: &SiteJob, pause: i64) -> bool {
         let Some(worker) = self.worker(&job.host) else {
             return false;
@@ -62,8 +67,8 @@ impl<'s> SiteView<'s> {
             return true;
         };
         let pause = match self.failure(last.job) {
-            Some(_) if job.task == SiteTask::Save => HOUR,
-            Some(_) => pause.clamp(10 * SECOND, MINUTE),
+            Some(_) if job.task == SiteTask::Save => 60 * self.beat(),
+            Some(_) => pause.clamp(self.beat(), 6 * self.beat()),
             None => pause,
         };
         let has_restarted = job.task == SiteTask::Autostart && last.life != worker.life;
@@ -83,7 +88,7 @@ impl<'s> SiteView<'s> {
             && (self.now.since(last.at) >= pause
                 || last.job.0 < self.site.recheck
                 || has_restarted
-                || has_news && self.now.since(last.at) >= 5 * SECOND)
+                || has_news && self.now.since(last.at) >= self.beat() / 2)
     }
 
     /// A standby follows its store. A primary looks for a higher term when a claim has fenced it, and for stores that return.
@@ -101,7 +106,7 @@ impl<'s> SiteView<'s> {
                 .condition(self.vault, *store)
                 .is_some_and(|known| matches!(known.fault, Some((crate::state::command::Fault::TakenOver, ..))))
         });
-        let beat = self.presence.timing().beat_ms as i64;
+        let beat = self.beat();
         let pause = match () {
             () if self.is_standby() => site
                 .plan()
@@ -143,7 +148,7 @@ impl<'s> SiteView<'s> {
             .flat_map(|item| self.sightings(*item))
             .map(|(host, _)| (host, MINUTE));
         let hosts: BTreeMap<&str, i64> = seen
-            .chain(site.unfenced.iter().map(|host| (host.as_str(), 10 * SECOND)))
+            .chain(site.unfenced.iter().map(|host| (host.as_str(), self.beat())))
             .collect();
         let job = |(host, pause)| {
             // A VM that no other host has may be the live one. The worker spares it, and its host stays unfenced.
@@ -196,7 +201,7 @@ impl<'s> SiteView<'s> {
                         ..self.job(SiteTask::Autostart, host, machines)
                     },
                     if known.is_some() {
-                        10 * SECOND
+                        self.beat()
                     } else if site.record.plan.is_some() {
                         HOUR
                     } else {
@@ -291,7 +296,7 @@ impl<'s> SiteView<'s> {
         });
         let pause = |host| {
             if site.replica_problems.contains_key(host) {
-                MINUTE
+                6 * self.beat()
             } else {
                 0
             }

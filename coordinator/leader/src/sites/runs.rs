@@ -41,7 +41,13 @@ impl SiteView<'_> {
             };
             return run.jobs().filter(is_left).map(|job| Command::Cancel { job }).collect();
         };
+        // ◆ A step times out a minute earlier than this, unless the cluster was down. The other site may have taken over meanwhile.
+        let is_stale = matches!(run.kind, RunKind::Failover | RunKind::Restart)
+            && self.now.since(run.since) >= run.timeout(action) + 2 * MINUTE;
         let event = match self.step(run, action) {
+            _ if is_stale => StepEvent::Failed(String::from(
+                "the cluster was down during this step; continue if the other site runs none of the VMs",
+            )),
             Ok(event) => event,
             Err(Pending::Commands(commands)) if self.now.since(run.since) < run.timeout(action) + MINUTE => {
                 return commands;
@@ -265,12 +271,23 @@ impl SiteView<'_> {
                             once(SiteTask::Hook, Some(&host), false, &[name, "drill"])?;
                         }
                     }
-                    (StepKind::Hook { name, is_repeatable }, _) => once(
-                        SiteTask::Hook,
-                        self.hook_host(Some(step)),
-                        *is_repeatable,
-                        &[name, "failover", &site.name],
-                    )?,
+                    (StepKind::Hook { name, is_repeatable }, _) => {
+                        // A guest may have got its address since its checks. A host that fails keeps the known ones.
+                        let asks = hosts(None).into_iter().filter(|(host, _)| self.worker(host).is_some());
+                        let asks = asks.map(|(host, machines)| {
+                            keyed(SiteJob {
+                                force: true,
+                                ..job(SiteTask::Check, host, machines)
+                            })
+                        });
+                        if let Err(pending @ (Pending::Commands(_) | Pending::Waits(_))) =
+                            self.finish(run, asks.collect())
+                        {
+                            return Err(pending);
+                        }
+                        let arguments = [name, "failover", &site.name];
+                        once(SiteTask::Hook, self.hook_host(Some(step)), *is_repeatable, &arguments)?;
+                    }
                     (StepKind::Manual(_), _) => {}
                 }
             }

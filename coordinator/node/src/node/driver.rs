@@ -408,7 +408,7 @@ impl<T: Tables> Driver<T> {
         let upkeep = self.upkeep;
         let mut commands = Vec::new();
         if now.ms >= self.upkeep_at {
-            self.upkeep_at = now.ms + UPKEEP_MS;
+            self.upkeep_at = now.ms + UPKEEP_MS.min(self.timing.beat_ms / 4);
             let behind = self.behind();
             commands.extend(self.look(now, |state, plans, presence, (_, moves), at| {
                 presence.note_behind(behind);

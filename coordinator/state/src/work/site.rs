@@ -116,7 +116,10 @@ impl JobKind for SiteJob {
             },
             nonce: self.nonce,
             lab: self.lab,
-            unconfirmed: site.run.as_ref().is_some_and(|run| run.restarted.contains(&self.host)),
+            unconfirmed: site
+                .run
+                .as_ref()
+                .is_some_and(|run| run.is_unconfirmed(&self.host, state.now())),
             ..site.plan().map(|plan| plan.mappings(&site.name)).unwrap_or_default()
         }))
     }

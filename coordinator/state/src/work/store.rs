@@ -116,6 +116,7 @@ fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Re
         StoreTask::Empty => ("empty", ""),
         StoreTask::Check => ("check", ""),
     };
+    let superseded = state.sites.get(&vault).and_then(|site| site.record.superseded());
     Ok(v1::StoreWork {
         store: number.into(),
         task: task.to_owned(),
@@ -125,5 +126,7 @@ fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Re
         passed: row.passed,
         swept: row.swept,
         keeps: state.keeps_all(vault),
+        superseded_term: superseded.unwrap_or_default().0,
+        superseded_before: superseded.unwrap_or_default().1.0,
     })
 }

@@ -143,3 +143,12 @@ pub async fn merge_layer(layer: &Path) -> Result<(), QemuError> {
         .await
         .map(drop)
 }
+
+/// Writes all data of an unused qcow2 image and of its backing files into the image `copy`.
+pub async fn flatten(image: &Path, copy: &Path) -> Result<(), QemuError> {
+    let (image, copy) = image.to_str().zip(copy.to_str()).ok_or(QemuError::Name)?;
+    let words = ["convert", "-q", "-f", "qcow2", "-O", "qcow2", "--", image, copy];
+    tool::run(PROGRAM, words, Duration::from_secs(7 * 24 * 3600))
+        .await
+        .map(drop)
+}

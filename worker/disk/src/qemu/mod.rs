@@ -11,6 +11,6 @@ pub mod tool;
 
 pub use error::{Cause, QemuError};
 pub use export::{Access, QemuExport};
-pub use image::{Qcow2Metadata, contents, create, create_layer, merge_layer, remove_bitmap, stand_on};
+pub use image::{Qcow2Metadata, contents, create, create_layer, flatten, merge_layer, remove_bitmap, stand_on};
 pub use node::{Node, VhdSize};
 pub use server::{PrivateFolder, SandboxUser, Server};

@@ -91,6 +91,8 @@ pub enum StoreTask {
         from: ReplicaProgress,
         /// ◆ Delete nothing in the store for now, because data that the newest pack list moved may be lost.
         keeps: bool,
+        /// A term, and a Unix time in milliseconds. No older point of that term is a branch point.
+        superseded: (u64, i64),
     },
     Verify(Level),
     /// Checks that this store alone can restore the newest point of an item. The item varies between runs.

@@ -74,6 +74,7 @@ pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
                 swept: work.swept,
             },
             keeps: work.keeps,
+            superseded: (work.superseded_term, work.superseded_before),
         },
         "verify" => {
             let level = Level::of(&work.level);
@@ -271,7 +272,14 @@ mod tests {
             level: 8,
             ..ReplicaProgress::default()
         };
-        assert_eq!(read.task, StoreTask::Copy { from, keeps: false });
+        assert_eq!(
+            read.task,
+            StoreTask::Copy {
+                from,
+                keeps: false,
+                superseded: (0, 0)
+            }
+        );
         for (task, level) in [("paint", ""), ("verify", "of tomorrow")] {
             let strange = v1::StoreWork {
                 task: task.to_owned(),

@@ -6,7 +6,7 @@
 //!
 //! The new point gets a hold, since retention might expire it. Its id derives from the old one, so a retry finds it. The old manifest goes last.
 //!
-//! The log forgets removed points after some time. So old points that we removed while the store was offline return in the same way.
+//! The log forgets removed points after some time. So old points that we removed while the store was offline return in the same way, except short ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{Copier, CopyError, names_in};
 use crate::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
@@ -37,7 +38,12 @@ impl Copier<'_> {
         is_known: &(dyn Fn(PointId) -> bool + Sync),
     ) -> Result<bool, WorkerError> {
         // Without a pack list no pack was dropped, and the comparison adopts the points as they are.
-        let Some(list) = self.list.as_ref().map(|counted| &counted.list) else {
+        let Some(list) = self
+            .list
+            .as_ref()
+            .map(|counted| &counted.list)
+            .filter(|_| holds(Rule::Returning))
+        else {
             return Ok(false);
         };
         let main = Vault::in_main(&self.engine.vault);
@@ -68,7 +74,7 @@ impl Copier<'_> {
             if self.engine.port.counts(point).await? {
                 // An attempt may have ended between the new point and its hold.
                 self.hand_over(&engine.vault, &branch).await?;
-            } else if !is_known(point) {
+            } else if !is_known(point) && !self.has_expired(&branch) {
                 if !self.is_whole_here(&branch).await? {
                     continue;
                 }
@@ -78,6 +84,15 @@ impl Copier<'_> {
             delete_all(self, &[name]).await?;
         }
         Ok(has_saved)
+    }
+
+    /// Whether this is a short point from before the failover. This site had it, and has given it up.
+    fn has_expired(&self, point: &Manifest) -> bool {
+        let ((term, before), time) = (self.engine.superseded, point.time.parse::<jiff::Timestamp>());
+        // Manifests have whole seconds, so the last one counts as later.
+        point.lineage.is_short
+            && point.lineage.term == term
+            && time.is_ok_and(|time| time.as_millisecond() + 1000 <= before)
     }
 
     async fn is_whole_here(&self, branch: &Manifest) -> Result<bool, WorkerError> {

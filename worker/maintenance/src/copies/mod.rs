@@ -96,6 +96,8 @@ pub struct CopyEngine {
     pub from: ReplicaProgress,
     /// ◆ Forbids deletions in the target, because data that the newest pack list moved may be lost.
     pub keeps: bool,
+    /// A term, and a Unix time in milliseconds. No older point of that term is a branch point.
+    pub superseded: (u64, i64),
     pub port: Arc<dyn CopyPort>,
     /// The claim under which the cluster holds the vault.
     pub claim: ListedClaim,

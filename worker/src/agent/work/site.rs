@@ -60,7 +60,7 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             let streams = process.is_some_and(|process| job.processes.need_of(&process).is_some());
             job.stop.set_needed(streams);
             let (host, reader) = (host(job, work)?, job.open_vault().await?.reader(None));
-            let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader).boxed())).await;
+            let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader, streams).boxed())).await;
             match begun.map_err(|error| match error {
                 JobError::Recovery(why) if streams => JobError::Streaming(why),
                 other => other,

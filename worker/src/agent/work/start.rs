@@ -336,7 +336,15 @@ impl<'a> InstantRecoveryJob<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<Step, JobError> {
         let turn = turn.try_lock();
-        let step = moving.next().await?;
+        let mut step = moving.next().await?;
+        if let Some(failover) = self.failover
+            && failover
+                .complete_fenced()
+                .await
+                .map_err(|error| JobError::Streaming(error.0))?
+        {
+            step = moving.next().await?;
+        }
         match (step, self.failover) {
             // A backup has paused the streams.
             (Step::Pull | Step::Flush | Step::LetGo, _) if turn.is_err() => return Ok(Step::Wait),

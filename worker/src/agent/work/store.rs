@@ -58,7 +58,11 @@ async fn run_task(job: &Job, work: &StoreWork) -> Result<AttemptSuccess, JobErro
     let store = stores.iter().find(|store| store.number == work.store);
     let store = store.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", work.store)))?;
     match work.task {
-        StoreTask::Copy { from, keeps } => copy(job, store, from, keeps).await,
+        StoreTask::Copy {
+            from,
+            keeps,
+            superseded,
+        } => copy(job, store, from, keeps, superseded).await,
         StoreTask::Verify(level) => verify(job, store, Some(level)).await,
         StoreTask::Test => verify(job, store, None).await,
         StoreTask::Check => Box::pin(check::run(job, store)).await,
@@ -114,7 +118,13 @@ pub(super) async fn refuse_empty_folder(job: &Job, store: &VaultStore) -> Result
     Ok(())
 }
 
-async fn copy(job: &Job, store: &VaultStore, from: ReplicaProgress, keeps: bool) -> Result<AttemptSuccess, JobError> {
+async fn copy(
+    job: &Job,
+    store: &VaultStore,
+    from: ReplicaProgress,
+    keeps: bool,
+    superseded: (u64, i64),
+) -> Result<AttemptSuccess, JobError> {
     let claim = job.claim()?;
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
@@ -136,6 +146,7 @@ async fn copy(job: &Job, store: &VaultStore, from: ReplicaProgress, keeps: bool)
         store: store.clone(),
         from,
         keeps,
+        superseded,
         port: Arc::new(port),
         claim,
         keys: vault.keys.clone(),

@@ -32,9 +32,18 @@ pub fn stand(domain: &mut Element, socket: &str, targets: &[&str]) {
 
 /// Removes the backing stores served at `socket`. Returns whether there were any; libvirt normally removes them itself after streaming.
 pub(super) fn let_go(domain: &mut Element, socket: &str) -> bool {
+    remove_served(domain, |served| served == socket)
+}
+
+/// Removes the backing stores that any recovery point serves.
+pub fn remove_points(domain: &mut Element) {
+    remove_served(domain, |served| served.contains(&format!("/{}", super::SOCKET_PREFIX)));
+}
+
+fn remove_served(domain: &mut Element, is_wanted: impl Fn(&str) -> bool) -> bool {
     let stands = |disk: &Element| {
         let host = disk.at("backingStore/source/host");
-        host.and_then(|host| host.attribute("socket")) == Some(socket)
+        host.and_then(|host| host.attribute("socket")).is_some_and(&is_wanted)
     };
     let mut is_changed = false;
     let devices = domain.child_mut("devices");

@@ -49,6 +49,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 const FLUSHES: u32 = 4;
 /// The state file that outlives the worker, in the directory of the process that serves the point.
 pub const NOTES: &str = "machine";
+const SOCKET_PREFIX: &str = ".tresor-";
 /// Bytes of a point's id in the name of its socket.
 const POINT_BYTES: usize = 8;
 
@@ -108,7 +109,7 @@ pub fn place(folder: &Path, format: Option<DiskFormat>, point: PointId) -> Resul
     if format != Some(DiskFormat::Qcow2) {
         return Err(LiveError::NotQcow2);
     }
-    let name = format!(".tresor-{}", hex(&point.0[..POINT_BYTES]));
+    let name = format!("{SOCKET_PREFIX}{}", hex(&point.0[..POINT_BYTES]));
     name::socket_in(folder, &name).ok_or_else(|| LiveError::LongPath(folder.to_owned()))
 }
 

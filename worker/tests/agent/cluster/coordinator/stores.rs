@@ -108,7 +108,11 @@ impl Fake {
         let from = self.copied(store).reached;
         Work::Store(StoreWork {
             store,
-            task: StoreTask::Copy { from, keeps: false },
+            task: StoreTask::Copy {
+                from,
+                keeps: false,
+                superseded: (0, 0),
+            },
         })
     }
 
