@@ -63,10 +63,12 @@ async fn replica_stays_a_point() -> bool {
     let mut disk = Disk::empty(6 * SEGMENT as usize);
     let first = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
     let before = disk.bytes.clone();
-    for segment in disk.bytes.chunks_mut(SEGMENT as usize) {
-        segment[..4096].copy_from_slice(&random.bytes(4096));
+    // Each change is in its own pack.
+    let mut second = first.clone();
+    for offset in (0..disk.bytes.len()).step_by(SEGMENT as usize) {
+        disk.bytes[offset..offset + 4096].copy_from_slice(&random.bytes(4096));
+        second = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
     }
-    let second = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
     let image = host.folder().join("old.raw");
     std::fs::write(&image, b"other data").unwrap();
     std::fs::File::options()

@@ -3,6 +3,8 @@
 //! `site` is one site with its failures, and `world` judges both. `rules` has a schedule for each rule, and `random` draws schedules from a seed.
 //! `host` tests the rules of one host, and the leader's `sites` module tests the others. `large` times a failover.
 
+#![expect(clippy::print_stdout, reason = "a failed test shows its events")]
+
 macro_rules! call {
     ($site:expr, $method:ident, $request:ident { $($field:ident $(: $value:expr)?),* }) => {{
         #[allow(clippy::needless_update, reason = "some calls name all fields")]

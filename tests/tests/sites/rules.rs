@@ -50,6 +50,10 @@ async fn a_partition() -> Verdict {
     world.sites[A].unblock();
     let role = world.sites[A].check().await.role;
     promise(role == "standby", || String::from("the old site keeps its copy"))?;
+    let (last, plan) = (world.sites[A].points().await.remove(0), world.sites[A].plan().await);
+    promise(!last.held.is_empty() && plan.machines[0].point != last.id, || {
+        String::from("the default point is a branch")
+    })?;
     world.settle(B).await?;
     world.audit(B).await?;
     world.move_to(A).await?;
@@ -76,6 +80,7 @@ async fn a_claim_without_its_term() -> Verdict {
     if world.sites[A].check().await.role == "primary" {
         world.has_one_copy().await?;
     }
+    world.sites[A].block(B, "", false);
     world.write(A).await;
     promise(!world.back_up(A).await, || {
         String::from("an outranked site acknowledges a point")
@@ -141,18 +146,24 @@ async fn a_release_that_both_sites_want() -> Verdict {
     let mut world = World::paired(true).await;
     world.sites[A].release().await;
     world.sites[A].finish_run().await;
-    world.sites[B].block(B, "list cluster/", true);
+    world.sites[B].block(B, "put cluster/", true);
     world.sites[B].fail_over(Default::default()).await;
     let is_claiming = async |plan: &v1::RecoveryPlan| {
         let run = plan.run.as_ref().unwrap();
         run.steps[0].state == "done" && world.sites[B].link.late.load(Ordering::Relaxed) > 0
     };
     world.sites[B].until("it claims", is_claiming).await;
+    world.sites[B].kill_worker();
     world.sites[A].cancel().await;
     world.sites[A].finish_run().await;
     world.sites[A].block(B, "", false);
     world.sites[B].unblock();
-    let run = world.sites[B].run().await;
+    world.sites[B].start_worker();
+    let mut run = world.sites[B].run().await;
+    if why_halted(&run).starts_with("start") {
+        world.sites[B].resume().await;
+        run = world.sites[B].run().await;
+    }
     world.has_one_copy().await?;
     assert!(why_halted(&run).starts_with("claim the vault"), "{run:#?}");
     world.sites[B].cancel().await;

@@ -136,8 +136,9 @@ impl SiteView<'_> {
                     .choose(run.kind, &run.options)
                     .map(StepEvent::Chosen)
                     .map_err(|why| {
-                        match why.contains("no host") && self.now.since(run.since) < MINUTE {
-                            // Workers report their VMs twice a minute.
+                        let may_pass = why.contains("no host") || run.kind == RunKind::Release;
+                        match may_pass && self.now.since(run.since) < MINUTE {
+                            // Workers report their VMs twice a minute, and a failed copy job is soon repeated.
                             true => Pending::Waits(why),
                             false => Pending::Failed(why),
                         }
