@@ -15,7 +15,6 @@ use tresor_worker::home::{StoreConfigs, Stores};
 /// Requests to one store that do not arrive.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Block {
-    pub(super) store: usize,
     /// How they begin, such as `put points/`.
     pub(super) requests: &'static str,
     /// They arrive when the block ends. Otherwise they fail.
@@ -24,7 +23,8 @@ pub(super) struct Block {
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    pub(super) block: watch::Sender<Option<Block>>,
+    /// By store.
+    pub(super) blocks: watch::Sender<[Option<Block>; 2]>,
     /// The requests that were delayed.
     pub(super) late: AtomicU32,
 }
@@ -51,10 +51,10 @@ struct Linked {
 
 impl Linked {
     async fn reach(&self, verb: &'static str, name: &str) -> Result<&dyn Backend, BackendError> {
-        let (request, mut blocks) = (format!("{verb} {name}"), self.link.block.subscribe());
+        let (request, mut blocks) = (format!("{verb} {name}"), self.link.blocks.subscribe());
         loop {
-            let block = *blocks.borrow_and_update();
-            match block.filter(|block| block.store == self.store && request.starts_with(block.requests)) {
+            let block = blocks.borrow_and_update()[self.store];
+            match block.filter(|block| request.starts_with(block.requests)) {
                 None => return Ok(&self.inner),
                 Some(block) if block.is_late => self.link.late.fetch_add(1, Ordering::Relaxed),
                 Some(_) => return Err(BackendError::Unavailable(verb, name.into(), "the link is cut".into())),

@@ -46,18 +46,13 @@ impl Story {
                 continue;
             }
             println!("event {event} at site {site}");
-            let is_late = self.world.sites[site]
-                .link
-                .block
-                .borrow()
-                .is_some_and(|block| block.is_late);
             self.world.write(site).await;
             match event {
                 0 => self.world.sites[site].block(1 - site, "", false),
                 1 => self.world.sites[site].block(1 - site, "put", true),
                 2 => self.world.sites[site].unblock(),
                 3 => self.kill(site).await,
-                4 if site == self.primary && !is_late && self.world.sites[site].link.block.borrow().is_none() => {
+                4 if site == self.primary && self.world.sites[site].link.blocks.borrow()[1 - site].is_none() => {
                     self.world.sites[site].sweep().await;
                 }
                 _ => drop(self.world.back_up(site).await),

@@ -69,6 +69,7 @@ schedule!(
 /// The new site claims the vault, but cannot write its term. The old site still reaches that store.
 async fn a_claim_without_its_term() -> Verdict {
     let mut world = World::paired(true).await;
+    world.sites[B].block(A, "", false);
     world.sites[B].block(B, "put catalog/", true);
     world.sites[B].fail_over(now()).await;
     let is_recording =
@@ -156,8 +157,8 @@ async fn a_release_that_both_sites_want() -> Verdict {
     world.sites[B].kill_worker();
     world.sites[A].cancel().await;
     world.sites[A].finish_run().await;
-    world.sites[A].block(B, "", false);
     world.sites[B].unblock();
+    world.cut();
     world.sites[B].start_worker();
     let mut run = world.sites[B].run().await;
     if why_halted(&run).starts_with("start") {

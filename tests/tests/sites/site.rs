@@ -117,16 +117,13 @@ impl Site {
 
     pub(super) fn block(&self, store: usize, requests: &'static str, is_late: bool) {
         self.link.late.store(0, Ordering::Relaxed);
-        let block = Block {
-            store,
-            requests,
-            is_late,
-        };
-        self.link.block.send_replace(Some(block));
+        self.link
+            .blocks
+            .send_modify(|blocks| blocks[store] = Some(Block { requests, is_late }));
     }
 
     pub(super) fn unblock(&self) {
-        self.link.block.send_replace(None);
+        self.link.blocks.send_replace([None; 2]);
     }
 
     pub(super) async fn plan(&self) -> v1::RecoveryPlan {

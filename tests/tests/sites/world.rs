@@ -229,7 +229,10 @@ impl World {
     pub(super) async fn end_failover(&self, to: usize) -> Verdict {
         self.sites[to].finish_run().await;
         let (disk, other) = (self.disk(to).await.unwrap(), &self.sites[1 - to]);
-        let has_own_term = !self.runs(1 - to).await || other.plan().await.term < self.sites[to].plan().await.term;
+        // A standby knows the new term, and is stopping its copy.
+        let term = self.sites[to].plan().await.term;
+        let is_behind = |plan: v1::RecoveryPlan| plan.term < term || plan.role == "standby";
+        let has_own_term = !self.runs(1 - to).await || is_behind(other.plan().await);
         promise(has_own_term, || String::from("two copies run in one term"))?;
         promise(disk.is_superset(&self.replicated), || {
             format!("the failover has lost replicated writes: {disk:?}")

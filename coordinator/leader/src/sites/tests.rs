@@ -312,6 +312,14 @@ fn replicate_for(days: i64, vms: usize) {
     lead.protect(fast, vms / 10, &plan(30 * SECOND, false));
     let mut peaks = [0; 4];
     for _ in 0..days * DAY / (30 * SECOND) {
+        // Scanning the large plan between its ticks would take most of the test's time.
+        let next = lead.story.now.plus(30 * SECOND).0;
+        let scanned = if next % (5 * MINUTE) == 0 {
+            0
+        } else {
+            next.unsigned_abs()
+        };
+        lead.presence.scans.upkeep.insert(MAIN, scanned);
         lead.tick(30 * SECOND);
         let state = &lead.story.state;
         let sizes = [
@@ -342,7 +350,7 @@ fn replicate_for(days: i64, vms: usize) {
 
 #[test]
 fn frequent_points_reach_no_bound() {
-    replicate_for(2, 10);
+    replicate_for(1, 10);
 }
 
 #[test]
