@@ -15,6 +15,7 @@ cd "$WORK"
 trap '[ $? = 0 ] || tail -n 25 "$WORK"/?-worker.log; burn a; burn b; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
 
 at() { tresor --cluster "site-$1" --quiet "${@:2}" >/dev/null; }
+runs() { [ "$(inside "$1" virsh -q domstate "$2")" = running ]; }
 pack_bytes() { find "store-$1/main/packs" -type f -printf '%s\n' | jq -s add; }
 # metric ADDRESS PATTERN: the sum of the matching series.
 metric() { curl -sS --noproxy '*' "http://$1/metrics" | awk "/^$2/ { sum += \$NF } END { print sum + 0 }"; }
@@ -40,7 +41,7 @@ for vm in vm-{0..9}; do
     head -c 256M /dev/urandom >"a/lib/libvirt/images/$vm.raw"
     truncate -s 8G "a/lib/libvirt/images/$vm.raw"
     cat >a/lib/vm.xml <<XML
-<domain type='qemu'><name>$vm</name><memory unit='MiB'>192</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><devices>
+<domain type='qemu'><name>$vm</name><memory unit='MiB'>192</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>
 <disk type='file'><source file='$images/$vm.raw'/><target dev='vda' bus='virtio'/></disk></devices></domain>
 XML
     inside a virsh -q "define /var/lib/vm.xml; start $vm"
@@ -78,7 +79,7 @@ burn a
 disconnect b a
 begun=$EPOCHREALTIME
 at b recovery failover shop --now --yes --detach
-await "the first VM runs" sh -c "$(declare -f inside); WORK=$WORK; inside b virsh domstate vm-0 | grep -q running"
+await "the first VM runs" runs b vm-0
 jq -rn "\"the first VM runs \(($EPOCHREALTIME - $begun) * 10 | round / 10) s after the command\""
 await "the failover is done" holds b '.run.state == "done" and .streaming == 0' recovery show shop
 before=$(pack_bytes a)
