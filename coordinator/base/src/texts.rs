@@ -100,7 +100,7 @@ pub fn cleaned(text: &str) -> String {
     shortened(&text, LINE_MAX)
 }
 
-/// The lines of a text, each [`cleaned`], as many as fit into [`LINES_MAX`].
+/// The lines of a text, each [`cleaned`], as many as fit into `LINES_MAX`.
 pub fn cleaned_lines(text: &str) -> String {
     let mut lines = String::new();
     for line in text.lines().map(cleaned).filter(|line| !line.is_empty()) {
