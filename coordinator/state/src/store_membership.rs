@@ -71,7 +71,8 @@ impl State {
         let reply = self.add_store(id, spec)?;
         let (store, task) = (self.stores.get(&id).map_or(0, |row| row.next - 1), StoreTask::Copy);
         let copy = crate::command::JobSpec::at_once(id, Work::Store(StoreJob { store, task }), at);
-        let _ = self.enqueue(self.clock.applied, &crate::entry::Actor::Cluster, &copy);
+        // The checks above cover the job, because a new store has no other.
+        self.queue(self.clock.applied, &crate::entry::Actor::Cluster, &copy);
         Ok(reply)
     }
 

@@ -243,7 +243,7 @@ impl File {
             .filter(|[one, other]| one != other && !one.is_empty() && !other.is_empty());
         let sites = sites.ok_or_else(|| at(&self.sites)("sites names two different regions"))?;
         let every = span("every", self.every.as_ref(), MINUTE / 2)?.unwrap_or(5 * MINUTE);
-        let keep = span("keep", self.keep.as_ref(), 0)?.unwrap_or(240 * MINUTE);
+        let keep = span("keep", self.keep.as_ref(), every)?.unwrap_or(every.max(240 * MINUTE));
         self.keep.iter().try_for_each(|text| {
             need(
                 keep / every <= POINTS_MAX,

@@ -87,15 +87,19 @@ pub fn whole_in(state: &State, vault: VaultId, point: PointId) -> Vec<u32> {
 pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> {
     let store = state.stores().get(&vault)?.stores.get(&number)?;
     let (behind, left_out) = (state.behind(vault, number), state.left_out_of(vault, number));
+    let mut tasks = [StoreTask::Copy, StoreTask::Empty].into_iter();
+    let job = tasks.find_map(|task| state.open_store_job(vault, number, task));
+    let start = job.and_then(|job| Some(state.jobs().get(&job)?.spec.not_before));
     let why = match &store.standing {
+        ReplicaState::Doubted { why, .. } if why.is_empty() && start > Some(state.now()) => {
+            format!("the copy starts at {}", time_text(start))
+        }
         ReplicaState::Doubted { why, .. } => shown(why),
         ReplicaState::Counts { .. } if left_out > 0 => {
             format!("damaged points that nobody could copy there: {left_out}")
         }
         _ => String::new(),
     };
-    let mut tasks = [StoreTask::Copy, StoreTask::Empty].into_iter();
-    let job = tasks.find_map(|task| state.open_store_job(vault, number, task));
     let failing = store.failing.as_ref();
     let suspicion = state
         .condition(vault, number)

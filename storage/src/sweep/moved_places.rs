@@ -1,7 +1,7 @@
 //! Resolves hints through the objects in `moved/` to the pieces' current locations.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
@@ -23,6 +23,7 @@ pub struct RelocationResolver {
     /// The packs that have an object in `moved/`, listed lazily.
     packs: OnceCell<BTreeSet<PackId>>,
     kept: Cache<PackId, Arc<Moved>>,
+    main: OnceLock<Arc<Self>>,
 }
 
 impl RelocationResolver {
@@ -32,7 +33,14 @@ impl RelocationResolver {
             vault,
             packs: OnceCell::new_with(known),
             kept: Cache::new(PLACES_KEPT),
+            main: OnceLock::new(),
         }
+    }
+
+    /// The resolver of the main store alone. All users of this resolver share it, and its listing.
+    pub(crate) fn in_main(self: &Arc<Self>) -> Arc<Self> {
+        let main = || Arc::new(Self::new(Vault::in_main(&self.vault), None));
+        Arc::clone(self.vault.copies().map_or(self, |_| self.main.get_or_init(main)))
     }
 
     async fn packs(&self) -> Result<&BTreeSet<PackId>> {

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
 
-use super::context::Vault;
 use super::reader::VaultReader;
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
@@ -26,11 +25,7 @@ pub struct ParentNodes {
 impl ParentNodes {
     /// Reads nodes through `reader`.
     pub fn new(reader: Arc<VaultReader>) -> Self {
-        let vault = reader.vault();
-        let moves = match vault.copies() {
-            None => Arc::clone(reader.moves()),
-            Some(_) => Arc::new(RelocationResolver::new(Vault::in_main(vault), None)),
-        };
+        let moves = reader.moves().in_main();
         Self { reader, moves }
     }
 
@@ -90,6 +85,7 @@ mod tests {
     use crate::index::ChunkIndex;
     use crate::sweep::test_vault::{CLUSTER, TestVault};
     use crate::sweep::{Moved, put_moved};
+    use crate::vault::Vault;
 
     #[tokio::test]
     async fn a_parents_node_is_the_one_to_which_the_parent_leads() {

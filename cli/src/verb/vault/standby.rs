@@ -14,6 +14,7 @@ use crate::app::App;
 use crate::args::FailoverArgs;
 use crate::cluster::Cluster;
 use crate::error::{CliError, ResultContext as _};
+use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
 use crate::verb::bootstrap::adopt;
@@ -31,7 +32,16 @@ pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &
 }
 
 pub(super) async fn run(app: &App, cluster: &Cluster, name: &str, region: Option<String>) -> Result<Answer, CliError> {
-    let (vault, _) = Box::pin(add(app, cluster, name, region)).await?;
+    let added = Box::pin(add(app, cluster, name, region)).await;
+    if added
+        .as_ref()
+        .is_err_and(|error| error.failure().code() == Code::NotFound)
+    {
+        app.screen.say(
+            "note: a new store is empty until its first copy starts; `tresor vault show` at the primary says when",
+        );
+    }
+    let (vault, _) = added?;
     if vault.state != "standby" {
         return Err(CliError::usage(format!(
             "this site holds vault {}; run `tresor vault standby` at the other site",

@@ -99,6 +99,7 @@ fn a_bad_file_is_refused_with_its_line_and_cause() {
         (r#""5m""#, r#""often""#, 4, "a whole number with a unit"),
         (r#""5m""#, r#""29s""#, 4, "at least 30s"),
         (r#""4h""#, r#""30d""#, 5, "at most 2880 points"),
+        (r#""4h""#, r#""4m""#, 5, "at least 5m"),
         (r#""1h""#, r#""1m""#, 6, "at least 5m"),
         (r#"rpo = "10m""#, r#"rpo = "5m""#, 7, "at least 5m15s"),
         (r#""power-off""#, r#""ssh a poweroff""#, 10, "never a command"),

@@ -10,8 +10,11 @@ use serde_json::json;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tresor_vocabulary::ids::MachineId;
 
-use super::hypervisor::Hypervisor;
+use super::hypervisor::{Hypervisor, HypervisorError};
 use crate::blocking::lock;
+
+const POLL: Duration = Duration::from_millis(100);
+const POLLS: u32 = 300;
 
 #[derive(Debug, Default)]
 pub struct Streams(std::sync::Mutex<BTreeMap<MachineId, Weak<Mutex<()>>>>);
@@ -30,24 +33,28 @@ impl Streams {
     pub async fn pause(&self, hypervisor: &dyn Hypervisor, machine: MachineId) -> Option<OwnedMutexGuard<()>> {
         let turn = lock(&self.0).get(&machine)?.upgrade()?;
         let guard = turn.lock_owned().await;
-        for _ in 0..300 {
-            let jobs = hypervisor
-                .monitor(machine, "query-block-jobs", json!({}))
-                .await
-                .unwrap_or_default();
-            let mut names = jobs
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|job| job["device"].as_str());
-            let Some(name) = names.find(|name| name.starts_with(&super::pull::job(""))) else {
-                break;
-            };
-            let _ = hypervisor
-                .monitor(machine, "block-job-cancel", json!({ "device": name }))
-                .await;
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let _ = cancel(hypervisor, machine).await;
         Some(guard)
     }
+}
+
+/// Cancels Tresor's stream jobs in a running VM, and waits for their end.
+pub(super) async fn cancel(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<(), HypervisorError> {
+    for _ in 0..POLLS {
+        let jobs = hypervisor.monitor(machine, "query-block-jobs", json!({})).await?;
+        let jobs = jobs.as_array().map_or(&[][..], Vec::as_slice);
+        let mut names = jobs.iter().filter_map(|job| job["device"].as_str());
+        let Some(name) = names.find(|name| name.starts_with(&super::pull::job(""))) else {
+            return Ok(());
+        };
+        // QEMU refuses this for a job that is already ending.
+        let _ = hypervisor
+            .monitor(machine, "block-job-cancel", json!({ "device": name }))
+            .await;
+        tokio::time::sleep(POLL).await;
+    }
+    Err(HypervisorError::Silent {
+        doing: "end a stream job",
+        after: POLL * POLLS,
+    })
 }

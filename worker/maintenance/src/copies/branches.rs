@@ -18,6 +18,7 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{Copier, CopyError, names_in};
@@ -74,7 +75,7 @@ impl Copier<'_> {
             if self.engine.port.counts(point).await? {
                 // An attempt may have ended between the new point and its hold.
                 self.hand_over(&engine.vault, &branch).await?;
-            } else if !is_known(point) && !self.has_expired(&branch) {
+            } else if !is_known(point) && !has_expired(branch.lineage, &branch.time, self.engine.superseded) {
                 if !self.is_whole_here(&branch).await? {
                     continue;
                 }
@@ -84,15 +85,6 @@ impl Copier<'_> {
             delete_all(self, &[name]).await?;
         }
         Ok(has_saved)
-    }
-
-    /// Whether this is a short point from before the failover. This site had it, and has given it up.
-    fn has_expired(&self, point: &Manifest) -> bool {
-        let ((term, before), time) = (self.engine.superseded, point.time.parse::<jiff::Timestamp>());
-        // Manifests have whole seconds, so the last one counts as later.
-        point.lineage.is_short
-            && point.lineage.term == term
-            && time.is_ok_and(|time| time.as_millisecond() + 1000 <= before)
     }
 
     async fn is_whole_here(&self, branch: &Manifest) -> Result<bool, WorkerError> {
@@ -270,5 +262,37 @@ impl DiskSource for PointSource {
             },
             false => ReadStability::Steady,
         })
+    }
+}
+
+/// Whether this is a short point from before the failover. This site had it, and has given it up.
+fn has_expired(lineage: Lineage, time: &str, (term, before): (u64, i64)) -> bool {
+    // Manifests have whole seconds, so the last one counts as later.
+    let is_earlier = |time: jiff::Timestamp| time.as_millisecond() + 1000 <= before;
+    lineage.is_short && lineage.term == term && time.parse().is_ok_and(is_earlier)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_short_points_from_before_the_failover_are_not_saved() {
+        for (is_short, term, second, expected) in [
+            (true, 2, 4, true),
+            (true, 2, 5, false),
+            (true, 4, 4, false),
+            (false, 2, 4, false),
+        ] {
+            let lineage = Lineage {
+                is_short,
+                term,
+                ..Lineage::default()
+            };
+            assert_eq!(
+                has_expired(lineage, &format!("1970-01-01T00:00:0{second}Z"), (2, 5500)),
+                expected
+            );
+        }
     }
 }

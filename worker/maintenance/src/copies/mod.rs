@@ -165,7 +165,8 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<CopyJobResult,
     copier.check_newest().await?;
     // ◆ Report now that this store answers. If another store's outage made the log mark it offline, no store would be left for backups.
     // From now on its directory must also exist, so that an unmounted disk does not cause another disk to be filled.
-    copier.report().await?;
+    // `join` has just checked the claim, and this report names no upload.
+    engine.port.report(&copier.said().await?).await?;
     // Only a lost store may have the newest list. The copy then continues once the log has chosen another main store.
     copier.read_list().await?;
     copier.look_for_damaged().await?;

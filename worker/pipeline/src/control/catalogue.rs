@@ -172,8 +172,9 @@ pub fn unneeded(
 /// As [`list`], and also returns all parts.
 pub async fn list_with_parts(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(CatalogueId, u16)>)> {
     let (catalogues, parts) = list_unsorted(vault).await?;
-    if catalogues.len() < 2 {
-        return Ok((catalogues, parts));
+    // Claims only order the catalogues of different clusters.
+    if catalogues.iter().all(|id| id.cluster == catalogues[0].cluster) {
+        return Ok((newest_first(catalogues, &[]), parts));
     }
     // The claims were listed after the catalogues, so every listed catalogue has its writer's claim.
     let claims: Vec<_> = list_claims(vault.backend.as_ref())

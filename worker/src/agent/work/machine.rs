@@ -19,6 +19,7 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::Tree;
+use tresor_storage::sweep::RelocationResolver;
 use tresor_storage::vault::VaultReader;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::naming::check_item_name;
@@ -93,9 +94,14 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let control = job.control(&vault, claim, pins.collect(), None);
         job.unless_stopped(control.check_log()).await?;
         job.enter(Stage::Indexing);
+        // The VMs share one session, so one listing of `moved/` serves them all.
+        let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault.vault), None));
         let mut machines = Vec::new();
         for work in works {
-            machines.push(job.unless_stopped(Machine::new(job, &vault, claim, work)).await?);
+            machines.push(
+                job.unless_stopped(Machine::new(job, &vault, &moves, claim, work))
+                    .await?,
+            );
         }
         let mut paused = Vec::new();
         for machine in &machines {
@@ -147,6 +153,7 @@ impl Machine {
     fn new<'a>(
         job: &'a Job,
         vault: &'a JobVault,
+        moves: &'a Arc<RelocationResolver>,
         claim: ListedClaim,
         work: &'a BackupWork,
     ) -> BoxFuture<'a, Result<Self, JobError>> {
@@ -169,7 +176,8 @@ impl Machine {
                 None => job.vaults.index(vault, claim).await?,
             };
             let index = vault.to_rely_on(index);
-            let reader = vault.reader(Some(Arc::clone(&index)));
+            let reader = VaultReader::new(Arc::clone(&vault.vault), Some(Arc::clone(&index)));
+            let reader = Arc::new(reader.led_by(Arc::clone(moves)));
             let (before, past) = match &parent {
                 Some(parent) => match crate::site::started_from(job.vaults.worker(), work.item, parent.point) {
                     // A failover gave the VM new images, and a bitmap that starts at this point.

@@ -26,8 +26,8 @@ use tresor_vocabulary::ids::{MachineId, PointId, hex};
 
 use super::LiveError;
 use super::hypervisor::{Hypervisor, HypervisorError, StreamProgress, VmRunState};
-use super::name;
 use super::xml::Element;
+use super::{name, streams};
 use crate::blocking::blocking;
 use crate::error::WorkerError;
 use crate::qemu;
@@ -375,7 +375,7 @@ impl InstantRestore {
             images.push(seen);
             self.moved[at] = moved.max(self.moved[at]);
         }
-        self.note_whole(&images).await?;
+        self.note_whole(&images, state != VmRunState::Off).await?;
         if !plan::stays_unwritten(&self.seen, &images) {
             self.flushes = 0;
         }
@@ -442,7 +442,7 @@ impl InstantRestore {
     }
 
     /// Records which images no longer need the point.
-    async fn note_whole(&mut self, seen: &[OverlayState]) -> Result<(), WorkerError> {
+    async fn note_whole(&mut self, seen: &[OverlayState], is_on: bool) -> Result<(), WorkerError> {
         let is_new = |image: &Overlay, seen: &OverlayState| *seen == OverlayState::Whole && !image.is_whole;
         if !self
             .notes
@@ -459,6 +459,11 @@ impl InstantRestore {
         {
             // Do this before saving the state, so that the next poll retries after an error.
             self.let_go().await?;
+            if is_on {
+                // A poll may read an image's header just before its job ends, and so start another job. That one would block all backups.
+                let cancelled = streams::cancel(self.hypervisor.as_ref(), self.notes.machine).await;
+                cancelled.map_err(LiveError::from)?;
+            }
         }
         for (image, seen) in self.notes.images.iter_mut().zip(seen) {
             if is_new(image, seen) {

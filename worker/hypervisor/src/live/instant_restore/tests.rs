@@ -21,6 +21,8 @@ use crate::restore::place_disks;
 
 const MIB: u64 = 1 << 20;
 const SIZE: u64 = 8 * MIB;
+/// The progress of a played QEMU that has no stream job.
+const NO_JOB: u64 = u64::MAX;
 
 /// A machine that a person has started, with one image. `room` is the folder of the process that serves the point, and `device` the file system of the image.
 fn moving(room: &Path, image: &Path, device: u64) -> InstantRestore {
@@ -77,6 +79,15 @@ async fn tell(listener: UnixListener, image: PathBuf, status: &'static str, move
                 json!([{ "device": "", "qdev": "vda", "removable": false, "inserted": inserted }])
             }
             "query-named-block-nodes" => json!([]),
+            "block-job-cancel" => {
+                moved.store(NO_JOB, Ordering::Relaxed);
+                json!({})
+            }
+            "query-block-jobs" if moved.load(Ordering::Relaxed) == NO_JOB => json!([]),
+            "block-stream" => {
+                moved.store(0, Ordering::Relaxed);
+                json!({})
+            }
             "query-block-jobs" => {
                 json!([{ "device": "tresor-pull-vda", "offset": moved.load(Ordering::Relaxed), "len": SIZE }])
             }
@@ -116,6 +127,19 @@ async fn a_disk_counts_as_far_as_it_was_moved_and_never_goes_back() {
         assert_eq!(moving.next().await.unwrap(), Step::Wait);
         assert_eq!((moving.done(), moving.total()), (counted, SIZE));
     }
+}
+
+#[tokio::test]
+async fn no_stream_job_stays_if_an_image_is_detached_during_a_poll() {
+    let folder = tempfile::tempdir().unwrap();
+    let moved = Arc::new(AtomicU64::new(NO_JOB));
+    let (_, mut moving) = play(folder.path(), "running", &moved);
+    let step = moving.next().await.unwrap();
+    make_whole(&folder.path().join("vda.qcow2"));
+    moving.act(step).await.unwrap();
+    assert_eq!(moved.load(Ordering::Relaxed), 0, "the poll has started a job");
+    assert_eq!(moving.next().await.unwrap(), Step::Done);
+    assert_eq!(moved.load(Ordering::Relaxed), NO_JOB);
 }
 
 /// libvirt shows a machine already while it starts it.

@@ -92,6 +92,22 @@ async fn a_bad_plan_names_its_line_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_store_says_when_its_first_copy_starts() {
+    let mut cluster = Cluster::start();
+    let spec = StoreSpec {
+        url: String::from("s3://b/main"),
+        region: String::from("b"),
+        follows: true,
+        replaces: None,
+    };
+    let at = crate::state::entry::Time(4_102_444_800_000);
+    cluster.node.does(Command::AddStoreAt { vault: MAIN, spec, at });
+    let name = String::from("main");
+    let store = &call!(cluster, get_vault, v1::GetVaultRequest { name }).unwrap().stores[1];
+    assert!(store.why.starts_with("the copy starts at 2100-01-01"), "{store:?}");
+}
+
+#[tokio::test]
 async fn a_plan_is_refused_while_an_older_worker_runs() {
     let cluster = primary();
     cluster.presence.lock().unwrap().without_checks.insert(cluster.worker);
