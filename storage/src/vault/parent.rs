@@ -85,7 +85,6 @@ mod tests {
     use crate::index::ChunkIndex;
     use crate::sweep::test_vault::{CLUSTER, TestVault};
     use crate::sweep::{Moved, put_moved};
-    use crate::vault::Vault;
 
     #[tokio::test]
     async fn a_parents_node_is_the_one_to_which_the_parent_leads() {
