@@ -279,7 +279,7 @@ async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliE
     let (warnings, slots) = (warnings(&vault), listing(&vault).slots);
     let shown =
         json!({ "vault": vault.name, "ok": warnings.is_empty(), "access": access(&vault), "warnings": warnings });
-    let answer = app.screen.answer(&shown, || {
+    let mut answer = app.screen.answer(&shown, || {
         let mut table = Table::new(&["slot", "key", "coordinator", "access"]);
         for row in access(&vault) {
             let key = if row.key_manager.is_empty() {
@@ -301,10 +301,8 @@ async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliE
             human::plain(&tresor_vocabulary::human::key_access(&warnings))
         )
     });
-    Ok(Answer {
-        code: if warnings.is_empty() { Code::Done } else { Code::Failed },
-        ..answer
-    })
+    answer.code = if warnings.is_empty() { Code::Done } else { Code::Failed };
+    Ok(answer)
 }
 
 async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer, CliError> {
