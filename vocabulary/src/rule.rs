@@ -108,17 +108,11 @@ pub enum Rule {
     Promoted,
     /// Retention keeps the newest points that the other site has.
     Keep,
-    /// A new secret is unwrapped before any key revision needs it.
-    Unwrap,
-    /// Backups wait while a key manager has a vault's only full key slot.
-    SecondSlot,
-    /// Removing the platform's key slot begins a new generation.
-    Generation,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 51] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -170,9 +164,6 @@ impl Rule {
         Self::Layer,
         Self::Promoted,
         Self::Keep,
-        Self::Unwrap,
-        Self::SecondSlot,
-        Self::Generation,
     ];
 }
 

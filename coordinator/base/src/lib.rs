@@ -4,7 +4,6 @@
 
 pub mod admission;
 pub mod error;
-pub mod key_slots;
 pub mod reply;
 pub mod sweeps;
 pub mod table;

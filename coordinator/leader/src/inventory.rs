@@ -43,8 +43,6 @@ pub struct ReportedVm {
     pub metadata: BTreeMap<String, String>,
     /// Items whose dirty bitmaps the VM has.
     pub marked_by: BTreeSet<ItemId>,
-    /// Set for a VM with secrets: the owner and cause of the first that the worker cannot read, or else empty.
-    pub missing_secret: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -169,7 +167,6 @@ mod tests {
             disks: 1,
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
-            missing_secret: None,
         }
     }
 

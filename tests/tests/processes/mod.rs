@@ -25,7 +25,6 @@ mod damage;
 mod drills;
 mod files;
 mod full_disk;
-mod keys;
 mod killed_leader;
 mod killed_worker;
 mod libvirt;

@@ -34,11 +34,6 @@ pub struct Headroom {
 
 #[async_trait]
 pub trait DrillHost: fmt::Debug + Send + Sync + 'static {
-    /// The hypervisor that takes the secrets of encrypted VMs.
-    fn libvirt(&self) -> Option<&dyn Hypervisor> {
-        None
-    }
-
     /// The available memory, and the free space in `folder`.
     fn headroom(&self, folder: &Path) -> io::Result<Headroom>;
 
@@ -72,10 +67,6 @@ pub fn memory(field: &str) -> io::Result<u64> {
 
 #[async_trait]
 impl DrillHost for Virsh {
-    fn libvirt(&self) -> Option<&dyn Hypervisor> {
-        Some(self)
-    }
-
     fn headroom(&self, folder: &Path) -> io::Result<Headroom> {
         let disk = rustix::fs::statvfs(folder)?;
         Ok(Headroom {

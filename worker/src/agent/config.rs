@@ -97,7 +97,6 @@ impl AgentConfig {
                 .unwrap_or_default(),
             lists: true,
             copies: true,
-            key_loans: true,
             ..Facts::default()
         }
     }

@@ -8,12 +8,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
-use super::MachineConfig;
 use super::bitmap_cleanup::{self, BitmapSelector, Cleanup};
 use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::plan::left_out;
-use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{Bitmaps, bitmaps, janitor, name};
 use crate::port::machine::DiscoveredVm;
@@ -29,18 +27,18 @@ type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
 
 /// Reports for one incarnation of the worker, until that incarnation is fenced.
 pub async fn report(
-    config: MachineConfig,
+    (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     drill_memory: u64,
     changed: Arc<tokio::sync::Notify>,
     count: impl Fn(Vec<&'static str>),
 ) {
-    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
+    let hypervisor = hypervisor.as_ref();
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let begun = Instant::now();
-        match look(&config, &mut known, &mut in_images).await {
+        match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
             Ok(()) => {
                 count(known.values().map(|seen| word(&seen.state)).collect());
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
@@ -79,20 +77,17 @@ fn word(state: &VmRunState) -> &'static str {
 
 /// Scans all VMs. A VM that does not answer keeps its last known state.
 async fn look(
-    config: &MachineConfig,
+    hypervisor: &dyn Hypervisor,
+    bitmaps: Bitmaps,
     known: &mut BTreeMap<MachineId, DiscoveredVm>,
     in_images: &mut BTreeMap<MachineId, ImageBitmapCache>,
 ) -> Result<(), HypervisorError> {
-    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let machines = hypervisor.machines().await?;
     known.retain(|machine, _| machines.contains(machine));
     in_images.retain(|machine, _| machines.contains(machine));
     for machine in machines {
         match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
-            Ok((mut seen, domain)) => {
-                seen.missing_secret = VmSecrets::collect(config, &domain)
-                    .await
-                    .map(|(_, missing)| missing.into_iter().next().unwrap_or_default());
+            Ok(seen) => {
                 if seen.state != VmRunState::Off {
                     janitor::sweep(hypervisor, machine).await;
                 }
@@ -112,7 +107,7 @@ pub(super) async fn see(
     bitmaps: Bitmaps,
     machine: MachineId,
     in_images: &mut ImageBitmapCache,
-) -> Result<(DiscoveredVm, Domain), HypervisorError> {
+) -> Result<DiscoveredVm, HypervisorError> {
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
         doing: "read the VM's definition",
@@ -136,17 +131,15 @@ pub(super) async fn see(
         marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
     }
     let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
-    let seen = DiscoveredVm {
+    Ok(DiscoveredVm {
         machine,
         state,
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
         disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
         metadata: metadata(&definition),
         marked_by: marks.map(|(item, _)| item).collect(),
-        name: domain.name.clone(),
-        missing_secret: None,
-    };
-    Ok((seen, domain))
+        name: domain.name,
+    })
 }
 
 /// Flattens a VM's title and metadata into keys for rules. A key is the XML path without prefixes, and the first duplicate wins.

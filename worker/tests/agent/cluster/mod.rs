@@ -157,7 +157,6 @@ impl Cluster {
     pub(crate) fn restore(&self, point: PointId, to: &Path) -> Work {
         let logged = self.fake.point(point).unwrap();
         Work::Restore(RestoreWork {
-            decrypt: false,
             point,
             item: logged.item,
             manifest: logged.manifest,

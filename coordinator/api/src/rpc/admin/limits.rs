@@ -44,7 +44,6 @@ impl Services {
     ) -> Answer<Subject> {
         let build = |state: &State| {
             let (vault, work) = what(state)?;
-            self.check_keys(state, vault, &work)?;
             Ok(Command::Enqueue(JobSpec {
                 vault,
                 work,

@@ -11,7 +11,6 @@ mod drills;
 pub mod items;
 mod job_log;
 mod jobs;
-mod keys;
 mod lending;
 mod limits;
 mod machines;

@@ -43,7 +43,6 @@ pub(super) struct HeaderInfo {
     pub(super) vhd: Option<VhdSize>,
     /// For an overlay on a recovery point: the bytes that it must hold itself once it has no backing file.
     pub(super) filled: Option<u64>,
-    pub(super) is_luks: bool,
 }
 
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use crate::blocking::lock;
 
-const QUERIES: [&str; 11] = [
+const QUERIES: [&str; 9] = [
     "backup-dumpxml",
     "checkpoint-list",
     "domblkinfo",
@@ -24,8 +24,6 @@ const QUERIES: [&str; 11] = [
     "domstate",
     "dumpxml",
     "list",
-    "secret-dumpxml",
-    "secret-list",
 ];
 const QMP: &str = "qemu-monitor-command";
 

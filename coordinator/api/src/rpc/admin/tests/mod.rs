@@ -3,7 +3,6 @@
 mod channels;
 mod items;
 mod jobs;
-mod keys;
 mod limits;
 mod machines;
 mod nodes;
