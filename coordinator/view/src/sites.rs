@@ -131,7 +131,7 @@ fn summary(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
             },
         ),
         problems: first(found.problems),
-        warnings: first(found.warnings),
+        warnings: first(view.pending_deletions().chain(found.warnings).collect()),
         checking: found.is_checking,
         checked_at: time_text(found.checked),
         every_ms: plan.every.unsigned_abs(),

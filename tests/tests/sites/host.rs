@@ -146,3 +146,34 @@ async fn a_hook_gets_all_vms_of_the_largest_plan() {
     };
     run_hook(&host.hooks(), &work).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_former_replica_is_deleted_only_if_the_plan_says_so_and_nobody_has_changed_it() {
+    let (host, stage) = (Host::new(Bitmaps::Memory, &[]).await, Stage::new().await);
+    let (disk, image) = (Disk::empty(1 << 20), host.folder().join("old.raw"));
+    let point = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
+    let vms = [Vm {
+        item: point.item,
+        name: String::from("db"),
+        uuid: MachineId([1; 16]),
+        point: None,
+    }];
+    for (force, is_changed, stays) in [(false, false, true), (true, true, true), (true, false, false)] {
+        std::fs::write(&image, &disk.bytes).unwrap();
+        assert!(update(&host, &stage, &point, vec![image.display().to_string()]).await);
+        if is_changed {
+            std::fs::write(&image, b"other data").unwrap();
+        }
+        let work = v1::SiteWork {
+            force,
+            ..Default::default()
+        };
+        assert!(
+            site_host(&host, &work)
+                .each(SiteTask::Discard, &vms, None)
+                .await
+                .is_ok()
+        );
+        assert_eq!(image.exists(), stays);
+    }
+}

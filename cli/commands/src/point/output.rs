@@ -136,6 +136,12 @@ impl PointOutput {
         let words = [
             (matches!(self.known, PointDetails::Log { harmed: true, .. }), "HARMED"),
             (self.removed_at.is_some(), "removed"),
+            (
+                self.held.as_deref().is_some_and(|why| {
+                    why.starts_with("branch point:") || why.starts_with("saved from a returning store")
+                }),
+                "branch",
+            ),
             (self.held.is_some(), "held"),
             (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),
         ];

@@ -73,7 +73,7 @@ pub(super) fn run(plan: &RecoveryPlan, run: &RecoveryRun) -> String {
         }
     }
     let (command, effect) = match (&*run.kind, &*run.state) {
-        (_, "halted") => ("tresor recovery continue", "at that site goes on"),
+        (_, "halted") => ("tresor recovery continue", "at the site of the run continues it"),
         ("failover", "done") => ("tresor recovery commit", "accepts the failover"),
         ("release", "done") if plan.role == "released" => {
             ("tresor recovery failover", "at the other site starts the VMs")

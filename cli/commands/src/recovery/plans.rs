@@ -120,7 +120,7 @@ pub(super) async fn remove(app: &App, cluster: &Cluster, name: &str, yes: bool) 
     )?;
     cluster.remove_recovery_plan(name).await?;
     Ok(app.screen.answer(&json!({ "removed": name }), || {
-        format!("removed plan {name}; its VMs stay protected by their policies")
+        format!("removed plan {name}; only its VMs with a policy get further backups")
     }))
 }
 
@@ -222,6 +222,15 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
     );
     let question = match (args.now, plan.role == "standby", plan.fence_hook.as_str()) {
         (false, ..) => format!("move {count} from site {other} to site {here}?"),
+        (_, false, _)
+            if !args.old_disks
+                && plan
+                    .run
+                    .as_ref()
+                    .is_none_or(|run| run.kind != "failover" || run.state == "committed") =>
+        {
+            format!("site {here} is the primary already; try a failover to it anyway?")
+        }
         (_, false, _) if !args.old_disks => format!("stop {count} here, and start them from other points?"),
         (.., "") => format!("start {count} at site {here}? You confirm that site {other} runs none of them"),
         (.., hook) => format!("fence site {other} with hook {hook}, and start {count} at site {here}?"),
@@ -324,6 +333,17 @@ pub(super) async fn cancel(app: &App, cluster: &Cluster, args: &RunArgs) -> Repl
     let plan = cluster.cancel_recovery_run(&args.plan.name).await?;
     if plan.run.as_ref().is_some_and(|run| run.state == "running") {
         return follow(app, cluster, plan, |plan| &plan.run, args.detach).await;
+    }
+    if plan.role == "primary"
+        && plan
+            .run
+            .as_ref()
+            .is_some_and(|run| run.kind == "failover" && run.state == "cancelled")
+    {
+        app.screen.note(&format!(
+            "`tresor recovery continue {}` resumes the failover",
+            plan.name
+        ));
     }
     Ok(app.screen.answer(&plan, || {
         format!(

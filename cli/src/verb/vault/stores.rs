@@ -263,12 +263,20 @@ fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
     confirm(&app.screen, yes, &question)
 }
 
+/// The first instant that a time covers. A date alone means its midnight.
+fn start_time(text: &str, zone: &jiff::tz::TimeZone) -> Option<jiff::Timestamp> {
+    let named = || text.parse::<jiff::Zoned>().ok().map(|time| time.timestamp());
+    text.parse()
+        .ok()
+        .or_else(named)
+        .or_else(|| zone.to_timestamp(text.parse().ok()?).ok())
+}
+
 async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     ask_first(app, args.yes, &vault)?;
     if let Some(at) = &args.at {
-        let at = tresor_coordinator::view::fields::parse_moment(at, &jiff::tz::TimeZone::system());
-        let at = at
+        let at = start_time(at, &jiff::tz::TimeZone::system())
             .ok_or_else(|| CliError::usage("--at must be a time such as 2026-12-24T22:00"))?
             .to_string();
         let request = AddStoreRequest {
@@ -613,5 +621,14 @@ mod tests {
         ");
         (shown.only_there, shown.points) = (0, Vec::new());
         assert_eq!(failed_over(&shown, now), "these stores have every recovery point");
+    }
+
+    #[test]
+    fn a_first_copy_starts_at_the_beginning_of_its_day_or_minute() {
+        let zone = jiff::tz::TimeZone::fixed(jiff::tz::offset(1));
+        for text in ["2026-12-29", "2026-12-29 00:00", "2026-12-28T23:00:00Z"] {
+            assert_eq!(super::start_time(text, &zone), "2026-12-28T23:00:00Z".parse().ok());
+        }
+        assert_eq!(super::start_time("soon", &zone), None);
     }
 }

@@ -52,7 +52,10 @@ pub(super) fn newest_set(
                     chosen.insert(*item, point);
                     items.push(*item);
                 }
-                None => gaps.push(format!("{} has no suitable point at the standby site", member.name)),
+                None => gaps.push(format!(
+                    "{} has no undamaged point of the required time and consistency",
+                    member.name
+                )),
             }
         }
         if !group.is_together || items.len() < 2 || !holds(Rule::Moment) {

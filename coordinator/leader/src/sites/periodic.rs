@@ -256,7 +256,18 @@ impl<'s> SiteView<'s> {
         jobs.into_values().map(|job| (job, HOUR)).collect()
     }
 
-    fn replicas(self) -> Vec<(SiteJob, i64)> {
+    /// One warning for each replica that awaits its deletion.
+    pub fn pending_deletions(self) -> impl Iterator<Item = String> {
+        self.site.replicas.values().filter_map(|replica| {
+            let (at, _) = replica.ended.filter(|(_, deletes)| *deletes)?;
+            let (host, paths, at) = (&replica.host, &replica.paths, at.plus(DISCARD_AFTER));
+            Some(format!(
+                "the replica {host}:{paths} will be deleted after {at}, because its VM has left the plan"
+            ))
+        })
+    }
+
+    pub(super) fn replicas(self) -> Vec<(SiteJob, i64)> {
         let site = self.site;
         if site.active_run().is_some() || self.presence.is_of_one_command() {
             return Vec::new();

@@ -19,7 +19,7 @@ use crate::state::command::{
     VaultOrigin, VaultSpec, VmLocator,
 };
 use crate::state::groups::{GroupBackupResult, MachinePoint, PointNote};
-use crate::state::site::{Group, PlanStep, Record, Run, RunKind, RunOptions, SiteResult, StepKind};
+use crate::state::site::{Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind};
 use crate::state::work::{StoreJob, SweepJob};
 use crate::state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, POINTS_MAX};
 use crate::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
@@ -544,4 +544,33 @@ fn a_failover_tells_copy_jobs_which_points_are_no_branch_points() {
         None,
         "a VM that was left behind has only branch points"
     );
+}
+
+#[test]
+fn a_replica_is_announced_for_seven_days_before_its_deletion() {
+    let lead = standby();
+    for (deletes, days, expected) in [(false, 0, Some(false)), (true, 6, None), (true, 7, Some(true))] {
+        let mut site = lead.view(SHOP).site.clone();
+        let (item, mut record) = (item_id("vm-0", SHOP), site.record.clone());
+        let replica = Replica {
+            host: String::from("w2"),
+            point: PointId([1; 16]),
+            paths: String::from("/images/vm-0"),
+            ended: None,
+        };
+        site.replicas.insert(item, replica);
+        record.members.remove(&item);
+        record.plan.as_mut().unwrap().deletes_replicas = deletes;
+        site.set_record(record, (1, lead.story.now.plus(-days * DAY)));
+        let view = SiteView {
+            site: &site,
+            ..lead.view(SHOP)
+        };
+        let discard = view
+            .replicas()
+            .into_iter()
+            .find(|(job, _)| job.task == SiteTask::Discard);
+        assert_eq!(discard.map(|(job, _)| job.force), expected);
+        assert_eq!(view.pending_deletions().count(), usize::from(deletes));
+    }
 }
