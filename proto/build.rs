@@ -11,7 +11,7 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind, MethodDescriptor};
 
 /// The services of a coordinator. Each of their methods must name a permission.
-const GUARDED: [&str; 4] = ["Admin", "Agent", "Join", "Peer"];
+const GUARDED: [&str; 5] = ["Admin", "Agent", "Join", "KeyCheck", "Peer"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryMachine",
         "RecoveryRun",
         "RecoveryStep",
+        "KeyAccess",
         "ApplyRecoveryPlanResponse",
     ];
     printed

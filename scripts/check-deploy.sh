@@ -93,7 +93,7 @@ debian_package() { # binary
         usr/share/doc/tresor/docs/runbooks/TresorNoLeader.md usr/share/doc/tresor/deploy/prometheus/tresor-alerts.yaml \
         usr/share/doc/tresor/deploy/grafana/dashboards/fleet.json \
         usr/share/bash-completion/completions/tresor usr/lib/systemd/system/tresor-{worker,console,guard@,serve@,lab@}.service etc/tresor/worker.env \
-        etc/tresor/hooks/dns-update{,.conf}; do
+        etc/tresor/hooks/dns-update{,.conf} etc/tresor/key-managers/transit; do
         grep -q " \./$path\$" "$work/contents" || { echo "the package lacks $path"; return 1; }
     done
     # What reads and writes every image that is not raw; apt does not install what is only suggested.

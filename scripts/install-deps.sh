@@ -134,6 +134,9 @@ long() {
     # The hook dns-update is tested with a BIND of the test's own.
     command_from named bind9
     command_from nsupdate bind9-dnsutils
+    # The key manager for PKCS#11.
+    command_from softhsm2-util softhsm2
+    command_from pkcs11-tool opensc
     # What the plugin for Proxmox VE reads answers with.
     path_from /usr/share/perl5/JSON.pm libjson-perl
     flush

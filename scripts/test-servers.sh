@@ -58,4 +58,6 @@ if [ "$(cat "$servers/azurite.version" 2>/dev/null)" != "$AZURITE" ] || ! [ -x "
     echo "$AZURITE" >"$servers/azurite.version"
 fi
 
+# The key manager for AWS KMS runs it. Debian's version cannot take an endpoint from the environment.
+[ -x "$servers/python/bin/aws" ] || "$servers/python/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check 'awscli>=1.33,<2' boto3
 say "moto $MOTO, aiosmtpd $MAIL and azurite $AZURITE are in $servers"

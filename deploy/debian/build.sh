@@ -58,6 +58,7 @@ put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
 # The hooks of items, drills and recovery plans. Only root may write here.
 put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
 put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
+for manager in "$deploy"/key-managers/*; do put 755 "$manager" "etc/tresor/key-managers/${manager##*/}"; done
 put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
 put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
 for example in "$deploy"/systemd/examples/*; do

@@ -191,6 +191,8 @@ def fleet():
         ("Proof", [
             bars("Since the last verify of each vault", "Only verifies that read the whole vault count. For a vault without one, the time begins when the vault was added.", "s", (f"time() - max by (vault) ({C}vault_verified_timestamp_seconds or {C}vault_added_timestamp_seconds)", "{{vault}}"), steps((20 * 86400, YELLOW), (40 * 86400, RED))),
             bars("Damaged points", "These points of each vault are damaged.", "short", (f"max by (vault) ({C}vault_points_harmed)", "{{vault}}"), BAD_ABOVE_ZERO),
+            bars("Key access warnings", "`tresor vault key check` tells the cause and the cure.", "short", (f"1 - min by (vault) ({C}vault_key_access_ok)", "{{vault}}"), BAD_ABOVE_ZERO),
+            bars("Locked vaults", "No key manager gives the key of these vaults, so their jobs wait.", "short", (f"max by (vault) ({C}vault_key_locked)", "{{vault}}"), BAD_ABOVE_ZERO),
             series("Catalogues behind", "Each vault has a catalogue, from which you can recover the cluster if all coordinators are lost. This shows how long it has lacked newer changes.", "s", [(f"max by (vault) ({C}vault_catalogue_behind_seconds)", "{{vault}}")], steps((6 * 3600, RED))),
             series("Audit trail", "Every change and every restore adds an entry. The graph shows entries per second.", "cps", [(f"max(rate({C}audit_entries_total[{RATE}]))", "entries")]),
         ]),

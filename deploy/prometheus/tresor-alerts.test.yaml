@@ -864,3 +864,16 @@ tests:
             exp_annotations:
               summary: "Somebody else has claimed store s3://b/v of vault main"
               runbook_url: docs/runbooks/TresorStoreTakenOver.md
+  - name: TresorKeyAccess
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_vault_key_access_ok{instance="a:7421",vault="main"}', values: '0x15'}
+      - {series: 'tresor_coordinator_vault_key_access_ok{instance="a:7421",vault="brief"}', values: '0x5 1x10'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: TresorKeyAccess
+        exp_alerts:
+          - exp_labels: {vault: "main", severity: "critical"}
+            exp_annotations:
+              summary: "Key access of vault main has a warning, and its jobs may stop"
+              runbook_url: docs/runbooks/TresorKeyAccess.md

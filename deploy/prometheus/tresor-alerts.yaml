@@ -306,6 +306,13 @@ groups:
         annotations:
           summary: "A verify of vault {{ $labels.vault }} found {{ $value }} problems"
           runbook_url: docs/runbooks/TresorVerifyFindings.md
+      - alert: TresorKeyAccess
+        expr: min by (vault) (tresor_coordinator_vault_key_access_ok) < 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Key access of vault {{ $labels.vault }} has a warning, and its jobs may stop"
+          runbook_url: docs/runbooks/TresorKeyAccess.md
       - alert: TresorPointsHarmed
         expr: max by (vault) (tresor_coordinator_vault_points_harmed) > 0
         labels: {severity: warning}

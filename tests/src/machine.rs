@@ -201,6 +201,11 @@ impl Host {
             job_max: Duration::from_secs(3600),
             freeze_max: None,
             bitmaps: self.bitmaps,
+            secrets: tresor_worker::live::secrets::SecretFolders {
+                given: self.folder.path().join("given"),
+                own: self.folder.path().join("secrets"),
+            },
+            shared: self.folder.path().to_owned(),
         }
     }
 

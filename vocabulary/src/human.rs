@@ -193,6 +193,19 @@ pub fn plain(text: &str) -> String {
         .collect()
 }
 
+/// `OK`, or `WARNING` and the causes.
+pub fn key_access(warnings: &[String]) -> String {
+    match warnings {
+        [] => String::from("OK"),
+        warnings => format!("WARNING: {}", warnings.join(" ")),
+    }
+}
+
+/// The start of a point's remark about a missing secret. Coordinators search for it, so it must not change.
+pub const MISSING_SECRET: &str = "the point does not have the secret of ";
+/// What follows it for a TPM.
+pub const TPM: &str = "the TPM";
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -108,11 +108,17 @@ pub enum Rule {
     Promoted,
     /// Retention keeps the newest points that the other site has.
     Keep,
+    /// A new secret is unwrapped before any key revision needs it.
+    Unwrap,
+    /// Backups wait while a key manager has a vault's only full key slot.
+    SecondSlot,
+    /// Removing the platform's key slot begins a new generation.
+    Generation,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 54] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -164,6 +170,9 @@ impl Rule {
         Self::Layer,
         Self::Promoted,
         Self::Keep,
+        Self::Unwrap,
+        Self::SecondSlot,
+        Self::Generation,
     ];
 }
 

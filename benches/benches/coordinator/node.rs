@@ -23,6 +23,7 @@ pub(crate) fn run(folder: &Path, address: &str) {
     let runtime = Runtime::new().expect("threads can be started");
     let (ready_in, ready) = tokio::sync::oneshot::channel();
     let settings = ServeSettings {
+        key_managers: Default::default(),
         listen: Some(address.to_owned()),
         http: None,
         zone: String::from("UTC"),

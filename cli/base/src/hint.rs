@@ -67,6 +67,9 @@ fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
         return Some(hint.to_owned());
     }
     match error {
+        tresor_storage::Error::Key(KeyError::Manager(_)) => Some(String::from(
+            "restore access to the key, or open the vault with --recovery-kit FILE",
+        )),
         tresor_storage::Error::While(_, source) => of_storage(source, vault),
         tresor_storage::Error::Key(KeyError::Wrong(..)) => Some(String::from(
             "check the passphrase or the file, or open the vault with --recovery-kit FILE",

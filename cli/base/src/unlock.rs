@@ -3,11 +3,14 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
-use tresor_storage::keys::{KeyError, KeyFile, RecoveryKit, Unlock};
+use tresor_storage::keys::{Key, KeyError, KeyFile, ManagedSecret, RecoveryKit, Unlock, managed_secrets};
 use tresor_storage::text;
+use tresor_storage::vault::revisions::Revisions;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::key_manager::{KeyManagers, ManagedKey};
 use tresor_worker::home::UnlockSource;
 use zeroize::Zeroizing;
 
@@ -16,11 +19,21 @@ use crate::config::{Origin, Settings, read_bytes};
 use crate::error::CliError;
 use crate::screen::Screen;
 
+/// Most calls to key managers for one vault, however many slots its store shows.
+const UNWRAPS_MAX: usize = 4;
+/// How long a command reuses an unwrapped secret.
+const UNWRAPPED_FOR: Duration = Duration::from_secs(60);
+
 /// The sources of secrets that the caller named.
 #[derive(Clone)]
 pub struct Secrets {
     key_file: Option<PathBuf>,
     recovery_kit: Option<PathBuf>,
+    key_manager: Option<ManagedKey>,
+    programs: KeyManagers,
+    home: PathBuf,
+    /// The last unwrapped secret and its time, cached because several steps of a command open the same vault.
+    unwrapped: Arc<Mutex<Option<(Key, ManagedSecret, Instant)>>>,
     /// The flag says whether an option of this command named the file. Then no other secret is tried.
     passphrase_file: Option<(PathBuf, bool)>,
     can_ask: bool,
@@ -40,6 +53,10 @@ impl Secrets {
         Self {
             key_file: args.key_file.clone(),
             recovery_kit: args.recovery_kit.clone(),
+            key_manager: args.key_manager.clone(),
+            programs: settings.key_managers.value.clone(),
+            home: settings.home.value.clone(),
+            unwrapped: Arc::default(),
             passphrase_file: settings.passphrase_file.value.clone().map(|path| (path, named)),
             can_ask: screen.can_ask(),
             typed: Arc::default(),
@@ -96,6 +113,36 @@ impl Secrets {
 
     pub fn key_file(&self) -> Option<&Path> {
         self.key_file.as_deref()
+    }
+
+    pub fn key_manager(&self) -> Option<&ManagedKey> {
+        self.key_manager.as_ref()
+    }
+
+    /// Also tries this key manager.
+    #[must_use]
+    pub fn with_manager(&self, key_manager: &ManagedKey) -> Self {
+        Self {
+            key_manager: Some(key_manager.clone()),
+            ..self.clone()
+        }
+    }
+
+    /// Pairs key managers with the wrapped secrets that they may unwrap. ◆ Program and key come from the command or the home, never from the store.
+    pub fn managed_slots(&self, vault: VaultId, revisions: &Revisions) -> Vec<(ManagedKey, ManagedSecret)> {
+        let secrets = managed_secrets(vault, &revisions.objects);
+        let mut managers = Vec::from_iter(self.key_manager.clone());
+        managers.extend(tresor_worker::home::key_managers(&self.home, vault));
+        managers.dedup();
+        let mut pairs = Vec::from_iter(
+            managers
+                .iter()
+                .flat_map(|manager| secrets.iter().map(|secret| (manager.clone(), secret.clone()))),
+        );
+        // Another host may know the same key by another name.
+        pairs.sort_by_key(|(manager, secret)| manager.to_string() != secret.label);
+        pairs.truncate(UNWRAPS_MAX);
+        pairs
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
@@ -237,6 +284,25 @@ impl UnlockSource for Secrets {
         }
     }
 
+    fn for_revisions(&self, vault: VaultId, revisions: &Revisions) -> Result<Vec<Unlock>, KeyError> {
+        let (slots, mut first_error) = (self.managed_slots(vault, revisions), None);
+        let mut last = self.unwrapped.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(_, known, at)| at.elapsed() > UNWRAPPED_FOR || slots.iter().all(|(_, secret)| secret != known));
+        for (manager, secret) in slots {
+            if last.is_none() {
+                match self.programs.unwrap(&manager, vault, &secret.wrapped) {
+                    Ok(key) => *last = Some((Key::from_bytes(*key), secret, Instant::now())),
+                    Err(why) => drop(first_error.get_or_insert(why)),
+                }
+            }
+        }
+        match (last.clone(), first_error) {
+            (Some((key, secret, _)), _) => Ok(vec![Unlock::Managed(key, secret)]),
+            (None, Some(why)) if self.passphrase_file.is_none() => Err(KeyError::Manager(why)),
+            (None, _) => Ok(Vec::new()),
+        }
+    }
+
     fn origin(&self) -> Option<String> {
         if let Some(path) = &self.key_file {
             return Some(format!("key file {}", path.display()));
@@ -302,6 +368,10 @@ mod tests {
         let path = folder.path().join("word");
         std::fs::write(&path, "correct\u{a0}horse\n").unwrap();
         let passphrase = Secrets {
+            key_manager: None,
+            programs: KeyManagers::default(),
+            home: PathBuf::new(),
+            unwrapped: Arc::default(),
             key_file: None,
             recovery_kit: None,
             passphrase_file: Some((path.clone(), true)),

@@ -58,6 +58,7 @@ struct Page {
     stores: Vec<Store>,
     /// Failover targets that must be in sync before backups continue.
     turning: Vec<String>,
+    keys: Option<v1::VaultKeys>,
     /// The URL of the failover page; empty without replicas, and in standalone mode, which shows a command instead.
     turn_url: String,
     turn_command: String,
@@ -216,6 +217,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .map(|row| store(clock, row, has_others))
             .collect(),
         turning,
+        keys: vault.keys,
         turn_url: match ask.frame.home {
             None if has_several => url("/vault/fail-over", &[("name", &vault.name)]),
             _ => String::new(),
@@ -331,6 +333,14 @@ mod tests {
                 items_url: url("/items", &[("vault", name)]),
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
                 turning: vec![name.to_owned()],
+                keys: Some(v1::VaultKeys {
+                    warnings: vec![name.to_owned()],
+                    access: vec![v1::KeyAccess {
+                        slot: name.to_owned(),
+                        ..Default::default()
+                    }],
+                    ..Default::default()
+                }),
                 turn_url: url("/vault/fail-over", &[("name", name)]),
                 turn_command: name.to_owned(),
                 turn_why: Some(name.to_owned()),

@@ -97,6 +97,9 @@ pub(super) fn sign_of_vault(vault: &v1::Vault) -> StatusBadge {
         vault.state.as_str(),
     ) {
         (Some(verdict), _) => StatusBadge::bad(&verdict.state),
+        (None, _) if vault.keys.as_ref().is_some_and(|keys| !keys.warnings.is_empty()) => {
+            StatusBadge::warn("key access")
+        }
         (None, "ready") => StatusBadge::good("ready"),
         (None, state) => StatusBadge::warn(state),
     }

@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod error;
+pub mod key_slots;
 pub mod reply;
 pub mod sweeps;
 pub mod table;

@@ -15,6 +15,8 @@ pub struct Capabilities {
     pub lists: bool,
     /// Vaults with several stores. ◆ A worker that knows only one store reports a point as complete although other stores lack data.
     pub stores: bool,
+    /// Key changes and key managers. An older worker would use a revoked key, or fail during a rotation.
+    pub keys: bool,
 }
 
 impl Capabilities {
@@ -22,16 +24,19 @@ impl Capabilities {
     pub const ALL: Self = Self {
         lists: true,
         stores: true,
+        keys: true,
     };
     /// Required for garbage collection.
     pub const FOR_LISTS: Self = Self {
         lists: true,
         stores: false,
+        keys: false,
     };
     /// Required for vaults with several stores.
     pub const FOR_STORES: Self = Self {
         lists: false,
         stores: true,
+        keys: false,
     };
 
     /// The features that this cluster already uses.
@@ -39,11 +44,12 @@ impl Capabilities {
         Self {
             lists: state.knows_lists(),
             stores: !state.stores().is_empty(),
+            keys: !state.vault_keys().is_empty(),
         }
     }
 
     pub fn covers(self, needed: Self) -> bool {
-        (self.lists || !needed.lists) && (self.stores || !needed.stores)
+        (self.lists || !needed.lists) && (self.stores || !needed.stores) && (self.keys || !needed.keys)
     }
 }
 

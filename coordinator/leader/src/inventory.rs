@@ -43,6 +43,8 @@ pub struct ReportedVm {
     pub metadata: BTreeMap<String, String>,
     /// Items whose dirty bitmaps the VM has.
     pub marked_by: BTreeSet<ItemId>,
+    /// Set for a VM with secrets: the owner and cause of the first that the worker cannot read, or else empty.
+    pub missing_secret: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -167,6 +169,7 @@ mod tests {
             disks: 1,
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
+            missing_secret: None,
         }
     }
 

@@ -47,6 +47,7 @@ pub mod group_barrier;
 pub mod hosts;
 pub(crate) mod index_warmup;
 pub mod inventory;
+pub mod key_access;
 pub mod limits;
 pub mod pass;
 pub mod placement;

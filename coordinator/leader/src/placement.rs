@@ -83,6 +83,8 @@ pub enum WaitReason {
     Alone,
     /// The vault needs a passphrase, and no command has supplied it.
     Key,
+    KeyManager,
+    SecondKey,
     /// No worker is eligible. Holds each worker's name and reason.
     NoWorker(Vec<(String, Unfit)>),
     /// Nothing blocks the job.
@@ -110,6 +112,8 @@ impl fmt::Display for WaitReason {
             ),
             Self::Alone => f.write_str("it begins when the other jobs of its vault have ended"),
             Self::Index => f.write_str("the workers are about to share the index, so it begins in some seconds"),
+Self::KeyManager => f.write_str("it waits for its vault's key manager: tresor vault key check"),
+Self::SecondKey => f.write_str("it waits for a second key of its vault: tresor vault recovery-kit"),
             Self::Key => {
                 f.write_str("only a passphrase opens its vault, so it begins when a command hands the passphrase over")
             }
@@ -450,7 +454,11 @@ pub fn choose(
     // Backups that cannot reach their write quorum do not start either.
     let is_held = |kind: &JobClass| {
         let is_backup = kind.reach == StoreRequirement::Written;
-        is_backup && (holds_backups || is_turning(state, kind.vault) || state.is_short(kind.vault, &[]))
+        is_backup
+            && (holds_backups
+                || state.lacks_second_key(kind.vault)
+                || is_turning(state, kind.vault)
+                || state.is_short(kind.vault, &[]))
     };
     let mut best: Option<Rank> = None;
     for place in &places {
@@ -551,9 +559,16 @@ pub fn explain(
         return Some(WaitReason::Alone);
     }
     if job.spec.work.reach().needs_key() && presence.lacks_key(state, job.spec.vault) {
-        return Some(WaitReason::Key);
+        return Some(
+            state
+                .managed_keys(job.spec.vault)
+                .map_or(WaitReason::Key, |_| WaitReason::KeyManager),
+        );
     }
     let is_backup = job.spec.work.reach() == StoreRequirement::Written;
+    if is_backup && state.lacks_second_key(job.spec.vault) {
+        return Some(WaitReason::SecondKey);
+    }
     if is_backup && presence.holds_backups(now_ms) {
         return Some(WaitReason::Index);
     }

@@ -96,7 +96,7 @@ pub struct Presence {
     certificates: BTreeMap<WorkerId, i64>,
     /// Vaults whose newest catalogue was truncated.
     cut: BTreeSet<VaultId>,
-    /// Vaults whose keys commands lend now.
+    /// Vaults whose keys commands or key managers lend now.
     lent: BTreeSet<VaultId>,
     /// Single-command node: the only worker is in this process and starts on demand, so it never counts as offline.
     begins_when_needed: bool,
@@ -115,6 +115,7 @@ pub struct Presence {
     pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
     pub drills: super::drills::Drills,
+    pub key_checks: Arc<super::key_access::KeyChecks>,
     pub(crate) scans: super::sites::Scans,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
@@ -184,12 +185,12 @@ impl Presence {
         self.lent = vaults;
     }
 
-    /// The vaults whose keys commands lend now.
+    /// The vaults whose keys commands or key managers lend now.
     pub fn lent(&self) -> &BTreeSet<VaultId> {
         &self.lent
     }
 
-    /// Whether a vault's key is neither in the log nor lent by a command. Deleting a vault's data needs no key.
+    /// Whether a vault's key is neither in the log nor lent. Deleting a vault's data needs no key.
     pub fn lacks_key(&self, state: &State, vault: VaultId) -> bool {
         let needs_one = |row: &Vault| !row.has_key() && !matches!(row.state, VaultState::Deleting { .. });
         state.vaults().get(&vault).is_some_and(needs_one) && !self.lent.contains(&vault)

@@ -32,6 +32,12 @@ fn attempts(job: &Job, kind: failure::Kind) -> u32 {
 /// The job id seeds the jitter, so that a new leader computes the same time.
 pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Option<Time> {
     let row = state.jobs().get(&job)?;
+    // The attempt may lack a secret or generation that is newer than its lease.
+    let keys = state.vault_keys().get(&row.spec.vault).zip(row.running());
+    let is_overtaken = kind == failure::Kind::Denied
+        && keys.is_some_and(|(keys, attempt)| !keys.is_listed || keys.changed > attempt.session.0)
+        && row.spec.work != Work::Claim;
+    let kind = if is_overtaken { failure::Kind::Retry } else { kind };
     // The RPO grows while a copy job waits, so the link is tried often.
     if row.copies_to().is_some() && kind == failure::Kind::Retry && state.recovery_plan(row.spec.vault).is_some() {
         return Some(now.plus(10_000));

@@ -24,6 +24,8 @@ pub struct Timing {
     pub heard_ms: u64,
     /// How long a new leader waits for all workers to report their VMs: `SETTLED_MS`.
     pub machines_ms: u64,
+    /// The time between two calls to a key manager: `CHECK_MS`.
+    pub key_check_ms: u64,
 }
 
 impl Default for Timing {
@@ -37,6 +39,7 @@ impl Default for Timing {
             settle_ms: SETTLE_MS,
             heard_ms: HEARD_MS,
             machines_ms: SETTLED_MS,
+            key_check_ms: super::key_access::CHECK_MS,
         }
     }
 }
@@ -58,6 +61,7 @@ impl Timing {
             settle_ms: whole.settle_ms / i64::from(half),
             heard_ms: whole.heard_ms / u64::from(half),
             machines_ms: whole.machines_ms / times,
+            key_check_ms: whole.key_check_ms / times,
         }
     }
 }

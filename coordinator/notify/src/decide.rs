@@ -241,10 +241,18 @@ fn look_at_outages(
     take: &mut impl FnMut(Cause, PendingNotice),
 ) -> Vec<(ReportKey, Option<ReportRecord>)> {
     let vault_of = |of: ReportKey| match of {
-        ReportKey::Store(vault, _) => Some(vault),
+        ReportKey::Store(vault, _) | ReportKey::Key(vault) => Some(vault),
+        ReportKey::Secret(item) => Some(state.items().get(&item)?.spec.vault),
         _ => None,
     };
-    let untold = outages.0.iter().filter(|(of, _)| !state.told().contains(of));
+    // ◆ A missing key breaks nothing until the day of a restore, so its warning is repeated daily.
+    let is_untold = |of: &ReportKey| {
+        state
+            .told()
+            .get(of)
+            .is_none_or(|told| of.is_of_keys() && now.since(told.at) >= REPEAT_MS)
+    };
+    let untold = outages.0.iter().filter(|(of, _)| is_untold(of));
     // Job failures do not shorten the delay, because a new leader has no heartbeats yet.
     // Other outages do: a site loses its store before its workers count as offline.
     let is_due = untold.clone().any(|(_, note)| now.since(note.since) >= GROUP_MS);

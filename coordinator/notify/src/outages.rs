@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::MemberId;
 
 use super::decide::sentence;
+use crate::lead::capabilities::Capabilities;
 use crate::lead::presence::Presence;
 use crate::state::State;
 use crate::state::channels::{MessageEntry, NotifiedKind, ReportKey};
@@ -50,7 +52,34 @@ impl Outages {
                 note(NotifiedKind::Coordinator, &row.name, why, "start it, or replace it"),
             );
         }
+        // An older coordinator could not apply the entry.
+        let is_upgraded = presence.behind(Capabilities::ALL).next().is_none();
+        for (id, _) in state.machines().iter().filter(|_| is_upgraded) {
+            let missing =
+                crate::view::keys::missing_in_point(state, *id).and_then(|missing| missing.strip_prefix(human::TPM));
+            if let Some((cure, item)) = missing.and_then(|cure| Some((cure, state.items().get(id)?))) {
+                let why = "its newest point lacks the secret of its TPM, so no other host can read the TPM's state";
+                let found = note(NotifiedKind::Item, &item.spec.name, why, cure.trim_start_matches(": "));
+                add(
+                    ReportKey::Secret(*id),
+                    MessageEntry {
+                        vault: convert::vault_name(state, item.spec.vault),
+                        ..found
+                    },
+                );
+            }
+        }
         for (id, vault) in state.vaults().iter() {
+            if let Some(warning) = crate::view::keys::warnings(state, presence, *id).first() {
+                let found = note(NotifiedKind::Vault, &vault.spec.name, &warning.why, &warning.cure);
+                add(
+                    ReportKey::Key(*id),
+                    MessageEntry {
+                        vault: vault.spec.name.clone(),
+                        ..found
+                    },
+                );
+            }
             for danger in verdict::dangers(state, *id) {
                 let found = MessageEntry {
                     vault: vault.spec.name.clone(),
@@ -84,6 +113,18 @@ pub(super) fn ended(state: &State, of: ReportKey, since: Time) -> Option<Message
         ReportKey::Store(id, number) => {
             let (_, url) = state.stores_of(id).into_iter().find(|(known, _)| *known == number)?;
             (NotifiedKind::Store, url, &*state.vaults().get(&id)?.spec.name)
+        }
+        ReportKey::Key(id) => {
+            let name = &*state.vaults().get(&id)?.spec.name;
+            (NotifiedKind::Vault, name, name)
+        }
+        ReportKey::Secret(id) => {
+            let spec = &state.items().get(&id).filter(|row| row.protected)?.spec;
+            (
+                NotifiedKind::Item,
+                &*spec.name,
+                &*state.vaults().get(&spec.vault)?.spec.name,
+            )
         }
         _ => return None,
     };

@@ -1,5 +1,7 @@
 //! What is told, to whom, and when; and how it reads.
 
+mod secrets;
+
 use super::decide::{Digests, GROUP_MS, QUIET_MS, REPEAT_MS, due};
 use super::outages::Outages;
 use super::send::signature;

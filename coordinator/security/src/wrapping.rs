@@ -148,6 +148,14 @@ impl ClusterKey {
         self.derive("tresor control v1 platform keys of vaults", &vault.0)
     }
 
+    /// Derives the key that a rotation gives a vault in this key revision. So the cluster key still opens the vault without any log.
+    pub fn rotated_vault_key(&self, vault: VaultId, revision: u32) -> Zeroizing<[u8; 32]> {
+        self.derive(
+            "tresor control v1 rotated platform keys of vaults",
+            &[&vault.0[..], &revision.to_le_bytes()].concat(),
+        )
+    }
+
     pub fn id(&self) -> KeyId {
         self.id
     }

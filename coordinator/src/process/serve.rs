@@ -11,6 +11,7 @@ use tresor_proto::tls::SharedIdentity;
 use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
+use tresor_vocabulary::key_manager::KeyManagers;
 
 use super::folder::{Folder, FolderError};
 use super::removed::{connector, heard_of_removal};
@@ -22,6 +23,7 @@ use crate::notify::task::Notifier;
 use crate::raft::{Config, CoreError};
 use crate::rpc::agent::LocalVaultKeys;
 use crate::rpc::context::Services;
+use crate::rpc::key_loans::KeyLoans;
 use crate::rpc::metrics::Metrics;
 use crate::rpc::peer::PeerService;
 use crate::rpc::server::{self, Listeners, ServeError, ServerParts};
@@ -48,6 +50,8 @@ pub struct ServeSettings {
     pub item_metrics: bool,
     /// How long the leader waits for workers.
     pub timing: Timing,
+    /// The programs that unwrap customers' keys.
+    pub key_managers: KeyManagers,
 }
 
 /// The extra inputs of a coordinator that runs in the same process as a worker.
@@ -186,13 +190,16 @@ pub async fn serve(
         is_of_home: is_embedded,
     });
     let shared_key = Arc::new(key.clone());
-    let services = Services::new(
+    let mut services = Services::new(
         running.handle.clone(),
         Arc::clone(&running.presence),
         Arc::clone(&clock),
         Arc::clone(&shared_key),
         &settings.zone,
     );
+    services.loans = Arc::new(KeyLoans::new(settings.key_managers.clone(), dial(&identity)));
+    let serving_stop = stop.child_token();
+    tokio::spawn(services.clone().lend_managed_keys(serving_stop.clone()));
     let served = ServerParts {
         services,
         key: key.clone(),
@@ -203,7 +210,6 @@ pub async fn serve(
         folder: Some(folder.raft_path()),
         beside,
     };
-    let serving_stop = stop.child_token();
     let renewing = tokio::spawn(renew(
         folder.clone(),
         identity.clone(),

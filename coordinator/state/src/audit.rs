@@ -65,6 +65,7 @@ impl AuditDescription {
             // Changes to a vault's stores are audited even if the cluster made them.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
             Command::DoubtStore { .. } => true,
+            Command::Keys { change, .. } => matches!(change, super::key_slots::KeyChange::Lock(_)),
             Command::NoteStore { finding, .. } => matches!(finding, StoreFinding::Access(_) | StoreFinding::Evicted(_)),
             _ => false,
         };
@@ -128,6 +129,7 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
         Command::Found(founding) => ("found cluster", founding.name.clone()),
         Command::Site { vault, change } => (change.action(), vault_name(state, *vault)),
         Command::QueueForSite { spec, .. } => spec.work.kind().audit(state, spec.vault),
+        Command::Keys { vault, change } => change.audit(state, *vault),
         Command::AddStandby(spec) => ("add standby", format!("vault {} at {}", spec.name, spec.url)),
         Command::AdoptTagged { vault, .. } => ("adopt points", vault_name(state, *vault)),
         Command::RaiseVersion { to } => ("raise version", to.to_string()),

@@ -154,11 +154,19 @@ pub enum ReportKey {
     Coordinator(MemberId),
     /// A store of a vault is at risk.
     Store(VaultId, u16),
+    /// A vault's key access has a warning.
+    Key(VaultId),
+    /// An item's newest point lacks a secret of its VM.
+    Secret(ItemId),
 }
 
 impl ReportKey {
     pub fn is_outage(self) -> bool {
-        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..))
+        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..)) || self.is_of_keys()
+    }
+
+    pub fn is_of_keys(self) -> bool {
+        matches!(self, Self::Key(_) | Self::Secret(_))
     }
 }
 
@@ -180,6 +188,8 @@ impl RowKey for ReportKey {
             Self::Worker(id) => (5, id.to_bytes()),
             Self::Coordinator(id) => (6, id.to_bytes()),
             Self::Store(vault, number) => (7, (*vault, u64::from(*number)).to_bytes()),
+            Self::Key(id) => (8, id.to_bytes()),
+            Self::Secret(id) => (9, id.to_bytes()),
         };
         [vec![kind], key].concat()
     }
@@ -199,6 +209,8 @@ impl RowKey for ReportKey {
             6 => MemberId::from_bytes(key).map(Self::Coordinator),
             7 => <(VaultId, u64)>::from_bytes(key)
                 .and_then(|(vault, number)| Some(Self::Store(vault, number.try_into().ok()?))),
+            8 => VaultId::from_bytes(key).map(Self::Key),
+            9 => ItemId::from_bytes(key).map(Self::Secret),
             _ => None,
         }
     }
@@ -420,8 +432,10 @@ impl State {
         }
         for (of, told) in &telling.told {
             let is_there = match of {
-                ReportKey::Failing(item) | ReportKey::Late(item) => self.items.contains(item),
-                ReportKey::Finding(vault) | ReportKey::Store(vault, _) => self.vaults.contains(vault),
+                ReportKey::Failing(item) | ReportKey::Late(item) | ReportKey::Secret(item) => self.items.contains(item),
+                ReportKey::Finding(vault) | ReportKey::Store(vault, _) | ReportKey::Key(vault) => {
+                    self.vaults.contains(vault)
+                }
                 ReportKey::Cause(_) | ReportKey::Worker(_) | ReportKey::Coordinator(_) => true,
                 ReportKey::Newest => false,
             };

@@ -15,6 +15,7 @@ use super::conditions::CONDITIONS_FORM;
 use super::drills::DRILLS_FORM;
 use super::entry::Time;
 use super::hosts::HOSTS_FORM;
+use super::key_slots::{KEYS_FORM, KeyChange};
 use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
 use super::sign_ins::VISITS_FORM;
@@ -467,6 +468,10 @@ pub enum Command {
         spec: StoreSpec,
         at: Time,
     },
+    Keys {
+        vault: VaultId,
+        change: KeyChange,
+    },
 }
 
 impl Command {
@@ -487,7 +492,7 @@ impl Command {
     /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
-        const FIRSTS: [(CommandKind, u16); 12] = [
+        const FIRSTS: [(CommandKind, u16); 13] = [
             (CommandKind::AddChannel, 2),
             (CommandKind::NoteTested, 3),
             (CommandKind::NoteCertificates, 4),
@@ -500,12 +505,14 @@ impl Command {
             (CommandKind::NoteStore, CONDITIONS_FORM),
             (CommandKind::SetPolicy, DRILLS_FORM),
             (CommandKind::Site, SITES_FORM),
+            (CommandKind::Keys, KEYS_FORM),
         ];
         match self {
             Self::Complete(completion) => completion.outcome.form(),
             Self::Enqueue(job) => job.work.profile().log_version,
             Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
             Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
+            Self::Tell(telling) if telling.told.iter().any(|(of, _)| of.is_of_keys()) => KEYS_FORM,
             Self::Tell(telling) if telling.is_of_outages() => CONDITIONS_FORM,
             Self::SetStore {
                 change: StoreChange::Kept | StoreChange::ReadAloneEvery(_),
@@ -580,7 +587,7 @@ pub struct VaultSpec {
     /// The name of the chunking profile.
     pub profile: String,
     pub origin: VaultOrigin,
-    /// The platform's key for the vault, wrapped by the cluster key. Empty for a home's vault that no key file opens: commands supply the key.
+    /// The platform's key for the vault, wrapped by the cluster key. Empty if a key manager or a home's command supplies the key.
     pub key: Vec<u8>,
 }
 

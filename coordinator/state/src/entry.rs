@@ -10,7 +10,7 @@ use super::error::EntryError;
 
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
-pub const LOG_VERSION: u16 = 14;
+pub const LOG_VERSION: u16 = 15;
 
 /// On whose behalf a command is issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

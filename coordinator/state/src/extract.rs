@@ -31,6 +31,7 @@ pub enum RowSelector {
     /// An item's own drill settings, if it has any. Its records would crowd out points.
     ItemDrills(ItemId),
     Site(VaultId),
+    Keys(VaultId),
     Tag(PointId),
 }
 
@@ -71,6 +72,7 @@ impl State {
             RowSelector::GivenUp(id) => self.given_up.stored(7, &id),
             RowSelector::Machine(id) => self.machines.stored(22, &id),
             RowSelector::Site(id) => self.sites.stored(39, &id),
+            RowSelector::Keys(id) => self.vault_keys.stored(42, &id),
             RowSelector::Tag(id) => self.tags.stored(40, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),

@@ -24,6 +24,7 @@
 //! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
 //! | 13 | drills |
 //! | 14 | site recovery |
+//! | 15 | key slots and key managers |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -62,6 +63,7 @@ mod indexes;
 pub(crate) mod invariants;
 mod items;
 mod jobs;
+pub mod key_slots;
 mod keys;
 mod leases;
 mod left_out;
@@ -225,6 +227,7 @@ pub struct State {
     tags: Table<PointId, site::PointTag>,
     /// Successful replication jobs, which have a short history of their own.
     routine: Table<JobId, ()>,
+    vault_keys: Table<VaultId, key_slots::VaultKeys>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -234,7 +237,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 42;
+const TABLES: u8 = 43;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -246,7 +249,7 @@ macro_rules! with_tables {
             (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
             (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
-            (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine))
+            (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys))
     };
 }
 
@@ -468,6 +471,7 @@ impl State {
             Command::AddStandby(spec) => self.add_standby(index, spec),
             Command::AdoptTagged { vault, points } => self.adopt_tagged(*vault, points),
             Command::AddStoreAt { vault, spec, at } => self.add_store_at(*vault, spec, *at),
+            Command::Keys { vault, change } => self.change_keys(actor, *vault, change),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)

@@ -67,6 +67,8 @@ pub enum Outcome {
     Copied { counts: Counts, copied: CopyProgress },
     /// The result of a recovery task, and the outcome of its claim.
     Site(Box<crate::site::SiteResult>, Option<Box<Outcome>>),
+    /// The key slots after a key job.
+    Slots(crate::key_slots::SlotListing),
 }
 
 impl Outcome {
@@ -77,7 +79,9 @@ impl Outcome {
             Self::Examined(_) | Self::TakenOver { .. } => 3,
             Self::Machines(_) => 5,
             Self::Swept(_) | Self::Adopted(_) => 6,
+            Self::Placed { outcome, .. } if matches!(**outcome, Self::Slots(_)) => outcome.form(),
             Self::Placed { .. } | Self::Inherited { .. } | Self::Copied { .. } => 7,
+            Self::Slots(_) => crate::key_slots::KEYS_FORM,
             Self::Site(..) => crate::site::SITES_FORM,
         }
     }

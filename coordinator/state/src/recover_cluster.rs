@@ -175,6 +175,8 @@ impl State {
         self.hosts.retain(|id, _| items.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
+        self.vault_keys.retain(|id, _| vaults.contains(id));
+        self.vault_keys.change_all(|keys| keys.is_listed = false);
         // ◆ The lost cluster may have taken its run further.
         let now = self.clock.now;
         self.sites.change_all(|site| site.halt(now));

@@ -32,7 +32,9 @@ impl Subject {
             Command::AddMember(_) => made.map_or(Self::Other, |made| Self::Member(MemberId(made))),
             Command::AddStandby(spec) => Self::Vault(spec.vault),
             Command::RemoveMember { member } => Self::Member(*member),
-            Command::AddVault(_) | Command::Enqueue(_) => made.map_or(Self::Other, |made| Self::Job(JobId(made))),
+            Command::AddVault(_) | Command::Enqueue(_) | Command::Keys { .. } => {
+                made.map_or(Self::Other, |made| Self::Job(JobId(made)))
+            }
             Command::RemoveVault { vault }
             | Command::MoveVault { vault, .. }
             | Command::BeginSweep { vault, .. }

@@ -195,6 +195,10 @@ impl State {
             let mut upkeep: Vec<JobId> = upkeep.into_iter().flatten().chain(self.open_deletion(id)).collect();
             upkeep.extend(self.open_parts(id));
             upkeep.extend(self.open_store_jobs(id));
+            let check = self
+                .open_key_job(id)
+                .filter(|(_, job)| job.revision == super::key_slots::CHECK);
+            upkeep.extend(check.map(|(job, _)| job));
             upkeep.retain(|job| self.jobs.get(job).is_some_and(waits));
             let periodic = self.sites.get(&id).into_iter().flat_map(|site| site.jobs.values());
             upkeep.extend(periodic.map(|last| last.job).filter(|job| self.is_open(*job)));
@@ -217,6 +221,7 @@ impl State {
         if let Some(vault) = self.vaults.remove(&id) {
             self.views.vault_names.remove(&vault.spec.name);
         }
+        self.vault_keys.remove(&id);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }

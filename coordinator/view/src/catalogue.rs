@@ -231,6 +231,7 @@ impl Encoder {
         self.write(state, RowSelector::Examined(self.vault));
         self.write(state, RowSelector::Sweep(self.vault));
         self.write(state, RowSelector::Stores(self.vault));
+        self.write(state, RowSelector::Keys(self.vault));
         self.write(state, RowSelector::Site(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);

@@ -82,6 +82,7 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
             false if vault.has_key() => "kept",
             false => "",
         }),
+        keys: super::keys::message(state, presence, id),
         sweep: sweep::message(state, id),
         stores: stores::messages(state, id),
         verdict: Some(super::verdict::of_vault(state, id)),
@@ -170,6 +171,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         zone: zone_of(state, Some(id)),
         // Callers that have the workers' VM inventory fill this in.
         machine_at: String::new(),
+        key_access: String::new(),
         distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),
         // The item search fills these in on request.
         days: String::new(),

@@ -17,11 +17,12 @@ pub use file::{KeyFile, create_secret};
 pub use keyring::{Generation, GenerationKeys, Key, Keyring};
 pub use kit::RecoveryKit;
 pub use opening::{
-    Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, names_slot_kind, open_revisions,
+    Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, managed_secrets,
+    names_slot_kind, open_revisions,
 };
 pub use revision::{ObjectHash, Revision};
 pub use slot::{Grant, KeySlotInfo, KeySlotKind, NewKeySlot, SLOT_NAME_MAX};
-pub use unlock::{PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, StretchedPassphrase, Unlock};
+pub use unlock::{ManagedSecret, PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, StretchedPassphrase, Unlock};
 
 use tresor_vocabulary::failure::Kind;
 
@@ -36,6 +37,9 @@ pub enum KeyError {
     /// No key exists for a vault. Contains the vault and what is missing.
     #[error("no key for vault {0}: {1}")]
     None(String, String),
+    /// A key manager did not unwrap the secret. Contains its message.
+    #[error("{0}")]
+    Manager(String),
     /// The key ring lacks a key that the operation needs.
     #[error("this key does not allow to {0}")]
     NotAllowed(&'static str),
@@ -67,9 +71,12 @@ impl KeyError {
     pub fn kind(&self) -> Kind {
         match self {
             // A file without a key is a wrong key, whatever else it is. The vault is not damaged.
-            Self::Wrong(..) | Self::None(..) | Self::NotAllowed(..) | Self::Removed(..) | Self::File(..) => {
-                Kind::Denied
-            }
+            Self::Wrong(..)
+            | Self::Manager(..)
+            | Self::None(..)
+            | Self::NotAllowed(..)
+            | Self::Removed(..)
+            | Self::File(..) => Kind::Denied,
             Self::Header(..) => Kind::Corrupt,
             Self::Revisions(_, _, source) => source.kind(),
             // The error concerns a local file, not a store.

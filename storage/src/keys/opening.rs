@@ -136,6 +136,19 @@ pub fn names_slot_kind(vault: VaultId, objects: &[RevisionObject], kind: super::
     readable.any(|decoded| decoded.revision.slots().any(|slot| slot.kind == kind))
 }
 
+/// The wrapped secrets of all readable revisions, in their order. The result is unauthenticated.
+pub fn managed_secrets(vault: VaultId, objects: &[RevisionObject]) -> Vec<super::ManagedSecret> {
+    let readable = objects
+        .iter()
+        .filter_map(|o| Decoded::read(vault, &o.name, &o.bytes).ok());
+    let slots = readable.flat_map(|decoded| Vec::from_iter(decoded.revision.slots()));
+    let mut seen = BTreeSet::new();
+    slots
+        .filter_map(|slot| slot.managed)
+        .filter(|secret| seen.insert(secret.wrapped.clone()))
+        .collect()
+}
+
 /// Finds the keys that `unlock` opens. Pass the hash of the vault's header if it is known.
 /// Runs Argon2id for each passphrase slot, with a bound on the total work. Call it only where blocking is allowed.
 ///

@@ -23,6 +23,8 @@ use crate::recipe::{writer_from_stored, writer_to_stored};
 use crate::stored;
 
 const FORMAT_VERSION: u32 = 1;
+/// The format of a revision with a key manager's slot. Older programs neither open nor change it.
+const FORMAT_MANAGED: u32 = 2;
 /// Highest generation number: far above any real count, and far below overflow.
 const GENERATION_MAX: u32 = 1 << 20;
 const WHAT: &str = "key revision";
@@ -98,7 +100,10 @@ impl Revision {
     /// Encodes the object with its MACs. `ring` must be the one that the slots were sealed from. Panics if it has no `K_cut`.
     pub(super) fn encode(&self, ring: &Keyring) -> Bytes {
         let body: Bytes = stored::KeyRevisionBody {
-            format_version: FORMAT_VERSION,
+            format_version: match self.slots().any(|slot| slot.managed.is_some()) {
+                true => FORMAT_MANAGED,
+                false => FORMAT_VERSION,
+            },
             vault_id: self.vault.0.to_vec().into(),
             revision: self.number,
             writer: Some(writer_to_stored(self.writer)),
@@ -183,7 +188,7 @@ impl Revision {
         FormatError::check_version(
             "format version of the key revision",
             body.format_version,
-            FORMAT_VERSION,
+            body.format_version.clamp(FORMAT_VERSION, FORMAT_MANAGED),
         )?;
         let found = VaultId::from_slice(&body.vault_id).map_err(|_| malformed("vault id is not 16 bytes"))?;
         FormatError::check_same("vault of the key revision", &vault, &found)?;

@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::{VaultId, random_bytes};
+use tresor_vocabulary::key_manager::{LABEL_MAX, WRAPPED_MAX};
 
+use super::ManagedSecret;
 use super::keyring::{Generation, GenerationKeys, Key, Keyring};
 use super::recipient::{Context, Pair, Public, kek_for};
 use super::unlock::{Opener, PassphraseCost, Secrets, check_passphrase};
@@ -35,6 +37,15 @@ pub enum Grant {
 }
 
 impl Grant {
+    /// The word for lists: `full`, `read`, `sweep`.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Read => "read",
+            Self::Sweep => "sweep",
+        }
+    }
+
     fn from_code(code: u32) -> Result<Self, FormatError> {
         let known = [Self::Full, Self::Read, Self::Sweep]
             .into_iter()
@@ -68,15 +79,18 @@ pub enum KeySlotKind {
     Passphrase,
     /// A recovery kit.
     Kit,
+    /// A key in the customer's key manager.
+    Manager,
 }
 
 impl KeySlotKind {
-    /// The word for lists: `file`, `passphrase`, `recovery kit`.
+    /// The word for lists: `file`, `passphrase`, `recovery kit`, `key manager`.
     pub fn word(self) -> &'static str {
         match self {
             Self::File => "file",
             Self::Passphrase => "passphrase",
             Self::Kit => "recovery kit",
+            Self::Manager => "key manager",
         }
     }
 }
@@ -117,6 +131,8 @@ pub struct KeySlotInfo {
     pub grant: Grant,
     /// When it was made, RFC 3339.
     pub created_at: String,
+    /// The wrapped secret of a key manager's slot.
+    pub managed: Option<ManagedSecret>,
 }
 
 /// The part of a slot that stays the same across revisions.
@@ -159,6 +175,7 @@ impl KeySlot {
         let opener = match &new.unlock {
             Unlock::File(_) => Opener::File,
             Unlock::Kit(_) => Opener::Kit,
+            Unlock::Managed(_, managed) => Opener::Manager(managed.clone()),
             Unlock::Slot(_) => {
                 return Err(KeyError::Slot(String::from(
                     "a key slot is made for a key file, a passphrase or a recovery kit",
@@ -190,12 +207,14 @@ impl KeySlot {
     }
 
     pub(super) fn info(&self) -> KeySlotInfo {
-        let kind = match self.opener {
-            Opener::File => KeySlotKind::File,
-            Opener::Passphrase(..) => KeySlotKind::Passphrase,
-            Opener::Kit => KeySlotKind::Kit,
+        let (kind, managed) = match &self.opener {
+            Opener::File => (KeySlotKind::File, None),
+            Opener::Passphrase(..) => (KeySlotKind::Passphrase, None),
+            Opener::Kit => (KeySlotKind::Kit, None),
+            Opener::Manager(managed) => (KeySlotKind::Manager, Some(managed.clone())),
         };
         KeySlotInfo {
+            managed,
             name: self.name.clone(),
             kind,
             grant: self.grant,
@@ -287,7 +306,10 @@ impl SealedKeySlot {
     }
 
     pub(super) fn to_stored(&self) -> stored::KeySlot {
-        let unlock = match self.slot.opener {
+        let unlock = match self.slot.opener.clone() {
+            Opener::Manager(ManagedSecret { label, wrapped }) => {
+                key_slot::Unlock::Manager(stored::ManagerUnlock { label, wrapped })
+            }
             Opener::File => key_slot::Unlock::File(stored::FileUnlock {}),
             Opener::Kit => key_slot::Unlock::Kit(stored::KitUnlock {}),
             Opener::Passphrase(salt, cost) => key_slot::Unlock::Passphrase(stored::PassphraseUnlock {
@@ -323,6 +345,15 @@ impl SealedKeySlot {
         let opener = match &stored.unlock {
             Some(key_slot::Unlock::File(_)) => Opener::File,
             Some(key_slot::Unlock::Kit(_)) => Opener::Kit,
+            Some(key_slot::Unlock::Manager(stored::ManagerUnlock { label, wrapped })) => {
+                if label.len() > LABEL_MAX || label.contains(char::is_control) || wrapped.len() > WRAPPED_MAX {
+                    return Err(malformed("its wrapped secret is against the rules"));
+                }
+                Opener::Manager(ManagedSecret {
+                    label: label.clone(),
+                    wrapped: wrapped.clone(),
+                })
+            }
             Some(key_slot::Unlock::Passphrase(p)) => Opener::Passphrase(
                 FormatError::array(what, &p.salt, "salt is not 16 bytes")?,
                 PassphraseCost {

@@ -39,6 +39,17 @@ pub enum Unlock {
     Stretched(StretchedPassphrase),
     /// The secret of any slot, from [`OpenedKeys::secret`](super::OpenedKeys::secret). It reopens the slot without the passphrase or Argon2id.
     Slot(Key),
+    /// A secret that a key manager has unwrapped, and its wrapped form.
+    Managed(Key, ManagedSecret),
+}
+
+/// A slot's secret as a key manager has wrapped it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ManagedSecret {
+    /// `NAME:KEY` when the slot was made. ◆ It never chooses a program or key, because anybody with the store can write it.
+    pub label: String,
+    /// The input of [`KeyManagers::unwrap`](tresor_vocabulary::key_manager::KeyManagers::unwrap).
+    pub wrapped: bytes::Bytes,
 }
 
 impl Unlock {
@@ -49,6 +60,7 @@ impl Unlock {
             Self::Passphrase(_) | Self::Stretched(_) => "the passphrase",
             Self::Kit(_) => "the recovery kit",
             Self::Slot(_) => "the key",
+            Self::Managed(..) => "the key manager",
         }
     }
 }
@@ -125,8 +137,9 @@ impl PassphraseCost {
 }
 
 /// The kind of a slot, with the parameters for deriving its secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Opener {
+    Manager(ManagedSecret),
     File,
     /// The salt and the Argon2id cost.
     Passphrase([u8; 16], PassphraseCost),
@@ -152,9 +165,10 @@ impl<'a> Secrets<'a> {
     /// The secret for a slot of this kind, or `None` if the credential is of another kind. Fails if the Argon2id work budget is used up.
     pub(super) fn secret(&mut self, opener: &Opener) -> Result<Option<Key>, FormatError> {
         match (opener, self.unlock) {
-            (Opener::File, Unlock::File(key)) | (Opener::Kit, Unlock::Kit(key)) | (_, Unlock::Slot(key)) => {
-                Ok(Some(key.clone()))
-            }
+            (Opener::File, Unlock::File(key))
+            | (Opener::Kit, Unlock::Kit(key))
+            | (Opener::Manager(_), Unlock::Managed(key, _))
+            | (_, Unlock::Slot(key)) => Ok(Some(key.clone())),
             (Opener::Passphrase(salt, cost), Unlock::Stretched(it)) if (*salt, *cost) == (it.salt, it.cost) => {
                 Ok(Some(it.key.clone()))
             }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
 use super::claim::{ListedClaim, check_standing, put_whole};
@@ -99,6 +100,24 @@ pub async fn open_keys_in(
     Ok(opened)
 }
 
+/// Opens the keys with the first credential that fits. If none does, returns the first error.
+pub async fn open_with_any(
+    revisions: &Revisions,
+    vault: VaultId,
+    header_hash: &ObjectHash,
+    unlocks: &[Unlock],
+) -> Result<(OpenedKeys, Unlock)> {
+    let mut refused = None;
+    for unlock in unlocks {
+        match open_keys_in(revisions.clone(), vault, header_hash, unlock).await {
+            Ok(keys) => return Ok((keys, unlock.clone())),
+            Err(error) if error.kind() == Kind::Denied => drop(refused.get_or_insert(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(refused.unwrap_or_else(|| KeyError::None(vault.to_string(), String::from("none was given")).into()))
+}
+
 /// Drafts the next revision without writing it. Fails with [`KeyError::Wrong`] unless `proof` opens it, so no revision has a wrong new secret.
 pub async fn draft_change(
     opened: &OpenedKeys,
@@ -158,7 +177,7 @@ pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock
 
 /// Deletes superseded revisions, so that old secrets open nothing. If an immutable store refuses, logs a warning; the key change still counts.
 /// Leftovers are deleted the next time.
-pub(crate) async fn delete_superseded(backend: &dyn Backend, current: &Revision) -> Result<()> {
+pub async fn delete_superseded(backend: &dyn Backend, current: &Revision) -> Result<()> {
     let revisions = read_revisions(backend).await?;
     for name in &current.superseded(&revisions.objects) {
         let is_gone = delete_if_allowed(backend, name).await;

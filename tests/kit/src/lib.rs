@@ -1,5 +1,6 @@
 //! Tiers, seeds and waiting, for the tests of all crates. `docs/testing.md` has the rules.
 
+pub mod key_manager;
 pub mod random;
 pub mod released;
 pub mod tier;

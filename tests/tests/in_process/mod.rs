@@ -20,6 +20,7 @@ use tresor_testkit::wait::Wait;
 use tresor_testkit::wait::limit;
 use tresor_tests::random::Random;
 use tresor_vocabulary::ids::random_bytes;
+use tresor_vocabulary::key_manager::KeyManagers;
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::backup::Effort;
 use tresor_worker::detached::DetachedLauncher;
@@ -268,6 +269,10 @@ impl Cluster {
 
 pub(crate) async fn serve(folder: Folder, address: &str) -> (CancellationToken, JoinHandle<()>) {
     let settings = ServeSettings {
+        key_managers: KeyManagers {
+            directory: folder.path().with_file_name("key-managers"),
+            timeout: limit(PATIENCE),
+        },
         listen: Some(address.to_owned()),
         http: None,
         zone: String::from("UTC"),

@@ -25,6 +25,7 @@ mod damage;
 mod drills;
 mod files;
 mod full_disk;
+mod keys;
 mod killed_leader;
 mod killed_worker;
 mod libvirt;

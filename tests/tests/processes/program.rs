@@ -88,6 +88,7 @@ pub(crate) fn command(home: &Path, namespace: Option<&str>, args: &[&str]) -> Co
     }
     command
         .args(args)
+        .env("TRESOR_KEY_MANAGERS", home.with_file_name("key-managers"))
         .stdin(Stdio::null())
         .env("TRESOR_HOME", home)
         .env("HOME", home)
@@ -108,7 +109,7 @@ pub(crate) fn command(home: &Path, namespace: Option<&str>, args: &[&str]) -> Co
 pub(crate) struct Ran {
     args: String,
     pub(crate) code: i32,
-    stdout: String,
+    pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 

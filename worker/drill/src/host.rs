@@ -34,6 +34,11 @@ pub struct Headroom {
 
 #[async_trait]
 pub trait DrillHost: fmt::Debug + Send + Sync + 'static {
+    /// The hypervisor that takes the secrets of encrypted VMs.
+    fn libvirt(&self) -> Option<&dyn Hypervisor> {
+        None
+    }
+
     /// The available memory, and the free space in `folder`.
     fn headroom(&self, folder: &Path) -> io::Result<Headroom>;
 
@@ -67,6 +72,10 @@ pub fn memory(field: &str) -> io::Result<u64> {
 
 #[async_trait]
 impl DrillHost for Virsh {
+    fn libvirt(&self) -> Option<&dyn Hypervisor> {
+        Some(self)
+    }
+
     fn headroom(&self, folder: &Path) -> io::Result<Headroom> {
         let disk = rustix::fs::statvfs(folder)?;
         Ok(Headroom {

@@ -5,22 +5,29 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use futures::future::OptionFuture;
 use tokio::net::UnixListener;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::qemu::Secret;
 use tresor_worker_nbd::server::Exported as _;
 use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::error::WorkerError;
 
 use crate::blocking::blocking;
 use crate::definition::{self, DefaultVm, Firmware};
 use crate::disks::{self, Disk};
 use crate::host::{DEFINITION, VmHandle};
 use crate::lab::member::{CardPort, Member};
+use crate::live::LiveError;
 use crate::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use crate::live::define;
 use crate::live::definition::{RestoredVmSpec, renew};
+use crate::live::encryption::{NewSecrets, was_decrypted};
+use crate::live::instant_restore::overlay::Luks;
 use crate::live::instant_restore::{definition::stand, overlay};
+use crate::live::secrets::VmSecrets;
 use crate::live::xml::Element;
 use crate::workspace::Workspace;
 use crate::{DrillConfig, DrillError};
@@ -36,6 +43,7 @@ pub(crate) struct VmPlan {
     disks: Vec<(String, Disk)>,
     /// The point's firmware and TPM files.
     files: Vec<(&'static str, Vec<u8>)>,
+    secrets: NewSecrets,
 }
 
 /// A running VM. It ends when this value is dropped.
@@ -54,9 +62,14 @@ impl VmPlan {
         must_boot: bool,
     ) -> Result<Self, DrillError> {
         let own = match point.attachments.iter().any(|file| file.name == RUNNING) {
-            true => Some(define::definition(reader, point).await.map_err(DrillError::of_point)?.0),
+            true => Some(
+                Box::pin(with_secrets(reader, point))
+                    .await
+                    .map_err(DrillError::of_point)?,
+            ),
             false => None,
         };
+        let (own, secrets) = own.unzip();
         let no_boot_sector = || DrillError::Failed(String::from("no disk has a boot sector"));
         // The definition of a QEMU without libvirt has only disks.
         let (domain, targets): (_, Vec<String>) = match own.filter(|domain| domain.child("os").is_some()) {
@@ -101,6 +114,7 @@ impl VmPlan {
         Ok(Self {
             domain: definition::with_variables(domain),
             disks: targets.into_iter().zip(disks).collect(),
+            secrets: secrets.unwrap_or_default(),
             files,
         })
     }
@@ -167,18 +181,34 @@ impl VmPlan {
             );
         }
         let ports: Vec<u16> = cards.iter().map(|card| card.port).collect();
-        let domain = self.definition(workspace, name, &ports);
+        let mut domain = self.definition(workspace, name, &ports);
+        let mut overlays = Vec::new();
+        for (target, disk) in &self.disks {
+            let luks = OptionFuture::from(self.secrets.disks.get(target).cloned().map(Luks::new)).await;
+            overlays.push((
+                target.clone(),
+                disk.size(),
+                luks.transpose()
+                    .map_err(io::Error::other)
+                    .map_err(DrillError::of_host("encrypt an overlay"))?,
+            ));
+        }
+        let mut secrets = Vec::new();
+        if let Some(libvirt) = config.host.libvirt() {
+            secrets = self.secrets.define(libvirt, &mut domain, true).await?;
+        }
         self.files.push((DEFINITION, domain.to_string().into_bytes()));
-        let sizes: Vec<_> = self
-            .disks
-            .iter()
-            .map(|(target, disk)| (target.clone(), disk.size()))
-            .collect();
         let (folder, files) = (workspace.path.clone(), self.files);
-        let listener = blocking(move || write(&folder, &files, &sizes)).await;
+        let listener = blocking(move || write(&folder, &files, &overlays)).await;
         let listener = listener.map_err(DrillError::of_host("create the VM's files"))?;
         let export = AbortOnDropHandle::new(tokio::spawn(disks::serve(listener, self.disks, users.clone())));
-        let handle = config.host.create(workspace.machine, &workspace.path).await?;
+        let handle = config.host.create(workspace.machine, &workspace.path).await;
+        if let Some(libvirt) = config.host.libvirt() {
+            for (uuid, _) in secrets {
+                libvirt.undefine_secret(uuid).await;
+            }
+        }
+        let handle = handle?;
         // ◆ The guest runs only after its cards have reached this process. So no other listener on a reused port gets a frame.
         for (number, card) in (0..).zip(cards) {
             lab.connect(
@@ -200,6 +230,29 @@ impl VmPlan {
     }
 }
 
+/// The point's definition and TPM secret, and a temporary passphrase for the overlay of each encrypted disk.
+async fn with_secrets(reader: &VaultReader, point: &Manifest) -> Result<(Element, NewSecrets), WorkerError> {
+    let (definition, domain, _) = define::definition(reader, point).await?;
+    let tpm = VmSecrets::of(reader, point)
+        .await?
+        .unwrap_or_default()
+        .get(domain.tpm_secret.as_ref())?;
+    let encrypted = point
+        .disks
+        .iter()
+        .filter(|disk| was_decrypted(point, &domain, &disk.name));
+    let disks: io::Result<_> = encrypted
+        .map(|disk| Ok((disk.name.clone(), Secret::random()?)))
+        .collect();
+    Ok((
+        definition,
+        NewSecrets {
+            disks: disks.map_err(LiveError::Secret)?,
+            tpm,
+        },
+    ))
+}
+
 fn overlay_name(number: usize) -> String {
     format!("{number}.qcow2")
 }
@@ -209,18 +262,19 @@ pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-fn write(folder: &Path, files: &[(&str, Vec<u8>)], disks: &[(String, u64)]) -> io::Result<UnixListener> {
+fn write(folder: &Path, files: &[(&str, Vec<u8>)], disks: &[(String, u64, Option<Luks>)]) -> io::Result<UnixListener> {
     for (name, bytes) in files {
         create_private(&folder.join(name))?.write_all(bytes)?;
     }
     let socket = folder.join(SOCKET);
-    for (number, (target, size)) in disks.iter().enumerate() {
+    for (number, (target, size, luks)) in disks.iter().enumerate() {
         let backing = overlay::below(&socket.to_string_lossy(), target);
         overlay::write(
             &create_private(&folder.join(overlay_name(number)))?,
             *size,
             &backing,
             &[],
+            luks.as_ref(),
         )?;
     }
     let listener = UnixListener::bind(&socket)?;

@@ -409,6 +409,7 @@ impl<C: Channels> Coordinator for Client<C> {
             worker: holder.0,
             lists: true,
             copies: true,
+            key_loans: true,
         };
         wire::others_lease(one_try!(self, CALL, lease_of(message))?)
     }

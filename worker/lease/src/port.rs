@@ -25,7 +25,7 @@ pub use tresor_proto::v1::{Disk as WorkDisk, RegisterRequest as Facts};
 use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::catalogue::{NamedStore, SoftDeletion};
 use tresor_storage::ids::ListId;
-use tresor_storage::keys::{Key, ObjectHash, PassphraseCost};
+use tresor_storage::keys::{Key, ManagedSecret, ObjectHash, PassphraseCost, Unlock};
 use tresor_storage::throttle::Rates;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::consistency::Consistency;
@@ -134,6 +134,7 @@ pub struct LeaseVault {
     pub profile: String,
     /// The secret of the platform's key slot.
     pub key: Key,
+    pub keys: LeaseKeys,
     /// The cluster's claim; none before the vault is claimed.
     pub claim: Option<ListedClaim>,
     /// The BLAKE3 of the vault's header; none before the vault is claimed.
@@ -193,9 +194,35 @@ impl Work {
     }
 }
 
+/// What a lease says about a vault's keys, besides one secret.
+#[derive(Debug, Clone, Default)]
+pub struct LeaseKeys {
+    /// The secrets that the cluster holds. During a rotation, only the store knows which one opens the vault.
+    pub own: Vec<Key>,
+    /// How long the keys may be used, if a key manager lends them.
+    pub loan: Option<Duration>,
+    /// The newest key generation that the cluster knows, or 0.
+    pub generation: u32,
+}
+
+impl LeaseVault {
+    /// The secrets to try. One that a home has derived from a passphrase opens its slot like any other.
+    pub fn unlocks(&self) -> Vec<Unlock> {
+        let others = self.keys.own.iter().filter(|key| **key != self.key);
+        [&self.key]
+            .into_iter()
+            .chain(others)
+            .cloned()
+            .map(Unlock::Slot)
+            .collect()
+    }
+}
+
 /// The key slot of a new vault. The lease has its secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FirstSlot {
+    /// A key manager has wrapped the secret.
+    Managed(ManagedSecret),
     /// A cluster keeps the secret.
     Cluster,
     /// The secret is in a home's key file.
@@ -263,6 +290,8 @@ pub struct RestoreWork {
     pub overwrite: bool,
     /// An existing target is compared, and only the differences are written.
     pub in_place: bool,
+    /// Encrypted disks are written as plain text.
+    pub decrypt: bool,
     /// A VM to define with these disks, which go into a directory.
     pub machine: Option<MachineTarget>,
 }
@@ -317,6 +346,8 @@ pub struct HeartbeatReply {
     pub unknown: Vec<JobId>,
     /// Stores whose claims the worker must read now.
     pub claim_checks: Vec<v1::ClaimCheck>,
+    /// The remaining loans of the keys that key managers lend.
+    pub key_loans: Vec<(VaultId, Duration)>,
 }
 
 /// The report of a successful attempt.
@@ -334,6 +365,7 @@ pub struct Completion {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
+    Slots(v1::SlotListing),
     /// A point to commit.
     Point(Box<PointMade>),
     /// The result of a verify.

@@ -13,7 +13,7 @@ use tresor_proto::damage::Damage;
 use tresor_proto::v1::{self, lease::Work as WorkMessage};
 use tresor_storage::catalogue::{HELD_MAX, HIDDEN_MAX, STATE_MAX, SoftDeletion};
 use tresor_storage::ids::ClusterId;
-use tresor_storage::keys::{Key, PassphraseCost};
+use tresor_storage::keys::{Key, ManagedSecret, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 
@@ -135,6 +135,7 @@ pub fn next_lease(life: Life, free: u32, wait: Duration, files: bool) -> v1::Nex
         looks: true,
         lists: true,
         copies: true,
+        key_loans: true,
         plans: true,
         files,
     }
@@ -217,6 +218,15 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
         region: message.region,
         profile: message.profile,
         key: Key::from_bytes(array("key", &message.key)?),
+        keys: crate::port::LeaseKeys {
+            own: message
+                .own_keys
+                .iter()
+                .map(|key| array("key", key).map(Key::from_bytes))
+                .collect::<Result<_, _>>()?,
+            loan: message.loan_ms.map(Duration::from_millis),
+            generation: message.key_generation,
+        },
         claim: claimed.then_some(ListedClaim {
             number: message.claim,
             cluster: ClusterId(message.cluster),
@@ -264,23 +274,37 @@ pub fn restore_work(work: v1::RestoreWork) -> Result<RestoreWork, String> {
         format: work.format,
         overwrite: work.overwrite,
         in_place: work.in_place,
+        decrypt: work.decrypt,
         machine: work.machine.map(machine::machine_target),
     })
 }
 
+pub fn managed_secret(message: &v1::ManagedSecret) -> ManagedSecret {
+    ManagedSecret {
+        label: message.key_manager.clone(),
+        wrapped: message.wrapped.clone(),
+    }
+}
+
+/// The salt and the cost of a passphrase.
+pub fn stretching(slot: &v1::PassphraseSlot) -> Result<([u8; 16], PassphraseCost), String> {
+    let cost = PassphraseCost {
+        memory_kib: slot.memory_kib,
+        passes: slot.passes,
+        lanes: slot.lanes,
+    };
+    Ok((array("salt of the passphrase", &slot.salt)?, cost))
+}
+
 fn first_slot(work: &v1::ClaimWork) -> Result<FirstSlot, String> {
-    Ok(match &work.passphrase {
-        Some(slot) => FirstSlot::Passphrase {
-            salt: array("salt of the passphrase", &slot.salt)?,
-            cost: PassphraseCost {
-                memory_kib: slot.memory_kib,
-                passes: slot.passes,
-                lanes: slot.lanes,
-            },
+    Ok(
+        match (&work.managed, work.passphrase.as_ref().map(stretching).transpose()?) {
+            (Some(managed), _) => FirstSlot::Managed(managed_secret(managed)),
+            (_, Some((salt, cost))) => FirstSlot::Passphrase { salt, cost },
+            _ if work.of_home => FirstSlot::Home,
+            _ => FirstSlot::Cluster,
         },
-        None if work.of_home => FirstSlot::Home,
-        None => FirstSlot::Cluster,
-    })
+    )
 }
 
 fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
@@ -345,6 +369,7 @@ pub fn beat(
             .collect(),
         lists: true,
         copies: true,
+        key_loans: true,
         rooms: rooms
             .into_iter()
             .map(|room| v1::StoreRoom {
@@ -376,6 +401,11 @@ pub(crate) fn beat_answer(message: v1::BeatResponse) -> HeartbeatReply {
         ended: message.ended.into_iter().map(JobId).collect(),
         unknown: message.unknown.into_iter().map(JobId).collect(),
         claim_checks: message.claim_checks,
+        key_loans: message
+            .key_loans
+            .iter()
+            .filter_map(|(vault, ms)| Some((vault.parse().ok()?, Duration::from_millis(*ms))))
+            .collect(),
     }
 }
 
@@ -430,6 +460,7 @@ pub fn complete(completion: &Completion) -> v1::CompleteRequest {
             claimed: claimed.as_ref().map(claim),
             ..*report.clone()
         }),
+        Outcome::Slots(listing) => Message::Slots(listing.clone()),
         Outcome::Nothing => Message::Nothing(v1::Nothing {}),
         Outcome::Machines(done) => Message::Machines(machine::machines_made(done)),
         Outcome::Swept(swept) => Message::Swept(sweep::swept(swept)),

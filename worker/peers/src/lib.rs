@@ -17,6 +17,7 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod helpers;
+pub mod key_loans;
 pub mod lease_stores;
 pub mod relay;
 pub mod slots;

@@ -24,19 +24,20 @@ use tresor_storage::backend::{
 };
 use tresor_storage::chunk::Profile;
 use tresor_storage::index::{ActivePackList, ChunkIndex, IndexError, Stamp};
-use tresor_storage::keys::{ObjectHash, OpenedKeys, Unlock};
+use tresor_storage::keys::{ObjectHash, OpenedKeys};
 use tresor_storage::tasks::finished;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
-use tresor_storage::vault::revisions::{open_keys, open_keys_in, read_revisions};
+use tresor_storage::vault::revisions::{open_with_any, read_revisions};
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
 
 use super::job_error::JobError;
+use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
 use super::port::{LeaseVault, StoreSpace};
 use super::unfinished_disks::UnfinishedDiskProbe;
@@ -75,6 +76,7 @@ pub struct Vaults {
     reach: Reach,
     folder: PathBuf,
     pub limits: Arc<Limits>,
+    pub loans: KeyLoans,
     entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
     metrics: Arc<dyn StoreMetrics>,
     looks: UnfinishedDiskProbe,
@@ -207,6 +209,7 @@ impl Vaults {
             folder,
             limits,
             entries: Mutex::default(),
+            loans: KeyLoans::default(),
             metrics,
             looks: UnfinishedDiskProbe::default(),
         })
@@ -432,12 +435,17 @@ impl Vaults {
                 found: hex(&header_hash),
             });
         }
-        // If a home has no key file for the vault, this secret is derived from a passphrase.
-        let unlock = Unlock::Slot(lease.key.clone());
-        let opened = match revisions {
-            Some(revisions) => open_keys_in(revisions, lease.id, &header_hash, &unlock).await,
-            None => open_keys(backend.as_ref(), lease.id, &header_hash, &unlock).await,
+        let (unlocks, hash) = (&lease.unlocks(), &header_hash);
+        let open = |store: Arc<dyn Backend>, revisions| async move {
+            let revisions = match revisions {
+                Some(revisions) => revisions,
+                None => read_revisions(store.as_ref()).await?,
+            };
+            open_with_any(&revisions, lease.id, hash, unlocks)
+                .await
+                .map(|(keys, _)| keys)
         };
+        let opened = open(backend, revisions).await;
         let listed = objects
             .copies
             .as_ref()
@@ -446,11 +454,9 @@ impl Vaults {
         let keys = match (opened, &objects.copies) {
             (Err(_), Some(copies)) => {
                 // A damaged revision in one store may hide an intact one in another.
-                let open = |member: Member| {
-                    let (hash, unlock) = (&header_hash, &unlock);
-                    async move { open_keys(member.backend.as_ref(), lease.id, hash, unlock).await }
-                };
-                copies.nearest(names::KEYS, 0, open).await?
+                copies
+                    .nearest(names::KEYS, 0, |member| open(member.backend, None))
+                    .await?
             }
             (opened, _) => opened?,
         };

@@ -253,7 +253,7 @@ impl SiteHost<'_> {
             else {
                 return changed();
             };
-            let opened = open_disk(self.config.hypervisor.as_ref(), disk).await?;
+            let opened = open_disk(&self.config, vm.uuid, disk).await?;
             let format = opened.source.description().format;
             let image = Image::new(opened.path, format, root.size);
             let is_untouched = stamps.lines().any(|line| Some(line) == opened.stamp.as_deref());
@@ -263,7 +263,8 @@ impl SiteHost<'_> {
             {
                 return changed();
             }
-            are_plain &= matches!(format, DiskFormat::Raw | DiskFormat::Qcow2)
+            are_plain &= !disk.is_encrypted
+                && matches!(format, DiskFormat::Raw | DiskFormat::Qcow2)
                 && source::examine(&image.path, format, false, true)?.files.len() == 1;
             released.images.insert(disk.target.clone(), image);
         }
@@ -353,7 +354,7 @@ impl SiteHost<'_> {
         for disk in disks(&domain) {
             opened.push(BackupDisk {
                 name: disk.target.clone(),
-                source: open_disk(self.config.hypervisor.as_ref(), disk).await?.source,
+                source: open_disk(&self.config, vm.uuid, disk).await?.source,
                 changes: Changes::Unknown,
                 follows: None,
                 sector_size: disk.sector_size,

@@ -55,6 +55,8 @@ pub(crate) struct Image {
     pub(crate) stamp: Option<String>,
     /// The disk is the layer above this image, until the merge has ended.
     pub(crate) has_layer: bool,
+    /// The file with its passphrase.
+    pub(crate) secret: Option<PathBuf>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -114,7 +116,12 @@ impl Image {
             is_raw: format == DiskFormat::Raw,
             size,
             has_layer: false,
+            secret: None,
         }
+    }
+
+    pub(crate) fn secret(&self) -> Result<Option<tresor_worker_disk::qemu::Secret>> {
+        Ok(crate::live::secrets::load(self.secret.as_deref())?)
     }
 
     pub(crate) fn is_unchanged(&self) -> bool {

@@ -91,6 +91,9 @@ impl<'a> Promotion<'a> {
                 )
                 .await?;
                 this.adapt(&mut restore);
+                for (disk, image) in &replica.images {
+                    restore.set_secret(disk, image.secret()?);
+                }
                 restore
                     .define(
                         replica
@@ -122,6 +125,7 @@ impl<'a> Promotion<'a> {
             format: String::from("qcow2"),
             overwrite: false,
             in_place: false,
+            decrypt: false,
             machine: Some(target),
         };
         Ok(Some((this, restore)))
@@ -195,7 +199,8 @@ impl<'a> Promotion<'a> {
             }
             let copy = image.with_extension("complete");
             files::replace(&copy, &[])?;
-            qemu::flatten(&image, &copy).await?;
+            let secret = Some(self.host.config.host.secrets.image_file(&image)).filter(|file| file.exists());
+            qemu::flatten(&image, &copy, live::secrets::load(secret.as_deref())?.as_ref()).await?;
             replica::sync(copy.clone()).await?;
             std::fs::rename(&copy, &image)
                 .and_then(|()| durable::sync_folder_of(&image))

@@ -28,6 +28,7 @@ use tresor_worker_pipeline::{files, restore};
 
 use crate::live::define;
 use crate::live::domain::Domain;
+use crate::live::{encryption, secrets};
 use crate::notes::{Image, Locked, Replica, stamp};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping};
 
@@ -94,7 +95,11 @@ pub(crate) async fn sync(path: PathBuf) -> Result<()> {
 }
 
 async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Result<()> {
-    let (layer, base) = (image.layer(), Node::file(&image.path, image.format()));
+    let secret = image.secret()?;
+    let (layer, base) = (
+        image.layer(),
+        Node::file(&image.path, image.format()).with_secret(secret.as_ref()),
+    );
     files::remove(&layer)?;
     File::options()
         .write(true)
@@ -105,6 +110,7 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
     qemu::create_layer(&layer, &base, image.size).await?;
     let target = if holds(Rule::Layer) {
         Node {
+            secret,
             backing: Some(Box::new(base)),
             ..Node::file(&layer, DiskFormat::Qcow2)
         }
@@ -144,12 +150,13 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
     sync(layer).await
 }
 
-async fn seed(path: PathBuf, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Image> {
+async fn seed(path: PathBuf, secret: Option<PathBuf>, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Image> {
     define::make_folder(durable::folder_of(&path))?;
     let sink = sink::create(&SinkSpec {
         format: Some(DiskFormat::Qcow2),
         overwrite: true,
         durable: true,
+        secret: secrets::load(secret.as_deref())?,
         ..SinkSpec::new(&path, disk.root.size)
     })
     .await?;
@@ -166,7 +173,10 @@ async fn seed(path: PathBuf, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> 
         cancel: Default::default(),
     };
     Box::pin(restore::run(reader, request)).await?;
-    Ok(Image::new(path, DiskFormat::Qcow2, disk.root.size))
+    Ok(Image {
+        secret,
+        ..Image::new(path, DiskFormat::Qcow2, disk.root.size)
+    })
 }
 
 fn layered(locked: &mut Locked) -> Vec<&mut Image> {
@@ -184,7 +194,7 @@ async fn merge(locked: &mut Locked) -> Result<()> {
     for image in layered(locked) {
         let is_there = image.layer().exists() && image.path.exists();
         if is_there {
-            qemu::merge_layer(&image.layer()).await?;
+            qemu::merge_layer(&image.layer(), image.secret()?.as_ref()).await?;
             sync(image.path.clone()).await?;
         }
         (image.has_layer, image.stamp) = (false, image.stamp.as_ref().and(stamp(&image.path)).filter(|_| is_there));
@@ -357,14 +367,13 @@ impl SiteHost<'_> {
                     }
                 }
                 other => {
-                    let path = self.new_image(vm, &define::definition(reader, point).await?.1, &disk.name, old.id);
+                    let domain = define::definition(reader, point).await?.1;
+                    let path = self.new_image(vm, &domain, &disk.name, old.id);
                     let is_taken = other.is_some_and(|image| image.path == path && path.exists());
-                    seed(
-                        if is_taken { path.with_extension("2.qcow2") } else { path },
-                        reader,
-                        disk,
-                    )
-                    .await?
+                    let path = if is_taken { path.with_extension("2.qcow2") } else { path };
+                    let secret = encryption::was_decrypted(point, &domain, &disk.name)
+                        .then(|| self.config.host.secrets.create_image_file(&path));
+                    seed(path, secret.transpose()?, reader, disk).await?
                 }
             };
             new.images.insert(disk.name.clone(), image);
@@ -402,10 +411,13 @@ impl SiteHost<'_> {
         }
         self.check_unused(&image.path).await?;
         tracing::info!(image = %image.path.display(), "comparing a whole replica");
-        let source = source::open(&SourceSpec {
-            format: Some(image.format()),
-            ..SourceSpec::new(&image.path)
-        })
+        let source = source::open_encrypted(
+            &SourceSpec {
+                format: Some(image.format()),
+                ..SourceSpec::new(&image.path)
+            },
+            vec![image.secret()?],
+        )
         .await?;
         compare(source.as_ref(), reader, disk.root).await
     }

@@ -97,6 +97,7 @@ impl AgentConfig {
                 .unwrap_or_default(),
             lists: true,
             copies: true,
+            key_loans: true,
             ..Facts::default()
         }
     }

@@ -21,7 +21,9 @@ use super::wire;
 use super::work::{place_of, refuse_saved};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
+use crate::live::encryption::Passphrase;
 use crate::live::losses;
+use crate::live::secrets::SECRETS;
 use crate::live::{LiveConfig, LiveError, define, instant_restore};
 use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
 use crate::source;
@@ -105,9 +107,21 @@ impl HostProber {
             .filter(|name| !name.is_empty())
             .into_iter()
             .collect();
-        let placed = place_disks(choose_disks(&manifest, &names)?, &to, format);
+        let mut placed = place_disks(choose_disks(&manifest, &names)?, &to, format);
         let existing = Existing::of(work.overwrite, work.in_place);
         let reader = opened.reader(None);
+        let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
+        let passphrase = match (&work.machine, &config) {
+            (None, _) => Passphrase::Original,
+            (_, None) => Passphrase::Unusable,
+            (_, Some(config)) => Passphrase::Planned(&config.secrets),
+        };
+        let encrypted = Box::pin(
+            passphrase
+                .unless(work.decrypt)
+                .apply(&reader, &manifest, &mut placed, existing),
+        )
+        .await;
         let mut plan = outlook(&reader, &manifest, &placed, &to, existing, merge_gap(&opened.url)).await?;
         let taken = placed.iter().find(|placed| placed.exists);
         let taken = taken.map(|placed| LiveError::HasDisks(placed.target.path.clone()));
@@ -122,7 +136,6 @@ impl HostProber {
         }
         let lost = losses(&reader, &manifest, (&placed, existing), work.machine.is_some());
         plan.warnings.extend(lost.await);
-        let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
         if config.is_none() && starts_now {
             plan.warnings.push(String::from(
                 "the host has no libvirt, so you start QEMU, with options that the restore prints",
@@ -137,6 +150,14 @@ impl HostProber {
                 Ok(warnings) => plan.warnings.extend(warnings),
                 Err(error) => refuse(&mut plan, &error, vault),
             }
+        }
+        if encrypted.is_err() || plan.warnings.iter().any(|warning| warning == define::NO_TPM_SECRET) {
+            plan.key_access = String::from("WARNING");
+        } else if manifest.attachments.iter().any(|file| file.name == SECRETS) {
+            plan.key_access = String::from("OK");
+        }
+        if let Err(error) = encrypted {
+            refuse(&mut plan, &error.into(), vault);
         }
         Ok(plan)
     }

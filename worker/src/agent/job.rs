@@ -29,7 +29,7 @@ use super::hints::failure_of;
 use super::job_error::JobError;
 use super::log::ASKED;
 use super::port::store::{StoreTask, StoreWork};
-use super::port::{CallError, Completion, Coordinator, Lease, Life, Outcome, Work};
+use super::port::{CallError, Completion, Coordinator, Lease, Life, Work};
 use super::progress::{Activity, Stage, Stop, StopCause};
 use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
@@ -365,7 +365,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
             };
             complete(&job, completion).await
         }
-        Ok(AttemptSuccess::Keyed(whole_in)) => {
+        Ok(AttemptSuccess::Keyed(outcome, whole_in)) => {
             let completion = Completion {
                 id: job.lease.id,
                 session: job.lease.session,
@@ -374,8 +374,8 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
                     ..Counts::default()
                 },
                 report: None,
-                outcome: Outcome::Nothing,
-                placed: Some(AttemptPlacement {
+                outcome,
+                placed: job.copies.get().map(|_| AttemptPlacement {
                     whole_in,
                     ..AttemptPlacement::default()
                 }),
@@ -425,6 +425,11 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
         // For a stopped job, report the cause of the stop and not the error.
         Some(StopCause::Cancelled) => Failure::cancelled(),
         Some(StopCause::Stopping) => Failure::stopping(),
+        Some(StopCause::Locked) => Failure::new(
+            Kind::Retry,
+            "the vault is locked, because its key manager no longer gives the key",
+            "`tresor vault key check` says why",
+        ),
         Some(StopCause::Renewed) => Failure::renewed(),
         Some(StopCause::Expired) => Failure::new(
             Kind::Retry,

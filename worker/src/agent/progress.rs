@@ -176,6 +176,8 @@ pub(crate) enum StopCause {
     Superseded,
     /// The detached process needs data that only a new lease carries.
     Renewed,
+    /// The loan of the vault's key has ended.
+    Locked,
 }
 
 /// Stops an attempt, once, and remembers why.
@@ -203,6 +205,10 @@ impl Stop {
         }
         if cause == StopCause::Cancelled && self.inner.is_needed.load(Ordering::SeqCst) {
             self.inner.was_cancelled.store(true, Ordering::SeqCst);
+            return;
+        }
+        // ◆ A VM that runs on the point may finish its copy. Otherwise it would lose its disks.
+        if cause == StopCause::Locked && self.inner.is_needed.load(Ordering::SeqCst) {
             return;
         }
         if self.inner.cause.set(cause).is_ok() {

@@ -353,9 +353,7 @@ impl Agent {
                 self.due.poll = now;
                 self.terms = Some(terms);
                 let machines = self.config.machines.as_ref().filter(|_| self.config.jobs);
-                if let Some(hypervisor) =
-                    machines.and_then(|machines| Some((machines.hypervisor.clone()?, machines.bitmaps)))
-                {
+                if let Some(hypervisor) = machines.and_then(|machines| machines.clone().libvirt().ok()) {
                     let coordinator = Arc::clone(&self.coordinator);
                     let metrics = Arc::clone(&self.config.metrics);
                     let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
@@ -460,7 +458,10 @@ impl Agent {
             running.stop.stop(StopCause::Superseded);
             before.get_or_insert_with(|| running.ended.clone());
         }
-        let running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
+        let mut running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
+        // A job that needs no key gets zeros.
+        running.vault = (*lease.vault.key.expose() != [0; 32]).then_some(lease.vault.id);
+        self.vaults.loans.extend(lease.vault.id, lease.vault.keys.loan, now);
         let span = tracing::info_span!(
             "job",
             job = id.job.0,
@@ -566,6 +567,7 @@ impl Agent {
             // A shutdown does not wait for this task, which has its own timeout.
             tokio::spawn(super::store_reports::check_claim(coordinator, vaults, check));
         }
+        self.vaults.loans.renew(&answer.key_loans, now);
         self.config.metrics.note_beat(answer.drained);
         self.beating.reset();
         self.registering.reset();
@@ -625,6 +627,9 @@ impl Agent {
     fn upkeep(&mut self, now: Instant) {
         self.limits.expire(now);
         for (id, running) in &self.running {
+            if running.vault.and_then(|vault| self.vaults.loans.left(vault, now)) == Some(Duration::ZERO) {
+                running.stop.stop(StopCause::Locked);
+            }
             if running.is_bound() && now >= running.clock.end() {
                 tracing::warn!(lease = %id, "the lease has ended by this worker's clock, and the attempt must not go on without one");
                 running.stop.stop(StopCause::Expired);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::v1::lease::Work as Message;
+use tresor_vocabulary::ids::VaultId;
 
 use super::lease::LeaseClock;
 use super::port::Work;
@@ -13,6 +14,8 @@ use super::work::{JobProfile, Mode};
 
 pub(super) struct RunningAttempt {
     pub(super) clock: LeaseClock,
+    /// The vault whose keys the attempt uses.
+    pub(super) vault: Option<VaultId>,
     /// Whether the attempt must stop when its lease expires by our clock.
     pub(super) needs_lease: bool,
     /// Whether the attempt needs no permit.
@@ -52,6 +55,7 @@ impl RunningAttempt {
         stop.set_needed(is_failover || matches!(work, Some(Work::Start(_))));
         Self {
             clock,
+            vault: None,
             needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
             is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
             outlives_worker: mode == Some(Mode::Detached),

@@ -28,7 +28,13 @@ async fn change_keys(cluster: &Cluster, proof: &Unlock, change: impl FnOnce(Stri
     let (name, revision) = (next.name, next.bytes);
     cluster
         .run(Work::Plain(tresor_proto::v1::lease::Work::Keys(
-            tresor_proto::v1::KeysWork { name, revision },
+            tresor_proto::v1::KeysWork {
+                allows_single: false,
+                change: None,
+                managed: None,
+                name,
+                revision,
+            },
         )))
         .await;
     header

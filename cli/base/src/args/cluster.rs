@@ -154,6 +154,10 @@ pub struct ClusterRestoreArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "from_store")]
     pub vault_key: Vec<PathBuf>,
 
+    /// A further key manager for the vaults of --from-store, besides --key-manager; you can repeat it
+    #[arg(long, value_name = "NAME:KEY", requires = "from_store")]
+    pub vault_key_manager: Vec<tresor_vocabulary::key_manager::ManagedKey>,
+
     /// A copy of a coordinator's file cluster.key
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub cluster_key: PathBuf,

@@ -151,6 +151,10 @@ pub struct GlobalArgs {
     /// Open the vault with the passphrase in this file's first line [env: TRESOR_PASSPHRASE_FILE] [default: ask]
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
     pub passphrase_file: Option<PathBuf>,
+
+    /// Open the vault with this key of a key manager; `vault create` and `vault key add` make a key slot for it
+    #[arg(long, global = true, value_name = "NAME:KEY", help_heading = GLOBAL)]
+    pub key_manager: Option<tresor_vocabulary::key_manager::ManagedKey>,
 }
 
 /// How log lines look.

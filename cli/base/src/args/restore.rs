@@ -48,6 +48,10 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub in_place: bool,
 
+    /// Write disks that were encrypted on their host as plain text
+    #[arg(long)]
+    pub decrypt: bool,
+
     /// Write nothing, but show what the restore would read, write and replace, and how long it would take
     #[arg(long)]
     pub dry_run: bool,

@@ -35,7 +35,7 @@ pub enum VaultVerb {
     ///
     /// Use this for a vault whose home is lost, with --store and a key, or for a vault that another home uses. The other
     /// home's running backups fail, and it can no longer write. With --cluster the cluster takes the vault over. It needs
-    /// --store and --key-file, and keeps the key.
+    /// --store, and --key-file or --key-manager.
     TakeOver {
         /// The vault's name in this home [default: the one of --vault]
         #[arg(value_name = "NAME")]
@@ -43,7 +43,7 @@ pub enum VaultVerb {
     },
     /// Follows a vault of another site, so that its recovery plan can fail over to here
     ///
-    /// --store names this site's store of the vault, and --key-file or --recovery-kit opens it. A standby writes nothing to the store.
+    /// --store names this site's store of the vault, and --key-file, --recovery-kit or --key-manager opens it. A standby writes nothing to the store.
     Standby {
         /// The vault's name here
         #[arg(value_name = "NAME")]
@@ -77,7 +77,8 @@ pub enum VaultVerb {
 ///
 /// --store names the store; without it the vault is in the home. Repeat it for each replica. The command also makes a
 /// key file in the home. With --passphrase a passphrase opens the vault instead, and this host has no key. In a cluster
-/// a worker makes the vault, so workers must reach the store. The cluster keeps the key.
+/// a worker makes the vault, so workers must reach the store. The cluster keeps the key. With --key-manager only your
+/// key opens the vault, and backups wait until it also has a recovery kit.
 #[derive(Debug, Args)]
 pub struct VaultCreateArgs {
     /// The vault's name: 2 to 50 letters, digits and hyphens, beginning with a letter
@@ -258,9 +259,18 @@ pub enum KeyVerb {
     List,
     Rotate(KeyRotateArgs),
     Remove(KeyRemoveArgs),
+    /// Checks that every coordinator can unwrap the vault's keys now; exit code 1 means a warning
+    Check,
+    /// Gives the cluster the key of an existing slot: that of --key-manager or --key-file
+    ///
+    /// A standby needs this after its slot was rotated, and so does a cluster that was restored from an older backup.
+    /// With --key-manager this host reads the wrapped secret from the vault's store, or from --store.
+    Import,
+    /// Lets backups run although a key manager has the only key; losing that key then loses all backups
+    ConfirmSingle,
 }
 
-/// Adds a key slot: another passphrase or key file that opens the vault
+/// Adds a key slot: another passphrase, key file or key manager (--key-manager) that opens the vault
 #[derive(Debug, Args)]
 pub struct KeyAddArgs {
     /// The slot's name
@@ -291,12 +301,13 @@ const GRANTS: [(&str, &str, Grant); 3] = [
     ),
 ];
 
-/// Gives a key slot a new key file or passphrase
+/// Gives a key slot a new secret
 ///
 /// The old one stops working. The command rewrites no data. With --compromised new backups also use new data keys.
+/// A key manager wraps the new secret with the newest version of its key.
 #[derive(Debug, Args)]
 pub struct KeyRotateArgs {
-    /// The slot [default: the one of this home's key file]
+    /// The slot [default: the one that this home or cluster uses]
     #[arg(value_name = "SLOT")]
     pub slot: Option<String>,
 
@@ -354,6 +365,8 @@ impl VaultVerb {
             // Most facts come from the vault; the garbage collection state comes from the node.
             Self::Show { name } => Needs::STATE.vaults(VaultScope::There(name.as_deref())).or_reads(),
             Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
+            // These must work while the vault is locked.
+            Self::Key(KeyVerb::Check | KeyVerb::Import | KeyVerb::ConfirmSingle) => writes(VaultScope::Given),
             Self::Key(_) => writes(VaultScope::There(None)),
         }
     }

@@ -35,6 +35,7 @@ pub struct FileConfig {
     pub metrics_file: Option<PathBuf>,
     /// The file whose first line is the passphrase.
     pub passphrase_file: Option<PathBuf>,
+    pub key_managers: Option<PathBuf>,
     /// Cores that a job uses. Default: all.
     pub cores: Option<usize>,
     /// The zstd level for data, 1 to 19. Default: 1.

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use tresor_worker::detached::DetachedLauncher;
 use tresor_worker::drill::{DrillConfig, host};
 use tresor_worker::live::hypervisor::Hypervisor;
+use tresor_worker::live::secrets::{self, SecretFolders};
 use tresor_worker::live::virsh::Virsh;
 use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
 
@@ -49,6 +50,8 @@ pub struct MachinesTable {
     bitmaps: Option<String>,
     /// The hook directory.
     hooks: Option<PathBuf>,
+    /// The directory with the values of private libvirt secrets.
+    secrets: Option<PathBuf>,
     /// The directory for the overlays of drills.
     drills: Option<PathBuf>,
     /// The memory that the VMs of drills may use together, in percent of the host's.
@@ -64,6 +67,7 @@ pub struct Machines {
     freeze_max: Setting<Option<Duration>>,
     bitmaps: Setting<Bitmaps>,
     hooks: Setting<PathBuf>,
+    secrets: Setting<PathBuf>,
     drills: Setting<PathBuf>,
     drill_memory: Setting<u64>,
 }
@@ -139,6 +143,11 @@ impl Machines {
         let bitmaps = file.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).ok());
         let folder = file.hooks.map(|path| home.join(path));
         let folder = picker.pick_path(None, "TRESOR_MACHINES_HOOKS", folder);
+        let given_secrets = picker.pick_path(
+            None,
+            "TRESOR_MACHINES_SECRETS",
+            file.secrets.map(|path| home.join(path)),
+        );
         let drills = picker.pick_path(None, "TRESOR_MACHINES_DRILLS", file.drills.map(|path| home.join(path)));
         let memory = file.drill_memory.as_deref().and_then(|text| parse_percent(text).ok());
         Self {
@@ -157,6 +166,10 @@ impl Machines {
                 Bitmaps::Auto
             }),
             hooks: Setting::new(folder.value.unwrap_or_else(|| hooks::FOLDER.into()), folder.origin),
+            secrets: Setting::new(
+                given_secrets.value.unwrap_or_else(|| secrets::FOLDER.into()),
+                given_secrets.origin,
+            ),
             drills: Setting::new(drills.value.unwrap_or_else(|| DRILLS.into()), drills.origin),
             drill_memory: picker.pick(None, "TRESOR_MACHINES_DRILL_MEMORY", parse_percent, memory, || {
                 DRILL_MEMORY
@@ -164,7 +177,7 @@ impl Machines {
         }
     }
 
-    pub(super) fn shown(&self) -> [SettingRow; 9] {
+    pub(super) fn shown(&self) -> [SettingRow; 10] {
         let path = |path: &PathBuf| path.display().to_string();
         [
             self.uri.shown("machines.uri", Clone::clone),
@@ -182,6 +195,7 @@ impl Machines {
                 known.map(|(_, word)| (*word).to_owned())
             }),
             self.hooks.shown("machines.hooks", |hooks| Some(path(hooks))),
+            self.secrets.shown("machines.secrets", |secrets| Some(path(secrets))),
             self.drills.shown("machines.drills", |drills| Some(path(drills))),
             self.drill_memory
                 .shown("machines.drill_memory", |percent| Some(format!("{percent}%"))),
@@ -240,6 +254,11 @@ impl Machines {
             job_max: self.job_max.value,
             freeze_max: self.freeze_max.value,
             bitmaps: self.bitmaps.value,
+            secrets: SecretFolders {
+                given: self.secrets.value.clone(),
+                own: home.join("machine-secrets"),
+            },
+            shared: std::path::absolute(&self.drills.value).unwrap_or_default(),
         }
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tresor_storage::vault::naming::check_vault_name;
+use tresor_vocabulary::key_manager::KeyManagers;
 use tresor_worker::backup::Effort;
 
 use crate::args::{GlobalArgs, LogFormat};
@@ -55,6 +56,7 @@ pub struct Settings {
     pub otlp: Setting<Option<Endpoint>>,
     pub metrics_file: Setting<Option<PathBuf>>,
     pub passphrase_file: Setting<Option<PathBuf>>,
+    pub key_managers: Setting<KeyManagers>,
     pub cores: Setting<usize>,
     pub(crate) compression_level: Setting<i32>,
     pub machines: Machines,
@@ -247,6 +249,9 @@ pub fn resolve(
         "TRESOR_PASSPHRASE_FILE",
         relative_to_home(file.passphrase_file),
     );
+    let directory = picker.pick_path(None, "TRESOR_KEY_MANAGERS", relative_to_home(file.key_managers));
+    let mut key_managers = Setting::new(KeyManagers::default(), directory.origin);
+    key_managers.value.directory = directory.value.unwrap_or(key_managers.value.directory);
     let effort = Effort::default();
     let cores = picker.pick(None, "TRESOR_CORES", parse_cores, file.cores, || effort.cores);
     let level = picker.pick(
@@ -272,6 +277,7 @@ pub fn resolve(
         otlp,
         metrics_file,
         passphrase_file,
+        key_managers,
         cores,
         compression_level: level,
         machines,
@@ -307,6 +313,9 @@ impl Settings {
             self.otlp.shown("otlp", |otlp| otlp.as_ref().map(ToString::to_string)),
             self.metrics_file.shown("metrics_file", file),
             self.passphrase_file.shown("passphrase_file", file),
+            self.key_managers.shown("key_managers", |managers| {
+                Some(managers.directory.display().to_string())
+            }),
             self.cores.shown("cores", |cores| Some(cores.to_string())),
             self.compression_level
                 .shown("compression_level", |level| Some(level.to_string())),

@@ -174,6 +174,7 @@ impl Host {
             zone: jiff::tz::TimeZone::system().iana_name().unwrap_or("UTC").to_owned(),
             item_metrics: how.item_metrics,
             timing: Timing::default(),
+            key_managers: settings.key_managers.value.clone(),
         };
         let metrics = Arc::new(Metrics::default());
         let numbers = Arc::clone(&metrics);

@@ -32,6 +32,8 @@ pub(super) struct ItemOutput {
     /// The VM's UUID or QMP socket path. `machine_at` is the worker that sees the VM.
     machine: Option<String>,
     machine_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key_access: Option<String>,
     /// How the guest is quiesced at the start of a backup. `mounts` and `hook` belong to this setting.
     freeze: Option<String>,
     mounts: Vec<String>,
@@ -78,6 +80,7 @@ impl From<v1::Item> for ItemOutput {
             disks: spec.disks.into_iter().map(disk).collect(),
             machine: some(machine.uuid).or(some(machine.qmp)),
             machine_at: some(item.machine_at),
+            key_access: some(item.key_access),
             freeze: some(machine.freeze),
             mounts: machine.mounts,
             hook: some(machine.hook),
@@ -157,6 +160,7 @@ impl ItemOutput {
             ("failures", failures),
             ("machine", machine),
             ("freeze", held),
+            ("key access", text(&self.key_access)),
             ("read in full", read_in_full),
             ("host", text(&self.host)),
             ("workers", labels(&self.worker_labels)),

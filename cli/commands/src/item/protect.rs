@@ -300,5 +300,8 @@ fn text(item: &ItemOutput) -> String {
             text.push_str(&backup);
         }
     }
+    if let Some(access) = &item.key_access {
+        text.push_str(&format!("\nkey access: {}", human::plain(access)));
+    }
     text
 }

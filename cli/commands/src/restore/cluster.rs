@@ -130,6 +130,7 @@ pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreReques
         format: args.format.map(DiskFormat::name).unwrap_or_default().to_owned(),
         overwrite: args.overwrite,
         in_place: args.in_place,
+        decrypt: args.decrypt,
         limit: own_rule(args.limit),
         start_now: args.machine.start_now,
         ..Default::default()

@@ -14,6 +14,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{self, OpenVault};
+use tresor_worker::live::encryption::Passphrase;
 use tresor_worker::live::saved;
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, Damage, DisksRequest, Existing, PlacedDisk, RestoreOutcome, merge_gap};
@@ -74,8 +75,14 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let points = points?;
     let manifest = &app.resolve(&points, point)?.manifest;
     let disks = restore::choose_disks(manifest, &args.disks)?;
-    let work = restore::place_disks(disks, to, args.format);
+    let mut work = restore::place_disks(disks, to, args.format);
     let existing = Existing::of(args.overwrite, args.in_place);
+    Box::pin(
+        Passphrase::Original
+            .unless(args.decrypt)
+            .apply(&vault.reader, manifest, &mut work, existing),
+    )
+    .await?;
     if args.dry_run {
         return preview(app, &vault, manifest, (&work, to), existing).await;
     }

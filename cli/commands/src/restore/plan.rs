@@ -44,6 +44,8 @@ pub(super) struct PreviewOutput {
     refused: Option<String>,
     hint: Option<String>,
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_access: Option<String>,
 }
 
 /// The point that a plan restores.
@@ -92,6 +94,7 @@ impl PreviewOutput {
             refused: some(plan.refused),
             hint: some(plan.hint),
             warnings: plan.warnings,
+            key_access: some(plan.key_access),
         }
     }
 
@@ -140,6 +143,9 @@ impl PreviewOutput {
                 text.push_str(&format!("\nhint: {}", human::plain(hint)));
             }
         }
+        if let Some(access) = &self.key_access {
+            text.push_str(&format!("\nkey access: {}", human::plain(access)));
+        }
         for warning in &self.warnings {
             text.push_str(&format!("\n{}", human::plain(warning)));
         }
@@ -158,6 +164,7 @@ mod tests {
             point: "ab".repeat(16),
             item: String::from("web-03"),
             dry_run: true,
+            key_access: None,
             disks: vec![DiskPreview {
                 name: String::from("vda"),
                 path: String::from("/t/vda.qcow2"),

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tresor_proto::v1::{self, CreateVaultRequest, ListJobsRequest, PassphraseSlot};
+use tresor_proto::v1::{self, CreateVaultRequest, ListJobsRequest};
 use tresor_storage::chunk::Profile;
-use tresor_storage::keys::{Key, KeyFile, PassphraseCost, StretchedPassphrase, Unlock};
+use tresor_storage::keys::{Key, KeyFile, Unlock};
 use tresor_storage::vault::naming::check_vault_name;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::lock::Lock;
@@ -22,6 +22,7 @@ use crate::app::App;
 use crate::cluster::{Cluster, ClusterError};
 use crate::embedded::{KeyLoan, NodeHandle};
 use crate::error::CliError;
+use crate::verb::vault::key_slots;
 use crate::verb::{has_ended, wait, wait_done};
 
 /// How long to wait for another command that adds a vault. Creating one takes two seconds longer on some stores.
@@ -110,36 +111,36 @@ impl<'a> VaultAddition<'a> {
     /// The key is durable before the node learns of the vault, and the node gets the key as read back from disk. So the home's key file
     /// opens the vault even if this command crashes. For a passphrase, the node gets only the derived key, in memory.
     pub(crate) async fn make(&self, url: String, new: NewVault) -> Result<VaultEntry, CliError> {
-        let id = VaultId::random();
+        let mut id = VaultId::random();
         let mut request = CreateVaultRequest {
             name: self.name.to_owned(),
             url: url.clone(),
             region: new.region,
             profile: new.profile.name().to_owned(),
+            managed: key_slots::for_new_vault(self.app),
             ..Default::default()
         };
         if let Some(passphrase) = new.passphrase {
-            let stretching = spawn_blocking(move || StretchedPassphrase::new(&passphrase, PassphraseCost::default()));
-            let StretchedPassphrase { key, salt, cost } = stretching.await.map_err(|_| CliError::Interrupted)??;
-            let slot = PassphraseSlot {
-                salt: salt.to_vec().into(),
-                memory_kib: cost.memory_kib,
-                passes: cost.passes,
-                lanes: cost.lanes,
-            };
+            let (key, slot) = spawn_blocking(move || key_slots::stretch(&passphrase))
+                .await
+                .map_err(|_| CliError::Interrupted)??;
             let key = KeyLoan {
                 passphrase: Some(slot),
                 ..KeyLoan::new(id, key)
             };
             self.seat.lend(&self.node, key).await?;
             request.lent = id.0.to_vec().into();
-        } else {
+        } else if request.managed.is_none() {
             let path = self.home.key_path(id);
             KeyFile::create(&path, id, &Key::random())?;
             let file = KeyFile::load_durable(&path, Some(id))?;
             request.key_file = file.to_text().as_bytes().to_vec().into();
         }
         let job = self.node.create_vault(request).await?;
+        if let Some(manager) = self.app.secrets.key_manager() {
+            id = key_slots::id_of(&self.node.get_vault(self.name).await?)?;
+            self.home.set_key_managers(id, std::slice::from_ref(manager))?;
+        }
         let entry = self.entry(id, url);
         self.finish(&entry, job).await?;
         Ok(entry)
@@ -169,12 +170,15 @@ impl<'a> VaultAddition<'a> {
         match &open.unlock {
             _ if home.has_key(id) => {}
             Unlock::File(key) => KeyFile::create(&home.key_path(id), id, key)?,
+            Unlock::Managed(..) => self.app.secrets.key_manager().map_or(Ok(()), |manager| {
+                home.set_key_managers(id, std::slice::from_ref(manager))
+            })?,
             _ => {
                 let key = KeyLoan::new(id, open.keys.secret().clone());
                 self.seat.lend(&self.node, key).await?;
             }
         }
-        let job = self.node.create_vault(request(home, &entry)?).await?;
+        let job = self.node.create_vault(request(self.app, home, &entry).await?).await?;
         self.finish(&entry, job).await?;
         Ok(entry)
     }

@@ -148,7 +148,8 @@ async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliErro
             if row.wants == NodeRequirement::Worker {
                 Box::pin(vaults::check_key(app, &home, &name)).await?;
             }
-            if row.founds == NodeCreation::Needed && !home.has_key(home.vault(&name)?.id) {
+            let id = home.vault(&name)?.id;
+            if row.founds == NodeCreation::Needed && !home.has_key(id) && !vaults::is_managed(app, &home, id) {
                 app.screen.note(&format!(
                     "only a passphrase opens vault {name}, so its schedules run only while `tresor node start --passphrase-file FILE` runs"
                 ));

@@ -25,6 +25,7 @@ use crate::cluster::{Cluster, ClusterError};
 use crate::embedded::KeyLoan;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
+use crate::verb::vault::key_slots;
 use crate::verb::{has_ended, wait_done};
 
 /// How many jobs of a vault to search for the one that claims it.
@@ -60,6 +61,12 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
         // The vault's keys may already be deleted.
         return Ok(());
     }
+    if is_managed(app, home, entry.id) && known.as_ref().is_none_or(|vault| vault.keys.is_some()) {
+        return match known {
+            Some(vault) => Box::pin(unlock(app, cluster, vault)).await,
+            None => Ok(()),
+        };
+    }
     let has_it = match known.as_ref().map(|vault| vault.key.as_str()) {
         // A key that another command lends disappears when that command ends.
         Some("lent") => !app.is_node_brief(),
@@ -76,6 +83,27 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
     vault.vault.cutter()?;
     seat.lend(cluster, KeyLoan::new(entry.id, vault.keys.secret().clone()))
         .await
+}
+
+/// Whether the node asks a key manager itself. A command lends no such key, because that loan would outlast a revocation.
+pub(super) fn is_managed(app: &App, home: &Home, vault: VaultId) -> bool {
+    !home.has_key(vault) && !app.has_explicit_key() && !home.key_managers(vault).is_empty()
+}
+
+/// Has the node ask the vault's key managers, and finish an interrupted key change.
+async fn unlock(app: &App, cluster: &Cluster, mut vault: v1::Vault) -> Result<(), CliError> {
+    if vault.key.is_empty() {
+        vault = cluster.check_key_access(&vault.id).await?;
+    }
+    let failure = vault
+        .keys
+        .iter()
+        .flat_map(|keys| &keys.access)
+        .find(|access| vault.key.is_empty() && !access.why.is_empty());
+    match failure {
+        Some(access) => Err(tresor_storage::keys::KeyError::Manager(access.why.clone()).into()),
+        None => key_slots::settled(app, cluster, &vault.id).await.map(drop),
+    }
 }
 
 /// Lends the node the new key of a passphrase-only vault, because the `old` key no longer opens it.
@@ -112,15 +140,15 @@ pub(super) async fn settle_key(app: &App, home: &Home, entry: &VaultEntry) {
 
 /// As [`lend`], for all vaults that this command can open without a prompt. Its passphrase may open only some of them.
 pub(super) async fn lend_all(app: &App, home: &Home, cluster: &Cluster) -> Result<(), CliError> {
-    if app.secrets.is_at_hand() {
-        for entry in home.vaults()? {
-            if let Err(error) = Box::pin(lend(app, home, cluster, &entry.name)).await {
-                tracing::info!(
-                    vault = entry.name,
-                    error = error.chain(),
-                    "did not lend the node the key"
-                );
-            }
+    for entry in home.vaults()? {
+        if (app.secrets.is_at_hand() || is_managed(app, home, entry.id))
+            && let Err(error) = Box::pin(lend(app, home, cluster, &entry.name)).await
+        {
+            tracing::info!(
+                vault = entry.name,
+                error = error.chain(),
+                "did not lend the node the key"
+            );
         }
     }
     Ok(())
@@ -179,7 +207,7 @@ async fn adopt_each(app: &App, home: &Home, cluster: &Cluster) -> Result<Vec<(St
     let mut left = Vec::new();
     for entry in home.vaults()? {
         // Do not ask for a passphrase that this command does not need.
-        if !home.has_key(entry.id) && !app.secrets.is_at_hand() {
+        if !home.has_key(entry.id) && !app.secrets.is_at_hand() && !is_managed(app, home, entry.id) {
             continue;
         }
         let having = async {
@@ -366,17 +394,23 @@ async fn begin(app: &App, home: &Home, cluster: &Cluster, entry: &VaultEntry) ->
     }
     // If somebody has taken the vault over from this home, do not take it back here. `tresor vault take-over` does that.
     home::check_writable(home, &entry.name, &app.stores).await?;
-    Ok(cluster.create_vault(request(home, entry)?).await?)
+    Ok(cluster.create_vault(request(app, home, entry).await?).await?)
 }
 
 /// Asks the node to take a vault over, with the home's key file or with the key that this command lends.
-pub(super) fn request(home: &Home, entry: &VaultEntry) -> Result<CreateVaultRequest, CliError> {
+pub(super) async fn request(app: &App, home: &Home, entry: &VaultEntry) -> Result<CreateVaultRequest, CliError> {
     let request = CreateVaultRequest {
         name: entry.name.clone(),
         url: entry.url.clone(),
         take_over: true,
         ..Default::default()
     };
+    if is_managed(app, home, entry.id) {
+        return Ok(CreateVaultRequest {
+            managed: Some(key_slots::managed_slots(app, &entry.url).await?),
+            ..request
+        });
+    }
     if !home.has_key(entry.id) {
         return Ok(CreateVaultRequest {
             lent: entry.id.0.to_vec().into(),

@@ -3,11 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tresor_cli_base::unlock::Secrets;
 use tresor_coordinator::process::{
-    Folder, RecoverySettings, SalvageError, SalvageSummary, SalvagedState, key_of_vault, load_cluster_key, refound,
+    Folder, RecoverySettings, SalvageError, SalvageSummary, SalvagedState, load_cluster_key, refound,
 };
 use tresor_storage::keys::{Key, KeyError, KeyFile, Unlock};
+use tresor_storage::vault::names::parse_key_revision;
+use tresor_storage::vault::revisions::Revisions;
 use tresor_vocabulary::ids::{VaultId, hex};
+use tresor_vocabulary::key_manager::ManagedKey;
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
 use tresor_worker::home::{self, UnlockSource, VaultSelector, host_name};
 use zeroize::Zeroizing;
@@ -48,6 +52,9 @@ struct KeyWritten {
 /// The warning about incomplete catalogues, printed before the confirmation prompt.
 const CUT: &str = "\n\
                    warning: the catalogues had no room for everything. The workers will find missing points in the vaults, but items, policies and holds may be missing. A file of `tresor cluster backup` has all of them.";
+/// Most key revisions whose derived keys are tried: a daily rotation for a century.
+const ROTATIONS_MAX: u32 = 40_000;
+
 const RESTORING: &str = "could not restore the cluster";
 const RECOVERING: &str = "could not recover the cluster";
 
@@ -70,7 +77,15 @@ pub(super) async fn restore(app: &App, args: ClusterRestoreArgs) -> Result<Answe
             let key = args.cluster_key;
             waiting(RESTORING, move || SalvagedState::of_backup(&file, &key)).await?
         }
-        None => from_stores(app, &args.from_store, &args.vault_key, &args.cluster_key).await?,
+        None => {
+            from_stores(
+                app,
+                &args.from_store,
+                (&args.vault_key, &args.vault_key_manager),
+                &args.cluster_key,
+            )
+            .await?
+        }
     };
     let inventory = remains.inventory();
     app.screen.note(&told(&inventory));
@@ -177,19 +192,51 @@ fn text(shown: &RefoundedOutput, data: &Path) -> String {
     )
 }
 
-/// Opens a vault with its own key file, or with the key that the cluster derived for it.
+/// Opens a vault with its own key file, a key manager, or a key that the cluster derived for it.
 struct ClusterKeys<'a> {
     cluster_key: &'a Path,
     files: Vec<KeyFile>,
+    managers: Vec<Secrets>,
 }
 
 impl UnlockSource for ClusterKeys<'_> {
     fn explicit(&self, vault: VaultId) -> Result<Vec<Unlock>, KeyError> {
-        if let Some(file) = self.files.iter().find(|file| file.vault == vault) {
-            return Ok(vec![file.unlock()]);
+        Ok(self
+            .files
+            .iter()
+            .filter(|file| file.vault == vault)
+            .map(KeyFile::unlock)
+            .collect())
+    }
+
+    fn for_revisions(&self, vault: VaultId, revisions: &Revisions) -> Result<Vec<Unlock>, KeyError> {
+        let mut managed = Ok(Vec::new());
+        for manager in &self.managers {
+            managed = manager.for_revisions(vault, revisions);
+            if managed.is_ok() {
+                break;
+            }
         }
-        let key = derived(self.cluster_key, vault).map_err(|error| KeyError::None(vault.to_string(), error.chain()))?;
-        Ok(vec![Unlock::File(key)])
+        let key = load_cluster_key(self.cluster_key).map_err(|error| {
+            KeyError::None(
+                vault.to_string(),
+                failed("could not read the cluster key", error).chain(),
+            )
+        })?;
+        // Any revision may have rotated the cluster's slot.
+        let newest = revisions
+            .objects
+            .iter()
+            .find_map(|object| parse_key_revision(&object.name))
+            .map_or(0, |(number, _)| number.min(ROTATIONS_MAX));
+        let rotated = (2..=newest)
+            .rev()
+            .map(|revision| key.rotated_vault_key(vault, revision));
+        let derived = [key.vault_key(vault)]
+            .into_iter()
+            .chain(rotated)
+            .map(|key| Unlock::File(Key::from_bytes(*key)));
+        Ok(managed?.into_iter().chain(derived).collect())
     }
 
     fn passphrase(&self, _: &str) -> Result<Vec<Zeroizing<String>>, KeyError> {
@@ -197,16 +244,11 @@ impl UnlockSource for ClusterKeys<'_> {
     }
 }
 
-fn derived(cluster_key: &Path, vault: VaultId) -> Result<Key, CliError> {
-    let key = key_of_vault(cluster_key, vault).map_err(|error| failed("could not read the cluster key", error))?;
-    Ok(Key::from_bytes(*key))
-}
-
 /// The catalogues that the cluster wrote into its vaults.
 async fn from_stores(
     app: &App,
     urls: &[String],
-    key_files: &[PathBuf],
+    (key_files, managers): (&[PathBuf], &[ManagedKey]),
     cluster_key: &Path,
 ) -> Result<SalvagedState, CliError> {
     let mut files = Vec::with_capacity(key_files.len());
@@ -214,7 +256,18 @@ async fn from_stores(
         files.push(KeyFile::load(path, None)?);
     }
     let key = load_cluster_key(cluster_key).map_err(|error| failed(RESTORING, error))?;
-    let source = ClusterKeys { cluster_key, files };
+    let managers = app
+        .secrets
+        .key_manager()
+        .into_iter()
+        .chain(managers)
+        .map(|manager| app.secrets.with_manager(manager))
+        .collect();
+    let source = ClusterKeys {
+        cluster_key,
+        files,
+        managers,
+    };
     let mut catalogues = Vec::with_capacity(urls.len());
     for url in urls {
         let doing = || format!("could not read what the cluster left in {}", human::url(url));
@@ -235,6 +288,7 @@ pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<A
     let source = ClusterKeys {
         cluster_key: &args.cluster_key,
         files: Vec::new(),
+        managers: Vec::new(),
     };
     let opening = home::open_for_reading(None, VaultSelector::Url(url), &source, &app.stores);
     // Make sure that the key opens the vault before writing anything.
@@ -242,7 +296,7 @@ pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<A
         .await
         .doing(|| format!("could not open the vault at {} with the cluster key", human::url(url)))?;
     let id = vault.header.vault;
-    KeyFile::create(&args.file, id, &derived(&args.cluster_key, id)?)?;
+    KeyFile::create(&args.file, id, vault.keys.secret())?;
     let shown = KeyWritten {
         vault_id: id.to_string(),
         url: human::url(&vault.url),

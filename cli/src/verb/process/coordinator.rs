@@ -26,6 +26,11 @@ fn timing() -> Timing {
         Some(_) => (whole.lease_ms, whole.silent_ms),
         None => (timing.lease_ms, timing.silent_ms),
     };
+    // A test of a revocation cannot wait an hour.
+    let check = std::env::var("TRESOR_TEST_KEY_CHECK_MS")
+        .ok()
+        .and_then(|text| text.parse().ok());
+    timing.key_check_ms = check.unwrap_or(timing.key_check_ms);
     timing
 }
 
@@ -56,6 +61,7 @@ pub(crate) async fn run(app: &App, args: CoordinatorStartArgs) -> Result<Answer,
         zone: args.zone,
         item_metrics: args.item_metrics,
         timing: timing(),
+        key_managers: app.settings.key_managers.value.clone(),
     };
     let screen = app.screen.clone();
     let ready = move |bound: &tresor_coordinator::process::BoundAddresses, _: &tresor_coordinator::node::Handle| {

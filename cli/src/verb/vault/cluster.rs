@@ -3,14 +3,13 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyRequest};
-use tresor_storage::keys::KeyFile;
 use tresor_worker::home::MAIN;
 
 use super::space::SpaceOutput;
 use super::store_shown::{self, StoreOutput};
 use super::stores::{self, StoreAddition, further, join_all};
-use super::sweep;
 use super::verify_output::{Verified, verify_all};
+use super::{key_slots, sweep};
 use crate::app::App;
 use crate::args::{VaultCreateArgs, VaultRemoveArgs, VaultVerb, VaultVerifyArgs};
 use crate::cluster::Cluster;
@@ -47,6 +46,9 @@ pub(crate) struct VaultOutput {
     verified_at: Option<String>,
     /// URLs of the stores that have object versioning enabled.
     versioned: Vec<String>,
+    /// Absent until a key manager or a key command is used. Empty: key access is OK.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_warnings: Option<Vec<String>>,
 }
 
 #[derive(Serialize)]
@@ -77,6 +79,7 @@ impl From<v1::Vault> for VaultOutput {
             versioned: vault.versioned,
             stores: StoreOutput::all(vault.stores),
             least: vault.least,
+            key_warnings: vault.keys.map(|keys| keys.warnings),
         }
     }
 }
@@ -100,11 +103,8 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::FailOver(args) => Box::pin(stores::fail_over(app, cluster, args)).await,
         VaultVerb::Seed(_) => Err(app.not_in_cluster("vault seed")),
         VaultVerb::Rebuild { .. } => Err(app.not_in_cluster("vault rebuild")),
-        VaultVerb::RecoveryKit(_) => Err(CliError::usage_hint(
-            app.not_in_cluster("vault recovery-kit").chain(),
-            "a cluster has no kits: keep a copy of a coordinator's file cluster.key, and run `tresor cluster backup FILE`; --cluster '' means this home",
-        )),
-        VaultVerb::Key(_) => Err(app.not_in_cluster("vault key")),
+        VaultVerb::RecoveryKit(args) => Box::pin(super::kit::in_cluster(app, cluster, &args)).await,
+        VaultVerb::Key(verb) => Box::pin(key_slots::run(app, cluster, verb)).await,
     }
 }
 
@@ -168,6 +168,7 @@ async fn create(app: &App, cluster: &Cluster, args: VaultCreateArgs) -> Result<A
         region: args.region_of(0),
         name: args.name,
         profile: args.profile.name().to_owned(),
+        managed: key_slots::for_new_vault(app),
         ..Default::default()
     };
     make(app, cluster, request, further, "make").await
@@ -179,19 +180,13 @@ async fn take_over(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<A
         name => name,
     };
     let url = store(app, &name)?;
-    let path = app.secrets.key_file().ok_or_else(|| {
-        CliError::usage_hint(
-            "a cluster needs a key file to take a vault over, and keeps the key",
-            "use --key-file FILE; `tresor vault key add` makes a key file",
-        )
-    })?;
-    // Send only the key, whatever else the file contains.
-    let key_file = KeyFile::load(path, None)?.to_text();
+    let (key_file, managed) = Box::pin(key_slots::existing_key(app, &url)).await?;
     let request = CreateVaultRequest {
         name,
         url,
         take_over: true,
-        key_file: key_file.as_bytes().to_vec().into(),
+        key_file,
+        managed,
         ..Default::default()
     };
     make(app, cluster, request, Vec::new(), "take over").await
@@ -211,12 +206,16 @@ async fn make(
     };
     made.await.doing(|| format!("could not {verb} vault {name}"))?;
     join_all(app, cluster, &name, further).await?;
-    let vault = get(app, cluster, Some(&name)).await?;
-    for warning in super::lifecycle::warnings(&vault) {
+    let vault = Box::pin(key_slots::settled(app, cluster, &name)).await?;
+    for warning in super::lifecycle::warnings(&vault)
+        .into_iter()
+        .chain(key_slots::warnings(&vault))
+    {
         app.screen.say(&format!("warning: {warning}"));
     }
     let shown = VaultOutput::from(vault);
     Ok(app.screen.answer(&shown, || {
+if let Some(manager) = app.secrets.key_manager().filter(|_| app.secrets.key_file().is_none()) { return format!("the cluster now has vault {name} at {}; key manager {manager} opens it", shown.url); }
         format!(
             "the cluster now has vault {name} at {}; keep a copy of a coordinator's file cluster.key elsewhere, because the vault and `tresor cluster backup FILE` open only with it",
             shown.url
@@ -302,6 +301,10 @@ impl VaultOutput {
         self.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe")
     }
 
+    pub(crate) fn key_access(&self) -> Option<String> {
+        self.key_warnings.as_deref().map(tresor_vocabulary::human::key_access)
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.vault
     }
@@ -337,6 +340,7 @@ impl VaultOutput {
                 .as_ref()
                 .map(|verdict| ("data", human::plain(&verdict.summary))),
         );
+        pairs.extend(self.key_access().map(|access| ("key access", access)));
         pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
         pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
         pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));

@@ -59,14 +59,20 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
     let mut warnings: Vec<String> = abilities.map(str::to_owned).collect();
     if let Some(node) = app.node_of_home() {
         join_all(app, &node, name, further).await?;
-        warnings.extend(super::lifecycle::warnings(&node.get_vault(name).await?));
+        let vault = super::key_slots::settled(app, &node, name).await?;
+        warnings.extend(super::lifecycle::warnings(&vault));
+        warnings.extend(super::key_slots::warnings(&vault));
     }
     let shown = Created {
         vault: entry.name,
         id: entry.id.to_string(),
         url: entry.url,
         profile: header.profile,
-        key: if args.passphrase { "passphrase" } else { "key file" },
+        key: match app.secrets.key_manager() {
+            Some(_) => "key manager",
+            None if args.passphrase => "passphrase",
+            None => "key file",
+        },
         warnings,
     };
     for warning in &shown.warnings {
@@ -91,7 +97,9 @@ async fn make(app: &App, home: &Home, name: &str, new: NewVault) -> Result<(Vaul
         None => Box::pin(adding.make(url.clone(), new)).await?,
         Some(there) => {
             let known = adding.had_begun(there.vault);
-            let finished = if known {
+            let finished = if known && app.secrets.key_manager().is_some() {
+                finish(app, home, &adding, &url, &app.secrets).await?
+            } else if known {
                 finish(app, home, &adding, &url, &RequestedUnlock(new.passphrase)).await?
             } else {
                 None
@@ -123,7 +131,7 @@ async fn finish(
     home: &Home,
     adding: &VaultAddition<'_>,
     url: &str,
-    wanted: &RequestedUnlock,
+    wanted: &dyn UnlockSource,
 ) -> Result<Option<VaultEntry>, CliError> {
     let opening = home::open_for_reading(Some(home), VaultSelector::Url(url), wanted, &app.stores);
     match Box::pin(opening).await {

@@ -1,13 +1,15 @@
-//! `tresor vault key …`.
+//! `tresor vault key …` in a home. `key_slots` has all that concerns a key manager.
 
 use serde::Serialize;
-use tresor_proto::v1::{ChangeKeysRequest, Store};
+use tresor_proto::v1::{self, ChangeKeysRequest, Store};
 use tresor_storage::keys::{
-    Change, Grant, Key, KeyFile, KeySlotInfo, KeySlotKind, NewKeySlot, OpenedKeys, PassphraseCost, Unlock,
+    Change, Key, KeyFile, KeySlotInfo, KeySlotKind, NewKeySlot, OpenedKeys, PassphraseCost, Unlock,
 };
 use tresor_storage::vault::revisions::{draft_change, open_keys};
+use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::{HeldVault, Home};
 
+use super::key_slots;
 use crate::app::App;
 use crate::args::{KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb};
 use crate::error::{CliError, ResultContext as _};
@@ -17,13 +19,15 @@ use crate::verb::bootstrap::lend_anew;
 use crate::verb::wait_done;
 
 /// The option for a file with the new passphrase of a slot.
-const NEW_PASSPHRASE: &str = "--new-passphrase-file";
+pub(super) const NEW_PASSPHRASE: &str = "--new-passphrase-file";
 
 #[derive(Debug, Serialize)]
 pub(super) struct SlotOutput {
     pub(super) slot: String,
-    pub(super) kind: &'static str,
-    pub(super) grant: &'static str,
+    pub(super) kind: String,
+    pub(super) grant: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    key_manager: String,
     pub(super) created_at: String,
 }
 
@@ -39,25 +43,68 @@ impl SlotOutput {
     pub(super) fn of(keys: &OpenedKeys) -> Vec<Self> {
         let shown = |slot: KeySlotInfo| Self {
             slot: slot.name,
-            kind: slot.kind.word(),
-            grant: match slot.grant {
-                Grant::Full => "full",
-                Grant::Read => "read",
-                Grant::Sweep => "sweep",
-            },
+            kind: slot.kind.word().to_owned(),
+            grant: slot.grant.word().to_owned(),
+            key_manager: slot.managed.map(|managed| managed.label).unwrap_or_default(),
             created_at: slot.created_at,
         };
         keys.revision.slots().map(shown).collect()
     }
 }
 
+impl From<v1::KeySlot> for SlotOutput {
+    fn from(slot: v1::KeySlot) -> Self {
+        Self {
+            slot: slot.slot,
+            kind: slot.kind,
+            grant: slot.grant,
+            key_manager: slot.key_manager,
+            created_at: slot.created_at,
+        }
+    }
+}
+
 pub(super) async fn run(app: &App, verb: KeyVerb) -> Result<Answer, CliError> {
     match verb {
         KeyVerb::List => list(app).await,
-        KeyVerb::Add(args) => add(app, &args).await,
-        KeyVerb::Rotate(args) => rotate(app, &args).await,
-        KeyVerb::Remove(args) => remove(app, &args).await,
+        KeyVerb::Add(args) if app.secrets.key_manager().is_none() => add(app, &args).await,
+        KeyVerb::Rotate(args) => rotate(app, args).await,
+        KeyVerb::Remove(args) => remove(app, args).await,
+        verb => by_node(app, verb).await,
     }
+}
+
+async fn by_node(app: &App, verb: KeyVerb) -> Result<Answer, CliError> {
+    let node = app.node_of_home().ok_or_else(|| app.none_chosen("vault key"))?;
+    Box::pin(key_slots::run(app, &node, verb)).await
+}
+
+pub(super) fn no_slot(slot: &str) -> CliError {
+    CliError::usage_hint(
+        format!("there is no key slot {slot:?}"),
+        "`tresor vault key list` lists the slots",
+    )
+}
+
+pub(super) fn slot_exists(slot: &str) -> CliError {
+    CliError::usage_hint(
+        format!("there is already a key slot {slot:?}"),
+        "`tresor vault key rotate` gives it a new key",
+    )
+}
+
+/// Writes the key file of a new slot, or asks for its passphrase.
+pub(super) fn new_unlock(app: &App, vault: VaultId, args: &KeyAddArgs) -> Result<Unlock, CliError> {
+    let Some(path) = &args.new_key_file else {
+        let (file, what) = (args.new_passphrase_file.as_deref(), format!("key slot {}", args.slot));
+        return Ok(Unlock::Passphrase(app.secrets.new_passphrase(
+            file,
+            &what,
+            NEW_PASSPHRASE,
+        )?));
+    };
+    KeyFile::create(path, vault, &Key::random())?;
+    Ok(KeyFile::load_durable(path, Some(vault))?.unlock())
 }
 
 /// Has the node change a vault's keys. `proof` opens a slot of the new revision, and `what` goes to the audit trail.
@@ -93,7 +140,15 @@ pub(super) async fn change(
     let job = node.change_keys(request).await?;
     Box::pin(wait_done(app, &node, job)).await?;
     // The new keys are already in effect, so a failure of this call is ignored.
-    let now = node.get_vault(&open.vault.id.to_string()).await.unwrap_or_default();
+    let now = key_slots::settled(app, &node, &open.vault.id.to_string())
+        .await
+        .unwrap_or_default();
+    warn_of_old_keys(app, &now, !matches!(change, Change::Add(_)));
+    let backend = open.vault.backend.as_ref();
+    Ok(Box::pin(open_keys(backend, open.vault.id, &open.header_hash, proof)).await?)
+}
+
+pub(super) fn warn_of_old_keys(app: &App, now: &v1::Vault, removes_key: bool) {
     for text in now
         .stores
         .iter()
@@ -101,13 +156,11 @@ pub(super) async fn change(
     {
         app.screen.say(&text);
     }
-    if let Some(stay) = super::lifecycle::versions_stay(&now.versioned).filter(|_| !matches!(change, Change::Add(_))) {
+    if let Some(stay) = super::lifecycle::versions_stay(&now.versioned).filter(|_| removes_key) {
         app.screen.say(&format!(
             "warning: removed keys still open the former key revision, because {stay}"
         ));
     }
-    let backend = open.vault.backend.as_ref();
-    Ok(Box::pin(open_keys(backend, open.vault.id, &open.header_hash, proof)).await?)
 }
 
 /// The warning for a store that did not receive the new keys.
@@ -156,22 +209,9 @@ async fn add(app: &App, args: &KeyAddArgs) -> Result<Answer, CliError> {
     let name = app.vault_name(&home, None)?;
     let vault = app.open_for_change(&home, &name).await?;
     if vault.open.keys.revision.slots().any(|there| there.name == *slot) {
-        return Err(CliError::usage_hint(
-            format!("there is already a key slot {slot:?}"),
-            "`tresor vault key rotate` gives it a new key",
-        ));
+        return Err(slot_exists(slot));
     }
-    let unlock = match &args.new_key_file {
-        Some(path) => {
-            KeyFile::create(path, vault.open.vault.id, &Key::random())?;
-            KeyFile::load_durable(path, Some(vault.open.vault.id))?.unlock()
-        }
-        None => {
-            let what = format!("key slot {slot}");
-            let file = args.new_passphrase_file.as_deref();
-            Unlock::Passphrase(app.secrets.new_passphrase(file, &what, NEW_PASSPHRASE)?)
-        }
-    };
+    let unlock = new_unlock(app, vault.open.vault.id, args)?;
     let new = NewKeySlot {
         name: slot.clone(),
         unlock: unlock.clone(),
@@ -193,19 +233,14 @@ async fn add(app: &App, args: &KeyAddArgs) -> Result<Answer, CliError> {
     ))
 }
 
-async fn rotate(app: &App, args: &KeyRotateArgs) -> Result<Answer, CliError> {
+async fn rotate(app: &App, args: KeyRotateArgs) -> Result<Answer, CliError> {
     let home = app.home("vault key rotate")?;
     let name = app.vault_name(&home, None)?;
     let vault = app.open_for_change(&home, &name).await?;
     let keys = &vault.open.keys;
     let slot = args.slot.clone().unwrap_or_else(|| keys.slot.clone());
     let there = keys.revision.slots().find(|there| there.name == slot);
-    let there = there.ok_or_else(|| {
-        CliError::usage_hint(
-            format!("there is no key slot {slot:?}"),
-            "`tresor vault key list` lists the slots",
-        )
-    })?;
+    let there = there.ok_or_else(|| no_slot(&slot))?;
     let compromised = args.compromised;
     let what = format!(
         "{} key slot {slot}",
@@ -218,6 +253,26 @@ async fn rotate(app: &App, args: &KeyRotateArgs) -> Result<Answer, CliError> {
         compromised,
     };
     let changed = match there.kind {
+        KeySlotKind::Manager => {
+            return by_node(
+                app,
+                KeyVerb::Rotate(KeyRotateArgs {
+                    slot: Some(slot),
+                    ..args
+                }),
+            )
+            .await;
+        }
+        _ if app.secrets.key_manager().is_some() => {
+            return by_node(
+                app,
+                KeyVerb::Rotate(KeyRotateArgs {
+                    slot: Some(slot),
+                    ..args
+                }),
+            )
+            .await;
+        }
         KeySlotKind::Passphrase => {
             let passphrase = app.secrets.new_passphrase(
                 args.new_passphrase_file.as_deref(),
@@ -259,11 +314,26 @@ async fn rotate(app: &App, args: &KeyRotateArgs) -> Result<Answer, CliError> {
     ))
 }
 
-async fn remove(app: &App, args: &KeyRemoveArgs) -> Result<Answer, CliError> {
+async fn remove(app: &App, args: KeyRemoveArgs) -> Result<Answer, CliError> {
     let slot = &args.slot;
     let home = app.home("vault key remove")?;
     let name = app.vault_name(&home, None)?;
     let vault = app.open_for_change(&home, &name).await?;
+    let id = vault.open.vault.id;
+    if !home.key_managers(id).is_empty() {
+        // The home's key file goes aside first, because a stale one would hide the key managers. It returns if it still opens the vault.
+        let (own, aside) = (home.key_path(id), home.new_key_path(id));
+        if home.has_key(id) {
+            KeyFile::replace(&own, &aside)?;
+        }
+        let removed = by_node(app, KeyVerb::Remove(args)).await;
+        drop(vault);
+        Box::pin(tresor_worker::home::settle_key(&home, &home.vault(&name)?, &app.stores)).await?;
+        if removed.is_ok() && aside.exists() {
+            KeyFile::replace(&aside, &own.with_extension("removed"))?;
+        }
+        return removed;
+    }
     if vault.open.keys.slot == *slot {
         return Err(CliError::usage_hint(
             format!("you opened the vault with key slot {slot:?}, so you cannot remove it now"),
@@ -271,10 +341,7 @@ async fn remove(app: &App, args: &KeyRemoveArgs) -> Result<Answer, CliError> {
         ));
     }
     if !vault.open.keys.revision.slots().any(|there| there.name == *slot) {
-        return Err(CliError::usage_hint(
-            format!("there is no key slot {slot:?}"),
-            "`tresor vault key list` lists the slots",
-        ));
+        return Err(no_slot(slot));
     }
     let removal = Change::Remove {
         slot: slot.clone(),
@@ -293,10 +360,14 @@ async fn remove(app: &App, args: &KeyRemoveArgs) -> Result<Answer, CliError> {
 }
 
 fn answer(app: &App, vault: &str, keys: &OpenedKeys) -> Answer {
+    slots_answer(app, vault, keys.revision.number(), SlotOutput::of(keys))
+}
+
+pub(super) fn slots_answer(app: &App, vault: &str, revision: u32, slots: Vec<SlotOutput>) -> Answer {
     let shown = Slots {
         vault: vault.to_owned(),
-        revision: keys.revision.number(),
-        slots: SlotOutput::of(keys),
+        revision,
+        slots,
     };
     app.screen.answer(&shown, || table(&shown.slots))
 }
@@ -306,8 +377,8 @@ pub(super) fn table(slots: &[SlotOutput]) -> String {
     for slot in slots {
         table.row([
             slot.slot.clone(),
-            slot.kind.to_owned(),
-            slot.grant.to_owned(),
+            format!("{} {}", slot.kind, slot.key_manager).trim_end().to_owned(),
+            slot.grant.clone(),
             slot.created_at.clone(),
         ]);
     }

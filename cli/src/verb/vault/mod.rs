@@ -5,6 +5,7 @@ mod cluster;
 mod create;
 mod gc_run;
 mod key;
+pub(crate) mod key_slots;
 mod kit;
 mod lifecycle;
 mod list;
@@ -23,7 +24,7 @@ mod verify;
 mod verify_output;
 
 use crate::app::App;
-use crate::args::VaultVerb;
+use crate::args::{KeyVerb, VaultVerb};
 use crate::error::CliError;
 use crate::screen::Answer;
 
@@ -39,11 +40,20 @@ pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> 
             "--store must be a directory or a bucket: a store in memory loses everything when its process ends",
         ));
     }
+    if matches!(&verb, VaultVerb::Create(args) if args.passphrase) && app.secrets.key_manager().is_some() {
+        return Err(CliError::usage_hint(
+            "a new vault has either a passphrase or a key manager",
+            "`tresor vault key add` adds the other one",
+        ));
+    }
     let cluster = match verb {
         // Seeding needs only the two stores.
         VaultVerb::Seed(_) => None,
         // These verbs tell the cluster which store to use.
-        VaultVerb::Create(_) | VaultVerb::TakeOver { .. } | VaultVerb::Standby { .. } => app.cluster_with_store()?,
+        VaultVerb::Create(_)
+        | VaultVerb::TakeOver { .. }
+        | VaultVerb::Standby { .. }
+        | VaultVerb::Key(KeyVerb::Import) => app.cluster_with_store()?,
         _ => app.cluster()?,
     };
     // In standalone mode the vault keys are in the home. The node verifies whole vaults, but not a single pack.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use tresor_proto::v1;
 use tresor_storage::keys::{KeyFile, Unlock, create_secret};
+use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_file;
 use tresor_worker::home::{self, OpenVault, VaultEntry, VaultSelector};
 
@@ -73,25 +74,42 @@ async fn add(
     let url = app
         .store()
         .ok_or_else(|| CliError::usage_hint("a standby needs this site's store of the vault", "use --store URL"))?;
+    let is_managed = app.secrets.key_manager().is_some() && !app.has_explicit_key();
     // With a key file, only the workers of a cluster must reach the store.
-    let (key, open) = match app.secrets.key_file().filter(|_| !cluster.is_of_home()) {
-        Some(path) => (KeyFile::load(path, None)?.to_text(), None),
-        None => {
-            let open = Box::pin(home::open_for_reading(
+    let open = match !cluster.is_of_home() && (is_managed || app.secrets.key_file().is_some()) {
+        true => None,
+        false => Some(
+            Box::pin(home::open_for_reading(
                 None,
                 VaultSelector::Url(url),
                 &app.secrets,
                 &app.stores,
             ))
-            .await?;
+            .await?,
+        ),
+    };
+    let (key, managed) = match open.as_ref().filter(|open| !matches!(open.unlock, Unlock::Managed(..))) {
+        Some(open) => {
             open.vault.cutter()?;
-            (key_file::write(open.vault.id, open.keys.secret().expose()), Some(open))
+            (
+                key_file::write(open.vault.id, open.keys.secret().expose())
+                    .as_bytes()
+                    .to_vec()
+                    .into(),
+                None,
+            )
+        }
+        None => super::key_slots::existing_key(app, url).await?,
+    };
+    let id = match managed.as_ref().and_then(|managed| managed.vault.first_chunk()) {
+        Some(id) => VaultId(*id),
+        None => {
+            key_file::read(&String::from_utf8_lossy(&key))
+                .map_err(CliError::usage)?
+                .0
         }
     };
-    let (id, url) = (
-        key_file::read(&key).map_err(CliError::usage)?.0,
-        open.as_ref().map_or(url, |open| &open.url).to_owned(),
-    );
+    let url = open.as_ref().map_or(url, |open| &open.url).to_owned();
     if let Some(seat) = app.seat() {
         seat.work().await?;
     }
@@ -110,7 +128,8 @@ async fn add(
                 name: name.to_owned(),
                 url: url.clone(),
                 region: region.unwrap_or_default(),
-                key_file: key.as_bytes().to_vec().into(),
+                key_file: key,
+                managed,
                 ..Default::default()
             };
             let before = last_job(cluster, "").await?.map_or(0, |job| job.id);
@@ -124,6 +143,9 @@ async fn add(
     let vault = cluster.get_vault(&id.to_string()).await?;
     if let Some(open) = open.as_ref().filter(|_| cluster.is_of_home()) {
         let home = app.home("vault standby")?;
+        if let Some(manager) = app.secrets.key_manager().filter(|_| is_managed) {
+            home.set_key_managers(id, std::slice::from_ref(manager))?;
+        }
         if let (Unlock::File(key), false) = (&open.unlock, home.has_key(id)) {
             KeyFile::create(&home.key_path(id), id, key)?;
         }

@@ -25,6 +25,7 @@ pub(in crate::pages) struct RestorePlanView {
     pub(super) refused: String,
     pub(super) hint: String,
     pub(super) warnings: Vec<String>,
+    pub(super) key_access: String,
     pub(super) button: String,
     pub(super) commands: Vec<String>,
 }
@@ -43,6 +44,8 @@ pub(super) fn joined(plans: Vec<v1::RestorePlan>) -> v1::RestorePlan {
         all.disks.extend(plan.disks);
         all.seconds += plan.seconds;
         all.warnings.extend(plan.warnings);
+        // A warning outranks `OK`.
+        all.key_access = std::mem::take(&mut all.key_access).max(plan.key_access);
         if all.refused.is_empty() {
             (all.refused, all.hint) = (plan.refused, plan.hint);
         }
@@ -145,6 +148,7 @@ pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock
         then: then(of, host),
         refused: plan.map(|plan| clock.sentence(&plan.refused)).unwrap_or_default(),
         hint: plan.map(|plan| plan.hint.clone()).unwrap_or_default(),
+        key_access: plan.map(|plan| plan.key_access.clone()).unwrap_or_default(),
         warnings: plan.map_or_else(Vec::new, |plan| {
             plan.warnings.iter().map(|warning| clock.sentence(warning)).collect()
         }),

@@ -8,6 +8,7 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::caller::Caller;
 use super::host_probe::HostProbes;
+use super::key_loans::KeyLoans;
 use super::lent_keys::LentKeys;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
@@ -46,6 +47,8 @@ pub struct Services {
     pub(crate) looks: Arc<HostProbes>,
     /// Keys that commands lend to the standalone node.
     pub(crate) lent: Arc<LentKeys>,
+    /// Keys that key managers lend.
+    pub loans: Arc<KeyLoans>,
     /// The cached status of all items. Locked while it is recomputed.
     pub(crate) census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
 }
@@ -81,6 +84,7 @@ impl Services {
             traces: Arc::default(),
             looks: Arc::default(),
             census: Arc::default(),
+            loans: Arc::new(KeyLoans::new(Default::default(), Arc::new(|_, _| None))),
         }
     }
 
@@ -119,6 +123,18 @@ impl Services {
         let secret = self.key.unwrap_from_log(Purpose::VaultKey(vault), wrapped);
         let secret = secret.map_err(Refused::secrets(format!("open the key of vault {vault}")))?;
         Ok(bytes::Bytes::copy_from_slice(&secret))
+    }
+
+    /// A key of a vault for a worker: from a command, a key manager or the log.
+    pub(crate) fn any_key(&self, vault: VaultId, wrapped: &[u8]) -> Answer<bytes::Bytes> {
+        match self
+            .lent
+            .get(vault)
+            .or_else(|| Some(self.handle.read(|state| self.managed_key(state, vault))?.0))
+        {
+            Some(secret) => Ok(bytes::Bytes::copy_from_slice(secret.as_ref())),
+            None => self.logged_key(vault, wrapped),
+        }
     }
 
     /// Runs `look` on the state and its compiled policies. Keep `look` short, because it blocks other callers.

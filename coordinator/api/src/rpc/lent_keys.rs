@@ -13,12 +13,9 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
-use zeroize::Zeroizing;
+pub(crate) use tresor_vocabulary::key_manager::Secret;
 
 use crate::lead::presence::Presence;
-
-/// The secret of a key slot.
-pub(crate) type Secret = Zeroizing<[u8; 32]>;
 
 /// All keys that are lent now. Several commands may lend the key of one vault.
 pub(crate) struct LentKeys {
@@ -31,6 +28,8 @@ pub(crate) struct LentKeys {
 struct Table {
     keys: BTreeMap<(VaultId, u64), LentKey>,
     last: u64,
+    /// The vaults whose keys a key manager lends.
+    managed: BTreeSet<VaultId>,
     /// Revisions that jobs are about to write, by their names.
     next: BTreeMap<String, NextKeys>,
 }
@@ -132,10 +131,20 @@ impl LentKeys {
         self.news.notified()
     }
 
+    pub(crate) fn set_managed(&self, vaults: BTreeSet<VaultId>) {
+        let mut table = self.table();
+        let has_news = !vaults.is_subset(&table.managed);
+        table.managed = vaults;
+        self.tell(&table);
+        if has_news {
+            self.news.notify_waiters();
+        }
+    }
+
     fn tell(&self, table: &Table) {
         let vaults: BTreeSet<VaultId> = table.keys.keys().map(|(vault, _)| *vault).collect();
         let mut presence = self.presence.lock().unwrap_or_else(PoisonError::into_inner);
-        presence.note_lent(vaults);
+        presence.note_lent(&vaults | &table.managed);
     }
 }
 
@@ -150,6 +159,8 @@ impl Drop for KeyLoan {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
+    use zeroize::Zeroizing;
+
     use super::*;
 
     const VAULT: VaultId = VaultId([1; 16]);

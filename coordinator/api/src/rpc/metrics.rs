@@ -8,6 +8,7 @@
 
 mod ended_jobs;
 mod fleet;
+mod keys;
 mod metrics_collector;
 mod page;
 pub(super) mod process;
@@ -214,6 +215,7 @@ impl Metrics {
             state_gauges::show_workers(&page, state, seen.presence, seen.now_ms);
             state_gauges::show_machines(&page, state, seen.presence, seen.now_ms);
             state_gauges::show_vaults(&page, state, seen.presence, seen.now);
+            keys::show_keys(&page, state, seen.presence);
             sites::show_plans(
                 &page,
                 &crate::view::sites::all(state, seen.presence, (seen.now, seen.now_ms)),

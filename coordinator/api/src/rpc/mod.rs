@@ -26,6 +26,7 @@ mod gate;
 mod host_probe;
 pub mod http;
 mod join;
+pub mod key_loans;
 mod lent_keys;
 mod login_throttle;
 pub mod metrics;

@@ -20,6 +20,7 @@ use tresor_proto::tls::{Acceptor, Connection, SharedIdentity, http2};
 use tresor_proto::v1::admin_server::AdminServer;
 use tresor_proto::v1::agent_server::AgentServer;
 use tresor_proto::v1::join_server::JoinServer;
+use tresor_proto::v1::key_check_server::KeyCheckServer;
 use tresor_proto::v1::peer_server::{Peer, PeerServer};
 
 use super::admin::AdminService;
@@ -146,6 +147,7 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
                 .max_decoding_message_size(AGENT_BYTES_MAX)
                 .max_encoding_message_size(ANSWER_BYTES_MAX),
         )
+        .add_service(KeyCheckServer::new(services.clone()).max_decoding_message_size(JOIN_BYTES_MAX))
         .add_service(
             JoinServer::new(JoinService::new(services, key))
                 .max_decoding_message_size(JOIN_BYTES_MAX)

@@ -18,6 +18,7 @@ fn seen(name: &str) -> ReportedVm {
         disks: 1,
         metadata: BTreeMap::from([(String::from("owner"), String::from("ann"))]),
         marked_by: BTreeSet::new(),
+        missing_secret: None,
     }
 }
 

@@ -300,6 +300,7 @@ fn reported(name: String) -> ReportedVm {
         disks: 1,
         metadata: BTreeMap::new(),
         marked_by: BTreeSet::new(),
+        missing_secret: None,
     }
 }
 

@@ -48,6 +48,7 @@ impl World {
             disks: 1,
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
+            missing_secret: None,
         };
         let machines = numbers
             .into_iter()

@@ -343,6 +343,7 @@ impl<T: Tables> Driver<T> {
             let skills = Capabilities {
                 lists: form >= SWEEP_FORM,
                 stores: form >= STORES_FORM,
+                keys: form >= crate::state::key_slots::KEYS_FORM,
             };
             (member, skills)
         });

@@ -1,5 +1,5 @@
 //! What is in logs and rows that exist: entries of every kind and rows of every table, and what those entries come to. `entries-1.txt` has the first three forms
-//! of entries, `entries-4.txt` to `entries-14.txt` how the story goes on in later ones; the rows are those at the end of each.
+//! of entries, `entries-4.txt` to `entries-15.txt` how the story goes on in later ones; the rows are those at the end of each.
 //!
 //! The fixtures are never edited once something was released with them. A test that fails here says that logs or rows of an older program would be
 //! read as something else, or that members of two versions would part. Then the change needs a new form ([`LOG_VERSION`](crate::entry::LOG_VERSION),
@@ -8,7 +8,7 @@
 
 use super::samples::KINDS;
 use super::story::{
-    apart, conditions, copies, drills, hosts, left_out, machines, sequel, sites, story, sweeps, visits,
+    apart, conditions, copies, drills, hosts, keys, left_out, machines, sequel, sites, story, sweeps, visits,
 };
 use super::*;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use tresor_vocabulary::ids::hex;
 
 const WHAT_TO_DO: &str =
     "bytes in existing logs and rows would mean something else: this change needs a new form, see tests/golden.rs";
-const TABLES: u8 = 42;
+const TABLES: u8 = 43;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -27,7 +27,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// The story and how it went on, by the form of entries that each part brought.
-fn parts() -> [(u8, (Vec<Entry>, Bench)); 12] {
+fn parts() -> [(u8, (Vec<Entry>, Bench)); 13] {
     [
         (1, story()),
         (4, sequel()),
@@ -41,6 +41,7 @@ fn parts() -> [(u8, (Vec<Entry>, Bench)); 12] {
         (12, conditions()),
         (13, drills()),
         (14, sites()),
+        (15, keys()),
     ]
 }
 

@@ -632,6 +632,13 @@ impl Player {
             },
             97 => self.machine_command(),
             98 if self.dice.one_in(2) => self.drill_command(),
+            98 if self.dice.one_in(4) => (
+                PERSON,
+                Command::Keys {
+                    vault: self.vault(),
+                    change: self.dice.key_change(),
+                },
+            ),
             // Whatever, by whomever.
             _ => {
                 let kind = u8::try_from(self.dice.below(u64::from(KINDS))).unwrap();

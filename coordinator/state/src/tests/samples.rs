@@ -1,5 +1,6 @@
 //! Commands to try things with: one story in which every kind of command is taken, and commands drawn at random.
 
+mod keys;
 mod sites;
 mod stores;
 mod sweeps;
@@ -22,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 85;
+pub(super) const KINDS: u8 = 86;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -656,6 +657,10 @@ impl Dice {
                 report: drill_report(DrillResult::of(&self.text())),
             },
             80..85 => self.site_command(kind, vault),
+            85 => Command::Keys {
+                vault,
+                change: self.key_change(),
+            },
             _ => panic!("there are {KINDS} kinds"),
         }
     }

@@ -45,6 +45,14 @@ impl JobKind for ClaimJob {
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
         Ok(Message::Claim(v1::ClaimWork {
             make: grant.vault.is_made_by_claim(),
+            managed: grant
+                .state
+                .managed_keys(grant.vault_id)
+                .and_then(|keys| keys.managed().next())
+                .map(|secret| v1::ManagedSecret {
+                    key_manager: secret.manager.clone(),
+                    wrapped: secret.wrapped.clone().into(),
+                }),
             term: grant
                 .state
                 .sites

@@ -11,12 +11,14 @@ use super::{
 };
 use crate::State;
 use crate::audit::vault_name;
+use crate::command::Outcome;
+use crate::key_slots::CHECK;
 use crate::reply::Refusal;
 use crate::texts::{check_blob, check_line};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeysJob {
-    /// The revision's name in the store.
+    /// The revision's name in the store, or that of a change in the leader's memory, or [`CHECK`].
     pub revision: String,
     /// Describes the change for display.
     pub what: String,
@@ -49,18 +51,35 @@ impl JobKind for KeysJob {
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
-        format!("changes the keys of vault {}: {}", names.vault, self.what)
+        match self.revision.as_str() {
+            CHECK => format!("reads the key slots of vault {}", names.vault),
+            _ => format!("changes the keys of vault {}: {}", names.vault, self.what),
+        }
     }
 
-    fn lease(&self, _: &Grant<'_>) -> Result<Message, LeaseError> {
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
         Ok(Message::Keys(v1::KeysWork {
             name: self.revision.clone(),
+            allows_single: grant
+                .state
+                .vault_keys
+                .get(&grant.vault_id)
+                .is_some_and(|keys| keys.allows_single),
             ..Default::default()
         }))
     }
 
     fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
-        let counts = done.counts()?;
+        let (counts, listing) = match done.outcome {
+            Outcome::Slots(listing) => (Default::default(), Some(listing)),
+            _ => (done.counts()?, None),
+        };
+        let revision = state.vault_keys.get(&done.vault).map(|keys| keys.listing.revision);
+        state.note_slots(done.vault, done.session, listing);
+        // A check may find the revision of a job that died before it reached the other stores.
+        if self.revision == CHECK && listing.is_none_or(|now| [Some(0), Some(now.revision)].contains(&revision)) {
+            return Ok(AttemptEnding::Done(counts));
+        }
         if !self.key.is_empty() {
             state
                 .vaults

@@ -202,6 +202,9 @@ impl MachineTarget {
 }
 
 impl RestoreTarget {
+    /// The suffix of `format` for `--decrypt`. Released logs have this struct, so it cannot get another field.
+    pub const DECRYPT: &str = "+decrypt";
+
     pub fn message(&self, state: &State, id: PointId) -> Result<v1::RestoreWork, LeaseError> {
         let point = pinned(state, id)?;
         Ok(v1::RestoreWork {
@@ -210,7 +213,8 @@ impl RestoreTarget {
             manifest: point.manifest.to_vec().into(),
             disk: self.disk.clone(),
             path: self.path.clone(),
-            format: self.format.clone(),
+            format: self.format.trim_end_matches(Self::DECRYPT).to_owned(),
+            decrypt: self.format.ends_with(Self::DECRYPT),
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,

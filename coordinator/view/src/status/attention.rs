@@ -210,13 +210,32 @@ fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let mut secrets = seen
+        .state
+        .machines()
+        .iter()
+        .filter_map(|(item, _)| crate::keys::secret_warning(seen.state, seen.presence, *item));
+    said.extend(secrets.by_ref().take(NAMED_MAX));
+    said.extend(
+        Some(secrets.count())
+            .filter(|more| *more > 0)
+            .map(|more| format!("More VMs lack a secret: {more}.")),
+    );
     let state = seen.state;
     for (name, id) in state.vaults_by_name() {
         let Some(vault) = state.vaults().get(&id) else {
             continue;
         };
         said.extend(crate::sites::attention(seen, id));
-        if seen.presence.lacks_key(state, id) && state.open_jobs_in(id) > state.running_in(id) {
+        said.extend(
+            crate::keys::warnings(state, seen.presence, id)
+                .iter()
+                .map(ToString::to_string),
+        );
+        if state.managed_keys(id).is_none()
+            && seen.presence.lacks_key(state, id)
+            && state.open_jobs_in(id) > state.running_in(id)
+        {
             said.push(format!(
                 "Jobs in vault {name} wait for its passphrase. They run with the next command that writes to the vault, or with: tresor node start --passphrase-file FILE"
             ));

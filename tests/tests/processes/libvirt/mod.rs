@@ -170,7 +170,14 @@ fn long_a_disk_that_only_qemu_can_read_is_backed_up_while_it_runs_and_refused_ot
         assert_eq!(read, [true], "{kind:?}");
         let (warnings, _) = machine.assert_restores(&point, &machine.name);
         let plain = site
-            .done(&["restore", &point, "--to", "/run/plain.qcow2", "--overwrite"])
+            .done(&[
+                "restore",
+                &point,
+                "--to",
+                "/run/plain.qcow2",
+                "--overwrite",
+                "--decrypt",
+            ])
             .stderr;
         for warnings in [warnings, plain] {
             assert_eq!(warnings.contains("is not encrypted"), why == "encrypted", "{warnings}");
@@ -185,6 +192,46 @@ fn long_a_disk_that_only_qemu_can_read_is_backed_up_while_it_runs_and_refused_ot
             );
         }
     }
+}
+
+#[test]
+fn long_an_encrypted_disk_is_restored_for_its_own_vm_with_its_own_secret() {
+    let Some(mut site) = Site::new("encrypted disks") else {
+        return;
+    };
+    let defined = site.define("safe", &[LuksRaw, LuksQcow2], NOTHING_MORE);
+    site.join_a_cluster();
+    let mut machine = site.start(defined);
+    machine.write();
+    let restore = |point: &str, disk: &str, format: &str, how: &str| {
+        let to = site.here(&format!("/var/lib/libvirt/images/safe-{disk}"));
+        site.run(&["restore", point, "--disk", disk, "--to", &to, "--format", format, how])
+    };
+    let (without_secret, _) = machine.back_up();
+    machine.sh("virsh destroy $M");
+    let refused = restore(&without_secret, "vda", "raw", "--overwrite");
+    assert!(
+        refused.code != 0 && refused.to_string().contains("--decrypt"),
+        "{refused}"
+    );
+
+    machine.sh(&format!(
+        "install -D /run/secret /etc/tresor/secrets/$(virsh -q domuuid $M)/{}",
+        site::SECRET
+    ));
+    let ((point, _), then) = (machine.back_up(), machine.disks.clone());
+    machine.sh("virsh start $M");
+    machine.write();
+    machine.sh("virsh destroy $M");
+    for ran in [
+        restore(&point, "vda", "raw", "--in-place"),
+        restore(&point, "vdb", "qcow2", "--overwrite"),
+    ] {
+        assert_eq!(ran.code, 0, "{ran}");
+    }
+    machine.disks = then;
+    machine.sh("virsh start $M");
+    machine.assert_restores(&machine.back_up().0, "restored with encryption");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::processes::program::{Process, Ran};
 pub(super) const MIB: usize = 1 << 20;
 /// Four segments. Every backup reads the last one, so guests write to the others.
 const SIZE: usize = 16 * MIB;
-const SECRET: &str = "0a81f5b2-8403-4b23-8d6d-21ccc2f80d6f";
+pub(super) const SECRET: &str = "0a81f5b2-8403-4b23-8d6d-21ccc2f80d6f";
 
 /// A kind of disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -290,6 +290,7 @@ impl Machine<'_> {
             "--format",
             "raw",
             "--start",
+            "--decrypt",
         ]);
         let definition = self.sh("virsh dumpxml back --inactive");
         let mut restored = Domain::parse(&definition).unwrap().disks;

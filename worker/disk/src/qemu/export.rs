@@ -67,6 +67,7 @@ impl QemuExport {
             arguments.push("--discard=unmap".to_owned());
         }
         arguments.extend(bitmap.iter().map(|(bitmap, _)| format!("--bitmap={bitmap}")));
+        arguments.extend(node.secrets());
         arguments.extend(["--".to_owned(), name]);
 
         let (server, streams) = blocking(move || Server::start(arguments, CONNECTIONS)).await?;

@@ -4,9 +4,9 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Cause, Node, QemuError, tool};
+use super::{Cause, Node, PrivateFolder, QemuError, Secret, tool};
 use crate::blocking::blocking;
 use crate::source::DiskFormat;
 
@@ -15,11 +15,9 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates an empty thin-provisioned image. `path` is absolute, and an existing file is replaced.
-pub async fn create(path: &Path, format: DiskFormat, size: u64) -> Result<(), QemuError> {
+pub async fn create(path: &Path, format: DiskFormat, size: u64, secret: Option<&Secret>) -> Result<(), QemuError> {
     // Use absolute paths only. QEMU reads `a:b` as a protocol and an address, but not `/a:b`.
-    if !path.is_absolute() || path.to_str().is_none() {
-        return Err(QemuError::Name);
-    }
+    let path = path.to_str().filter(|_| path.is_absolute()).ok_or(QemuError::Name)?;
     let options = match format {
         // Otherwise QEMU rounds the size up to what the geometry of an old BIOS can express.
         DiskFormat::Vhd => "subformat=dynamic,force_size=on",
@@ -30,23 +28,84 @@ pub async fn create(path: &Path, format: DiskFormat, size: u64) -> Result<(), Qe
         DiskFormat::Qcow2 => "compat=1.1",
         DiskFormat::Raw => "preallocation=off",
     };
-    let size = size.to_string();
-    let words = ["create", "-q", "-f", format.qemu_name(), "-o", options, "--"];
-    let arguments = words
-        .iter()
-        .map(std::ffi::OsStr::new)
-        .chain([path.as_os_str(), size.as_ref()]);
-    tool::run(PROGRAM, arguments, CREATE_TIMEOUT).await.map(drop)
+    let driver = if secret.is_some() && format == DiskFormat::Raw {
+        "luks"
+    } else {
+        format.qemu_name()
+    };
+    write_new(
+        &["create", "-q", "-f", driver, "-o", options],
+        &[path, &size.to_string()],
+        secret,
+        CREATE_TIMEOUT,
+    )
+    .await
+}
+
+/// Runs a command that creates an image, which `secret` encrypts.
+async fn write_new(
+    words: &[&str],
+    operands: &[&str],
+    secret: Option<&Secret>,
+    timeout: Duration,
+) -> Result<(), QemuError> {
+    let options = secret.map(|secret| {
+        [
+            secret.argument(),
+            String::from("-o"),
+            secret.creation(!words.contains(&"luks")),
+        ]
+    });
+    let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
+    let words = [words, &options, &["--"], operands].concat();
+    // QEMU times its key derivation, and fails at once if the first sample is shorter than a clock tick.
+    for _ in 0..20 {
+        match tool::run(PROGRAM, &words, timeout).await {
+            Err(QemuError::Failed { message, .. }) if message.contains("accurate CPU usage") => {}
+            result => return result.map(drop),
+        }
+    }
+    tool::run(PROGRAM, &words, timeout).await.map(drop)
+}
+
+/// A LUKS header with a new master key. Creating it takes about two seconds.
+pub async fn luks_header(secret: &Secret) -> Result<Vec<u8>, QemuError> {
+    let failed = |source| QemuError::Start {
+        program: PROGRAM,
+        source,
+    };
+    let folder = PrivateFolder::new().map_err(failed)?;
+    let path = folder.0.join("header");
+    create(&path, DiskFormat::Raw, 0, Some(secret)).await?;
+    std::fs::read(path).map_err(failed)
+}
+
+/// QEMU's name for one of our own qcow2 images, with the backing file that its header names.
+fn own_image(image: &Path, secret: Option<&Secret>) -> Result<Value, QemuError> {
+    let path = image.to_str().filter(|_| image.is_absolute()).ok_or(QemuError::Name)?;
+    let mut node = json!({ "driver": "qcow2", "file": { "driver": "file", "filename": path } });
+    if let Some(secret) = secret {
+        node["encrypt"] = json!({ "key-secret": secret.id() });
+    }
+    Ok(node)
+}
+
+async fn change(words: &[&str], image: Value, secret: Option<&Secret>, timeout: Duration) -> Result<(), QemuError> {
+    let mut words: Vec<String> = words.iter().map(ToString::to_string).collect();
+    words.extend(secret.map(Secret::argument));
+    words.push(format!("json:{image}"));
+    tool::run(PROGRAM, words, timeout).await.map(drop)
 }
 
 /// Sets the backing file of an unused qcow2 image to the raw disk that QEMU calls `below`.
-pub async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError> {
-    if !image.is_absolute() {
-        return Err(QemuError::Name);
-    }
-    let words = ["rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", below, "--"];
-    let arguments = words.iter().map(std::ffi::OsStr::new).chain([image.as_os_str()]);
-    tool::run(PROGRAM, arguments, LOOK_TIMEOUT).await.map(drop)
+pub async fn stand_on(image: &Path, below: &str, secret: Option<&Secret>) -> Result<(), QemuError> {
+    change(
+        &["rebase", "-u", "-F", "raw", "-b", below],
+        own_image(image, secret)?,
+        secret,
+        LOOK_TIMEOUT,
+    )
+    .await
 }
 
 /// The metadata of a qcow2 image.
@@ -106,7 +165,7 @@ pub async fn remove_bitmap(image: &Path, bitmap: &str) -> Result<(), QemuError> 
     tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
 }
 
-/// Creates an empty qcow2 layer above an image. Both paths are absolute.
+/// Creates an empty qcow2 layer above an image, with the same secret. Both paths are absolute.
 pub async fn create_layer(layer: &Path, base: &Node, size: u64) -> Result<(), QemuError> {
     let (layer, below) = layer.to_str().zip(base.path.to_str()).ok_or(QemuError::Name)?;
     let words = [
@@ -119,36 +178,40 @@ pub async fn create_layer(layer: &Path, base: &Node, size: u64) -> Result<(), Qe
         base.format.qemu_name(),
         "-b",
         below,
-        "--",
-        layer,
-        &size.to_string(),
     ];
-    tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
+    write_new(
+        &words,
+        &[layer, &size.to_string()],
+        base.secret.as_ref(),
+        CREATE_TIMEOUT,
+    )
+    .await
 }
 
 /// Writes a layer into the image below it. The layer stays as it is, so an interrupted merge can be repeated.
-pub async fn merge_layer(layer: &Path) -> Result<(), QemuError> {
-    let words = [
-        "commit",
-        "-q",
-        "-d",
-        "-t",
-        "writeback",
-        "-f",
-        "qcow2",
-        "--",
-        layer.to_str().ok_or(QemuError::Name)?,
-    ];
-    tool::run(PROGRAM, words, Duration::from_secs(24 * 3600))
-        .await
-        .map(drop)
+pub async fn merge_layer(layer: &Path, secret: Option<&Secret>) -> Result<(), QemuError> {
+    let mut node = own_image(layer, secret)?;
+    if secret.is_some() {
+        node["backing"] = json!({ "encrypt": node["encrypt"] });
+    }
+    change(
+        &["commit", "-q", "-d", "-t", "writeback"],
+        node,
+        secret,
+        Duration::from_secs(24 * 3600),
+    )
+    .await
 }
 
-/// Writes all data of an unused qcow2 image and of its backing files into the image `copy`.
-pub async fn flatten(image: &Path, copy: &Path) -> Result<(), QemuError> {
-    let (image, copy) = image.to_str().zip(copy.to_str()).ok_or(QemuError::Name)?;
-    let words = ["convert", "-q", "-f", "qcow2", "-O", "qcow2", "--", image, copy];
-    tool::run(PROGRAM, words, Duration::from_secs(7 * 24 * 3600))
-        .await
-        .map(drop)
+/// Writes all data of an unused qcow2 image and of its backing files into the image `copy`, which gets the same secret.
+pub async fn flatten(image: &Path, copy: &Path, secret: Option<&Secret>) -> Result<(), QemuError> {
+    let image = format!("json:{}", own_image(image, secret)?);
+    let operands = [&image, copy.to_str().ok_or(QemuError::Name)?];
+    write_new(
+        &["convert", "-q", "-O", "qcow2"],
+        &operands,
+        secret,
+        Duration::from_secs(7 * 24 * 3600),
+    )
+    .await
 }

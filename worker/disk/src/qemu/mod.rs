@@ -6,11 +6,15 @@ mod error;
 mod export;
 mod image;
 mod node;
+mod secret;
 mod server;
 pub mod tool;
 
 pub use error::{Cause, QemuError};
 pub use export::{Access, QemuExport};
-pub use image::{Qcow2Metadata, contents, create, create_layer, flatten, merge_layer, remove_bitmap, stand_on};
+pub use image::{
+    Qcow2Metadata, contents, create, create_layer, flatten, luks_header, merge_layer, remove_bitmap, stand_on,
+};
 pub use node::{Node, VhdSize};
+pub use secret::Secret;
 pub use server::{PrivateFolder, SandboxUser, Server};

@@ -1,9 +1,11 @@
 //! Describes an image for QEMU's block layer.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::Secret;
 use crate::source::DiskFormat;
 
 /// How QEMU must size a VHD. Before version 10 it uses the rounded-down geometry for most disks, which would cut off their end.
@@ -26,6 +28,8 @@ pub struct Node {
     pub vhd: Option<VhdSize>,
     /// The backing image. With `None`, QEMU is told explicitly that there is none.
     pub backing: Option<Box<Node>>,
+    /// The LUKS passphrase of a raw or qcow2 image.
+    pub secret: Option<Secret>,
 }
 
 impl Node {
@@ -37,7 +41,25 @@ impl Node {
             is_device: false,
             vhd: None,
             backing: None,
+            secret: None,
         }
+    }
+
+    #[must_use]
+    pub fn with_secret(self, secret: Option<&Secret>) -> Self {
+        Self {
+            secret: secret.cloned(),
+            ..self
+        }
+    }
+
+    /// The arguments that give a QEMU tool the secrets of the chain.
+    pub(super) fn secrets(&self) -> BTreeSet<String> {
+        let chain = std::iter::successors(Some(self), |node| node.backing.as_deref());
+        chain
+            .filter_map(|node| node.secret.as_ref())
+            .map(Secret::argument)
+            .collect()
     }
 
     /// The node as a `json:{…}` pseudo file name. `None` if a path is not UTF-8, which JSON requires.
@@ -66,6 +88,13 @@ impl Node {
                 value["size"] = json!(size);
             }
             None => {}
+        }
+        match (&self.secret, self.format) {
+            (Some(secret), DiskFormat::Raw) => {
+                (value["driver"], value["key-secret"]) = (json!("luks"), json!(secret.id()));
+            }
+            (Some(secret), _) => value["encrypt"] = json!({ "format": "luks", "key-secret": secret.id() }),
+            (None, _) => {}
         }
         match &self.backing {
             Some(backing) => {

@@ -1,4 +1,4 @@
-//! Writes images of all formats except raw, through our own `qemu-nbd`.
+//! Writes images of all formats except plain raw, through our own `qemu-nbd`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent
 use crate::blocking::blocking;
 use crate::nbd::NbdError;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
-use crate::source::{Chain, DiskFormat, SourceError, examine, in_use, widen_sectors};
+use crate::source::{Chain, DiskFormat, SourceError, examine_encrypted, in_use, widen_sectors};
 
 /// The largest VHD (2040 GiB): sectors are numbered by 32 bits.
 const VHD_MAX: u64 = 2040 << 30;
@@ -70,10 +70,12 @@ impl ImageSink {
         let new = blocking(move || NewFile::create(&asked)).await?;
         let failed = |source| failed(&spec.path, source);
         let size = whole(format, spec.size);
-        qemu::create(&new.temporary, format, size).await.map_err(failed)?;
+        qemu::create(&new.temporary, format, size, spec.secret.as_ref())
+            .await
+            .map_err(failed)?;
         let node = Node {
             vhd: (format == DiskFormat::VhdFixed).then_some(VhdSize::Fixed(size)),
-            ..Node::file(&new.temporary, format)
+            ..Node::file(&new.temporary, format).with_secret(spec.secret.as_ref())
         };
         let export = QemuExport::open(&node, Access::Fill).await.map_err(failed)?;
         let file = new
@@ -151,7 +153,8 @@ impl ImageSink {
             path: spec.path.clone(),
             size: spec.size,
             durable: spec.durable,
-            is_zeroed: new.is_some(),
+            // The holes of a LUKS container decrypt to noise.
+            is_zeroed: new.is_some() && spec.format() != DiskFormat::Raw,
             widens: false,
             export,
             writeback: Arc::default(),
@@ -199,14 +202,17 @@ impl ImageSink {
 fn look_in_place(spec: &SinkSpec) -> Result<(Chain, File, Warnings), SinkError> {
     let path = &spec.path;
     let failed = |source| SinkError::from_io("open", path, source);
-    let chain = examine(path, spec.format(), false, false).map_err(|error| match error {
-        SourceError::Missing(path) => SinkError::Missing(path),
-        SourceError::InUse { path, why } => SinkError::InUse { path, why },
-        SourceError::NotADisk(path) => SinkError::NotADisk(path),
-        other => SinkError::Image {
-            source: Box::new(other),
-        },
-    })?;
+    let chain =
+        examine_encrypted(path, spec.format(), false, false, std::slice::from_ref(&spec.secret)).map_err(|error| {
+            match error {
+                SourceError::Missing(path) => SinkError::Missing(path),
+                SourceError::InUse { path, why } => SinkError::InUse { path, why },
+                SourceError::NotADisk(path) => SinkError::NotADisk(path),
+                other => SinkError::Image {
+                    source: Box::new(other),
+                },
+            }
+        })?;
     if let Some(why) = chain.why_not_written().map_err(failed)? {
         let path = path.clone();
         return Err(SinkError::NotWritable { path, why });
@@ -362,7 +368,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("web.qcow2");
         let size = 10 << 20;
-        qemu::create(&path, DiskFormat::Qcow2, size).await.unwrap();
+        qemu::create(&path, DiskFormat::Qcow2, size, None).await.unwrap();
         let words = ["bitmap", "--add", "-f", "qcow2", path.to_str().unwrap(), "since"];
         let added = std::process::Command::new("qemu-img").args(words).status();
         assert!(added.unwrap().success());

@@ -22,6 +22,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::blocking::blocking;
 pub use crate::extent::Extent;
+use crate::qemu::Secret;
 use crate::source::DiskFormat;
 use crate::source::device_users::{self, Users};
 pub use clone::{has_room, would_be as would_be_cloned};
@@ -46,6 +47,8 @@ pub struct SinkSpec {
     pub durable: bool,
     /// Bytes of a logical sector, if known. Only a new VHDX records them.
     pub sector_size: Option<u32>,
+    /// The LUKS passphrase of a raw or qcow2 target.
+    pub secret: Option<Secret>,
 }
 
 impl SinkSpec {
@@ -58,6 +61,7 @@ impl SinkSpec {
             overwrite: false,
             durable: true,
             sector_size: None,
+            secret: None,
         }
     }
 
@@ -126,7 +130,7 @@ pub trait DiskSink: Send + Sync + 'static {
 /// Creates a new disk, or opens a block device that may be overwritten. Refuses targets that are in use or that other images need.
 pub async fn create(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
     match spec.format() {
-        DiskFormat::Raw => {
+        DiskFormat::Raw if spec.secret.is_none() => {
             let spec = spec.clone();
             Ok(Arc::new(blocking(move || RawSink::create(&spec)).await?))
         }
@@ -147,7 +151,7 @@ pub fn make_file(path: &Path, write: impl FnOnce(&File) -> std::io::Result<()>) 
 pub async fn open_clone(spec: &SinkSpec) -> Result<Option<Arc<dyn DiskSink>>, SinkError> {
     let asked = spec.clone();
     match spec.format() {
-        DiskFormat::Raw => {
+        DiskFormat::Raw if spec.secret.is_none() => {
             let sink = blocking(move || RawSink::open_clone(&asked)).await?;
             Ok(sink.map(|sink| Arc::new(sink) as Arc<dyn DiskSink>))
         }
@@ -161,7 +165,7 @@ pub async fn open_clone(spec: &SinkSpec) -> Result<Option<Arc<dyn DiskSink>>, Si
 /// Opens an existing disk of the same size, to write where it differs. Refuses targets that are in use or that other images need.
 pub async fn open_in_place(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
     match spec.format() {
-        DiskFormat::Raw => {
+        DiskFormat::Raw if spec.secret.is_none() => {
             let spec = spec.clone();
             Ok(Arc::new(blocking(move || RawSink::open_in_place(&spec)).await?))
         }

@@ -23,7 +23,10 @@ fn look(path: &Path, format: DiskFormat) -> Result<Vec<u8>, HeaderError> {
     let file = File::open(path)?;
     let size = rustix::fs::seek(&file, SeekFrom::End(0)).map_err(io::Error::from)?;
     let read = reader(&file);
-    let parts = header::examine(&file, size, format)?.parts;
+    let header::HeaderInfo { parts, is_luks, .. } = header::examine(&file, size, format)?;
+    if is_luks || read(0, 6)? == b"LUKS\xba\xbe" {
+        return Err(io::Error::from(io::ErrorKind::Unsupported).into());
+    }
     let place = match format {
         DiskFormat::Raw => Some(0),
         DiskFormat::Qcow2 => sector_offset::qcow2(&read)?,

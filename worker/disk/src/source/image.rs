@@ -17,7 +17,7 @@ use super::raw::check_size;
 use super::{DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceSpec, check_range};
 use crate::blocking::blocking;
 use crate::nbd::NbdError;
-use crate::qemu::{Access, Node, QemuExport};
+use crate::qemu::{Access, Node, QemuExport, Secret};
 
 /// Maximum length of a backing chain.
 pub(super) const CHAIN_MAX: usize = 64;
@@ -46,10 +46,16 @@ impl Chain {
 }
 
 impl ImageSource {
-    pub(super) async fn open(spec: &SourceSpec) -> Result<Self, SourceError> {
+    pub(super) async fn open(spec: &SourceSpec, secrets: Vec<Option<Secret>>) -> Result<Self, SourceError> {
         let asked = spec.clone();
         let (chain, access) = blocking(move || {
-            let chain = examine(&asked.path, asked.format(), asked.allow_live, asked.allow_backing)?;
+            let chain = examine_encrypted(
+                &asked.path,
+                asked.format(),
+                asked.allow_live,
+                asked.allow_backing,
+                &secrets,
+            )?;
             let access = if reads_past_cache(&chain.files) {
                 Access::ReadDirect
             } else {
@@ -115,6 +121,18 @@ impl DiskSource for ImageSource {
 
 /// Opens all files of an image and validates their references.
 pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing: bool) -> Result<Chain, SourceError> {
+    examine_encrypted(path, format, allow_live, allow_backing, &[])
+}
+
+/// As [`examine`], with the secret of each image in the chain, from the top.
+pub fn examine_encrypted(
+    path: &Path,
+    format: DiskFormat,
+    allow_live: bool,
+    allow_backing: bool,
+    secrets: &[Option<Secret>],
+) -> Result<Chain, SourceError> {
+    let secret = |layer: usize| secrets.get(layer).cloned().flatten();
     let (top, rules) = ReferencePolicy::of(path, allow_backing)?;
 
     let mut files: Vec<WatchedFile> = Vec::new();
@@ -137,6 +155,9 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
         }
         let failed = |error| named_error(&path, format, error);
         let facts = header::examine(&file.file, file.size, format).map_err(failed)?;
+        if facts.is_luks && secret(layers.len()).is_none() {
+            return Err(failed(header::qcow2::encrypted()));
+        }
         header::check_whole(&file.file, file.size, format).map_err(failed)?;
         if facts.backing.is_none() && !header::has_filled(&file.file, file.size, &facts).map_err(failed)? {
             return Err(SourceError::Unsupported {
@@ -154,7 +175,10 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
             files.push(file);
         }
         if let Some(backing) = facts.backing {
-            let format = backing_format(&path, &backing)?;
+            let format = match (backing.format.as_deref(), secret(layers.len() + 1)) {
+                (Some("luks"), Some(_)) => DiskFormat::Raw,
+                _ => backing_format(&path, &backing)?,
+            };
             next = Some((rules.resolve(&path, &backing.name)?, format, backing.name));
         }
         layers.push(Node {
@@ -162,6 +186,7 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
             format,
             is_device,
             vhd: facts.vhd,
+            secret: secret(layers.len()),
             backing: None,
         });
     }

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::blocking::blocking;
+use crate::qemu::Secret;
 use async_trait::async_trait;
 use bytes::{Buf, BytesMut};
 
@@ -35,7 +36,7 @@ pub use format_hint::FormatHint;
 pub use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
 pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
-pub use image::{Chain, examine};
+pub use image::{Chain, examine, examine_encrypted};
 
 /// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -292,11 +293,19 @@ pub fn check_range(offset: u64, length: u64, size: u64) -> Result<(), SourceErro
 
 /// Opens a disk. Fails with [`SourceError::Reference`] for a forbidden reference, and with [`SourceError::InUse`] unless `allow_live` is set.
 pub async fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
-    let asked = spec.clone();
+    open_encrypted(spec, Vec::new()).await
+}
+
+/// As [`open`], with the secret of each image in the chain, from the top.
+pub async fn open_encrypted(
+    spec: &SourceSpec,
+    secrets: Vec<Option<Secret>>,
+) -> Result<Arc<dyn DiskSource>, SourceError> {
+    let (asked, is_plain) = (spec.clone(), secrets.iter().all(Option::is_none));
     match spec.format() {
-        DiskFormat::Raw => blocking(move || raw::open(&asked)).await,
+        DiskFormat::Raw if is_plain => blocking(move || raw::open(&asked)).await,
         DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => blocking(move || hyperv::open(&asked)).await,
-        _ => Ok(Arc::new(ImageSource::open(spec).await?)),
+        _ => Ok(Arc::new(ImageSource::open(spec, secrets).await?)),
     }
 }
 

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::human::MISSING_SECRET;
 use tresor_vocabulary::ids::MachineId;
 
 use super::MachineConfig;
 use super::domain::{Domain, TpmState};
 use super::plan::LeftOut;
+use super::secrets::{SECRETS, VmSecrets};
 use super::xml::Element;
 use crate::blocking::blocking;
 
@@ -36,7 +38,7 @@ pub const STAMPS: &str = "images.txt";
 pub const LEFT_OUT: &str = "left-out.txt";
 const FILE_MAX: u64 = 64 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct VmAttachments {
     pub files: Vec<(String, Bytes)>,
     /// One warning for each missing file. The point is still valid.
@@ -53,6 +55,13 @@ impl VmAttachments {
     ) -> Self {
         let mut all = Self::default();
         all.add(RUNNING, running.to_string());
+        if let Some((secrets, missing)) = Box::pin(VmSecrets::collect(config, domain)).await {
+            all.add(SECRETS, serde_json::json!(secrets).to_string());
+            // ◆ Without its secret, a TPM's state is unreadable once the host is lost. The leader repeats this remark daily.
+            all.lacks
+                .extend(missing.iter().map(|why| format!("{MISSING_SECRET}{why}")));
+            all.lacks.iter().for_each(|lack| tracing::warn!("{lack}"));
+        }
         match config.hypervisor.definition(domain.machine).await {
             Ok(definition) => all.add(DEFINITION, definition.to_string()),
             Err(error) => all.lack("the VM's stored definition", &chain(&error)),

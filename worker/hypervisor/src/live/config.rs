@@ -10,6 +10,7 @@ use super::LiveError;
 use super::bitmaps::Bitmaps;
 use super::guard::client::Guards;
 use super::hypervisor::Hypervisor;
+use super::secrets::SecretFolders;
 
 /// Where the system libvirt creates a directory for each running VM.
 pub const FOLDERS: &str = "/var/lib/libvirt/qemu";
@@ -31,6 +32,9 @@ pub struct LiveConfig {
     /// Timeout of a guest agent's freeze. `None` chooses it by the guest's operating system.
     pub freeze_max: Option<Duration>,
     pub bitmaps: Bitmaps,
+    pub secrets: SecretFolders,
+    /// A directory that the worker can write and QEMU can enter. It takes encrypted scratch files if the usual one is read-only.
+    pub shared: PathBuf,
 }
 
 /// The host's settings, with the hypervisor of one VM.

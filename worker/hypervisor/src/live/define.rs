@@ -11,19 +11,23 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use super::definition::{RestoredVmSpec, as_it_ran, renew};
 use super::domain::{Domain, DomainError};
+use super::encryption::NewSecrets;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::instant_restore::InstantRestore;
+use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
 use crate::backup::attachments;
 use crate::blocking::blocking;
 use crate::error::WorkerError;
 use crate::port::machine::MachineTarget;
+use crate::qemu::Secret;
 use crate::sink::SinkError;
 
 /// A VM restore that has passed its checks, so its disks can be written.
@@ -43,6 +47,8 @@ pub struct VmRestore {
     replaces: bool,
     /// Warnings for the operator.
     notes: Vec<String>,
+    stored: VmSecrets,
+    secrets: NewSecrets,
 }
 
 /// Reads the VM's definition from a point, with the disks that it ran with. Also returns how its persistent and live definitions differ.
@@ -60,6 +66,16 @@ pub async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Eleme
     let (before, notes) = as_it_ran(stored, running).map_err(LiveError::from)?;
     let domain = Domain::of(&before).map_err(LiveError::from)?;
     Ok((before, domain, notes))
+}
+
+/// The warning about an encrypted TPM that only its old host can open.
+pub const NO_TPM_SECRET: &str =
+    "the VM's TPM needs the libvirt secret of the old one, which is not in the point; define it on this host";
+
+fn tpm_secret(stored: &VmSecrets, domain: &Domain, notes: &mut Vec<String>) -> Result<Option<Secret>, LiveError> {
+    let secret = stored.get(domain.tpm_secret.as_ref())?;
+    notes.extend((domain.tpm_secret.is_some() && secret.is_none()).then(|| NO_TPM_SECRET.to_owned()));
+    Ok(secret)
 }
 
 /// The UUID of the new VM: `fresh`, unless it keeps the point's identity.
@@ -83,6 +99,11 @@ pub async fn look(
     if check_room(config, machine, &target.name, replaces).await? {
         notes.push(format!("VM {} gets the definition that the point has", target.name));
     }
+    tpm_secret(
+        &VmSecrets::of(reader, point).await?.unwrap_or_default(),
+        &domain,
+        &mut notes,
+    )?;
     // No warning depends on where the files go.
     let place = |name: &str| {
         point
@@ -130,6 +151,15 @@ impl VmRestore {
             );
         }
 
+        // A damaged secret must not keep the disks from being restored.
+        let stored = match VmSecrets::of(reader, point).await {
+            Err(error) if matches!(error.kind(), Kind::Corrupt | Kind::Missing) => VmSecrets::default(),
+            stored => stored?.unwrap_or_default(),
+        };
+        let secrets = NewSecrets {
+            tpm: tpm_secret(&stored, &domain, &mut notes)?,
+            ..NewSecrets::default()
+        };
         let mut files = Vec::new();
         let mut beside_disks = [None, None, None];
         for (name, path) in [VARIABLES, FIRMWARE, TPM_FILE].into_iter().zip(&mut beside_disks) {
@@ -182,7 +212,16 @@ impl VmRestore {
             tpm_file,
             replaces,
             notes,
+            stored,
+            secrets,
         })
+    }
+
+    /// Names the passphrase of a restored disk, if it has one.
+    pub fn set_secret(&mut self, disk: &str, secret: Option<Secret>) {
+        self.secrets
+            .disks
+            .extend(secret.map(|secret| (disk.to_owned(), secret)));
     }
 
     pub fn machine(&self) -> MachineId {
@@ -215,6 +254,21 @@ impl VmRestore {
         if let Some(now) = now {
             now.stand(&mut definition);
         }
+        // The new secrets are private, so the VM's next backups need these copies.
+        let folders = &self.config.host.secrets;
+        for (uuid, secret) in self
+            .secrets
+            .define(self.config.hypervisor.as_ref(), &mut definition, false)
+            .await?
+        {
+            folders.keep(self.machine, &uuid.to_string(), secret)?;
+        }
+        let restored = self.stored.restore_files(folders, self.machine)?;
+        self.notes.extend(
+            restored
+                .iter()
+                .map(|path| format!("a secret file of the VM is now {}", path.display())),
+        );
         self.notes.extend(notes);
         // Log the warnings first, because they may explain why libvirt refuses the VM.
         self.notes.iter().for_each(|note| tracing::warn!("{note}"));

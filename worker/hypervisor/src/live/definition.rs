@@ -34,7 +34,7 @@ pub struct RestoredVmSpec<'a> {
 /// Elements of a network card that the guest sees. All others configure the host side.
 const CARD: [&str; 7] = ["mac", "model", "address", "alias", "boot", "mtu", "rom"];
 
-/// Elements that locate and open a disk's image. The restore writes what the guest saw, so no backing chain or encryption remains.
+/// Elements that locate and open a disk's image. The restore writes what the guest saw, so no backing chain or old secret remains.
 const IMAGE: [&str; 5] = ["source", "backingStore", "mirror", "auth", "encryption"];
 
 /// Files that the host gives to a machine when it starts.
@@ -238,11 +238,6 @@ fn keeps(device: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<Stri
                         .with("path", file.to_string_lossy())
                 };
                 backend.nodes.extend(wishes.tpm_file.map(source).map(Node::Element));
-                if backend.child("encryption").is_some() {
-                    notes.push(String::from(
-                        "the VM's TPM needs the libvirt secret of the old one, which is not in the point",
-                    ));
-                }
             }
         }
         "memory" if wishes.same_identity => notes.extend(

@@ -8,10 +8,12 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
+use super::MachineConfig;
 use super::bitmap_cleanup::{self, BitmapSelector, Cleanup};
 use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::plan::left_out;
+use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{Bitmaps, bitmaps, janitor, name};
 use crate::port::machine::DiscoveredVm;
@@ -27,18 +29,18 @@ type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
 
 /// Reports for one incarnation of the worker, until that incarnation is fenced.
 pub async fn report(
-    (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
+    config: MachineConfig,
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     drill_memory: u64,
     changed: Arc<tokio::sync::Notify>,
     count: impl Fn(Vec<&'static str>),
 ) {
-    let hypervisor = hypervisor.as_ref();
+    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let begun = Instant::now();
-        match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
+        match look(&config, &mut known, &mut in_images).await {
             Ok(()) => {
                 count(known.values().map(|seen| word(&seen.state)).collect());
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
@@ -77,17 +79,20 @@ fn word(state: &VmRunState) -> &'static str {
 
 /// Scans all VMs. A VM that does not answer keeps its last known state.
 async fn look(
-    hypervisor: &dyn Hypervisor,
-    bitmaps: Bitmaps,
+    config: &MachineConfig,
     known: &mut BTreeMap<MachineId, DiscoveredVm>,
     in_images: &mut BTreeMap<MachineId, ImageBitmapCache>,
 ) -> Result<(), HypervisorError> {
+    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let machines = hypervisor.machines().await?;
     known.retain(|machine, _| machines.contains(machine));
     in_images.retain(|machine, _| machines.contains(machine));
     for machine in machines {
         match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
-            Ok(seen) => {
+            Ok((mut seen, domain)) => {
+                seen.missing_secret = VmSecrets::collect(config, &domain)
+                    .await
+                    .map(|(_, missing)| missing.into_iter().next().unwrap_or_default());
                 if seen.state != VmRunState::Off {
                     janitor::sweep(hypervisor, machine).await;
                 }
@@ -107,7 +112,7 @@ pub(super) async fn see(
     bitmaps: Bitmaps,
     machine: MachineId,
     in_images: &mut ImageBitmapCache,
-) -> Result<DiscoveredVm, HypervisorError> {
+) -> Result<(DiscoveredVm, Domain), HypervisorError> {
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
         doing: "read the VM's definition",
@@ -131,15 +136,17 @@ pub(super) async fn see(
         marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
     }
     let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
-    Ok(DiscoveredVm {
+    let seen = DiscoveredVm {
         machine,
         state,
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
         disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
         metadata: metadata(&definition),
         marked_by: marks.map(|(item, _)| item).collect(),
-        name: domain.name,
-    })
+        name: domain.name.clone(),
+        missing_secret: None,
+    };
+    Ok((seen, domain))
 }
 
 /// Flattens a VM's title and metadata into keys for rules. A key is the XML path without prefixes, and the first duplicate wins.

@@ -64,6 +64,8 @@ pub struct DomainDisk {
     pub is_file: bool,
     /// QEMU decrypts one of its images.
     pub is_encrypted: bool,
+    /// The UUID or usage of the libvirt secret of each image, from the top.
+    pub secrets: Vec<Option<String>>,
     /// The guest sees only a slice of one of its images.
     pub is_sliced: bool,
     /// It or its controller has an I/O thread.
@@ -95,6 +97,8 @@ pub struct Domain {
     pub firmware: Option<PathBuf>,
     /// `None` if the VM has no emulated TPM.
     pub tpm: Option<TpmState>,
+    /// The UUID of the libvirt secret that encrypts the TPM's state.
+    pub tpm_secret: Option<String>,
     /// Files of the host that the guest uses as persistent memory.
     pub persistent_memory: Vec<String>,
 }
@@ -140,6 +144,9 @@ impl Domain {
             variables: variables(domain),
             firmware: writable_firmware(domain).map(|loader| loader.text().into()),
             tpm: devices.children("tpm").find_map(tpm),
+            tpm_secret: devices
+                .children("tpm")
+                .find_map(|tpm| Some(tpm.at("backend/encryption")?.attribute("secret")?.to_owned())),
             persistent_memory: memory.map(Element::text).collect(),
         })
     }
@@ -195,6 +202,7 @@ fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
         nodes: layers.iter().map_while(|layer| node(layer)).collect(),
         is_file: disk.attribute("type") == Some("file"),
         is_encrypted: has("encryption") || has("source/encryption"),
+        secrets: layers.iter().map(|layer| secret(layer)).collect(),
         is_sliced: has("source/slices"),
         has_io_thread: has_io_thread(disk) || controller(disk, devices).is_some_and(has_io_thread),
         sector_size: sector_size.and_then(|size| size.parse().ok()),
@@ -207,6 +215,14 @@ fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
             _ => WriteErrorPolicy::Pauses,
         },
     })
+}
+
+fn secret(layer: &Element) -> Option<String> {
+    let secret = layer.at("source/encryption/secret").or(layer.at("encryption/secret"))?;
+    secret
+        .attribute("uuid")
+        .or(secret.attribute("usage"))
+        .map(str::to_owned)
 }
 
 /// The name prefix of a layer's block nodes. libvirt derives it from the layer's index, and `bare` gives the full name.

@@ -50,6 +50,10 @@ pub enum LiveError {
     /// Only QEMU can show a disk as the guest sees it.
     #[error("disk {disk} can be read only while the VM runs: {why}")]
     OnlyRunning { disk: String, why: String },
+    #[error("disk {disk} was encrypted, and cannot be restored with encryption: {why}")]
+    Unencryptable { disk: String, why: &'static str },
+    #[error("could not use a secret of the VM")]
+    Secret(#[source] std::io::Error),
     /// A stopped VM was started during its backup, so the data read are inconsistent.
     #[error("the VM was started while its disks were read")]
     Started,
@@ -117,6 +121,7 @@ impl LiveError {
             | Self::Domain(_)
             | Self::LongPath(_)
             | Self::OnlyRunning { .. }
+            | Self::Unencryptable { .. }
             | Self::IoThread { .. }
             | Self::Saved(_)
             | Self::NoDisks(_)
@@ -130,7 +135,7 @@ impl LiveError {
             | Self::NotStarted { .. } => Kind::Invalid,
             Self::File(error) => error.kind(),
             Self::Room(_) => Kind::Full,
-            Self::Scratch { source, .. } => crate::source::io_kind(source),
+            Self::Scratch { source, .. } | Self::Secret(source) => crate::source::io_kind(source),
             // The machine was started a moment ago.
             Self::Export {
                 source: SourceError::InUse { .. },
@@ -190,6 +195,9 @@ impl LiveError {
             Self::LongPath(_) => Some("choose a directory with a shorter path"),
             Self::NotQcow2 => Some("leave --format out; `qemu-img convert` makes other disks of them later"),
             Self::HasDisks(_) => Some("choose another name or directory, or delete the old VM with its disks"),
+            Self::Unencryptable { .. } => {
+                Some("restore with --machine to new qcow2 or raw files, or write plain text with --decrypt")
+            }
             Self::OnlyRunning { .. } => Some("start the VM; `virsh start --paused` is enough"),
             Self::IoThread { .. } => {
                 Some("run the VM with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")

@@ -4,7 +4,6 @@
 //! So a hook runs only if nobody but root can change or replace it.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -95,31 +94,7 @@ async fn hear(pipe: &mut Option<ChildStderr>, kept: &mut Vec<u8>) {
 
 /// The file of a hook, if only root can change it.
 pub fn program(folder: &Path, name: &str) -> Result<PathBuf, String> {
-    if name.is_empty() || name.contains('/') || name.starts_with('.') {
-        return Err(format!("{name:?} is not the name of a hook"));
-    }
-    let path = folder.join(name);
-    let unusable = |error| format!("cannot use hook {}: {error}", path.display());
-    // ◆ Check both a symlink's own path and its target, each with all parent directories.
-    let named = std::path::absolute(&path).map_err(unusable)?;
-    let file = named.canonicalize().map_err(unusable)?;
-    for part in file.ancestors().chain(named.ancestors()) {
-        let found = part.metadata().map_err(unusable)?;
-        if !is_roots(found.uid(), found.mode()) {
-            return Err(format!(
-                "cannot use hook {}: users other than root can change {}",
-                path.display(),
-                part.display()
-            ));
-        }
-    }
-    Ok(file)
-}
-
-/// Whether only root can change a file or replace a directory's entries. In a sticky directory, users can replace only their own.
-fn is_roots(owner: u32, mode: u32) -> bool {
-    const STICKY_FOLDER: u32 = 0o041_000;
-    owner == 0 && (mode & 0o022 == 0 || mode & STICKY_FOLDER == STICKY_FOLDER)
+    tresor_vocabulary::trusted_program::find("hook", folder, name)
 }
 
 #[cfg(test)]
@@ -131,15 +106,6 @@ mod tests {
     use crate::qemu::tool::install;
 
     const LIMIT: Duration = Duration::from_secs(20);
-
-    #[test]
-    fn only_what_root_alone_can_change_counts() {
-        assert!(is_roots(0, 0o100_755) && is_roots(0, 0o040_755));
-        assert!(is_roots(0, 0o041_777), "nobody can replace another's file there");
-        for (owner, mode) in [(1000, 0o100_755), (0, 0o100_775), (0, 0o100_757), (0, 0o040_777)] {
-            assert!(!is_roots(owner, mode), "{owner} {mode:o}");
-        }
-    }
 
     #[test]
     fn a_hook_is_a_name_in_its_folder_and_no_path() {

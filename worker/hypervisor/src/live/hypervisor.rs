@@ -15,6 +15,7 @@ use super::domain::DomainError;
 use super::xml::Element;
 pub use crate::port::guest::{PauseReason, VmRunState};
 use crate::qemu::QemuError;
+use crate::qemu::Secret;
 
 /// A VM's current hypervisor job. A VM has at most one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -240,6 +241,20 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
             why: String::from("site recovery needs libvirt"),
         })
     }
+
+    /// Finds a secret by its UUID or usage. Returns its UUID, and its value unless it is private.
+    async fn secret(&self, name: &str) -> Result<(String, Option<Vec<u8>>), HypervisorError> {
+        Ok((name.to_owned(), None))
+    }
+
+    async fn define_secret(&self, _definition: &Element, _value: &Secret) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Refused {
+            doing: "define a secret",
+            why: String::from("only libvirt has secrets"),
+        })
+    }
+
+    async fn undefine_secret(&self, _uuid: MachineId) {}
 
     /// The VMs that the hypervisor starts at boot.
     async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {

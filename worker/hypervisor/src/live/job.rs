@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
-use serde_json::json;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument as _;
 use tresor_vocabulary::causes::chain;
@@ -21,11 +20,13 @@ use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 use super::attached::VmAttachments;
 use super::bitmap_cleanup::{self, BitmapSelector};
 use super::consistency::{QuiesceMethod, QuiesceOutcome, claim, outcome, stood_still};
-use super::domain::{Domain, DomainDisk, WriteErrorPolicy};
+use super::disk_checks::{refuse_io_threads, warnings};
+use super::domain::{Domain, DomainDisk};
+use super::encrypted_scratch::{self, EncryptedScratch};
 use super::guard::client::Guard;
 use super::guard::steps::{GuardMessage, GuardParameters, QuiescePolicy};
 use super::guard::wire::{GuardConfig, GuardHook, GuardRequest};
-use super::hypervisor::{Hypervisor, Job, VmRunState};
+use super::hypervisor::{Job, VmRunState};
 use super::nodes::Nodes;
 use super::plan::{DiskPlan, DiskReadMode, FullReadReason, LeftOut, Plan, plan};
 use super::scratch_space::{BackupJobLimits, EarlyEndReason, check_before};
@@ -48,9 +49,6 @@ const END_MAX: Duration = Duration::from_secs(120);
 /// Attempts, and the pause between them, to confirm that the job still exists after the last read.
 const ASKS_MAX: u32 = 3;
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-
-/// The first QEMU version that a test has seen survive a backup of a disk with an I/O thread. Version 7.2.22 aborts when an NBD client disconnects.
-const IO_THREADS_SAFE: u64 = 10;
 
 #[derive(Debug, Clone, Copy)]
 pub struct VmBackupSpec<'a> {
@@ -78,6 +76,7 @@ pub(super) struct VmBackupContext {
 /// A machine whose backup can begin.
 #[derive(Debug)]
 pub struct PreparedVmBackup {
+    encrypted: Option<EncryptedScratch>,
     about: VmBackupContext,
     guard: Guard,
     plan: Plan,
@@ -118,11 +117,17 @@ impl PreparedVmBackup {
         }
         let disks: Vec<&DomainDisk> = plan.disks.iter().filter_map(|disk| domain.disk(&disk.target)).collect();
         refuse_io_threads(hypervisor, machine, &disks).await?;
-        let warnings = warnings(&disks)?;
+        let has_luks = hypervisor.qmp().is_none() && disks.iter().any(|disk| disk.is_encrypted);
+        let warnings = warnings(&disks, has_luks)?;
         let folder = config.host.folders.join(domain.folder_name().unwrap_or_default());
         let draw = random_bytes();
         let socket = name::socket_path(&folder, draw).ok_or_else(|| LiveError::LongPath(folder.clone()))?;
-        let scratch = config.host.scratch.clone().unwrap_or(folder);
+        let mut scratch = config.host.scratch.clone().unwrap_or(folder);
+        if has_luks {
+            scratch = encrypted_scratch::folder(config, scratch)?;
+        }
+        let mut backup = libvirt_xml::backup(&plan, machine, &socket, &scratch, draw);
+        let encrypted = has_luks.then(|| EncryptedScratch::plan(machine, &mut backup));
         let bounds = about.room(&scratch, &plan).await?;
         let hook = work.hook.as_ref();
         let orders = GuardConfig {
@@ -143,7 +148,7 @@ impl PreparedVmBackup {
                 name: hook.name.clone(),
                 limit: hook.limit,
             }),
-            backup: libvirt_xml::backup(&plan, machine, &socket, &scratch, draw).to_string(),
+            backup: backup.to_string(),
             socket: socket.to_string_lossy().into_owned(),
             scratch,
             qmp: match &work.at {
@@ -152,6 +157,9 @@ impl PreparedVmBackup {
             },
         };
         let guard = Guard::begin(config, &orders).await.map_err(LiveError::Guard)?;
+        if let Some(encrypted) = &encrypted {
+            Box::pin(encrypted.create(config)).await?;
+        }
         if let Some(nodes) = &look.nodes {
             // ◆ Before the job begins: see `bitmaps`.
             for disk in disks {
@@ -166,6 +174,7 @@ impl PreparedVmBackup {
             domain,
             running: look.definition,
             socket: orders.socket,
+            encrypted,
             release_max: RELEASE_MAX + hook.map_or(Duration::ZERO, |hook| hook.limit),
             held_since: None,
             held: None,
@@ -226,6 +235,9 @@ impl PreparedVmBackup {
             Ok(()) => self.open_disks().await,
             Err(error) => Err(error),
         };
+        if let Some(encrypted) = self.encrypted.take() {
+            self.about.config.hypervisor.undefine_secret(encrypted.secret()).await;
+        }
         let disks = match opened {
             Ok(disks) => disks,
             Err(error) => {
@@ -371,53 +383,6 @@ impl PreparedVmBackup {
         ended(&mut self.guard).await;
         self.about.forget(Some(self.about.point)).await;
     }
-}
-
-/// ◆ No disconnect order avoids QEMU's abort, because a killed worker disconnects too. The running QEMU is asked: it may predate the installed one.
-async fn refuse_io_threads(
-    hypervisor: &dyn Hypervisor,
-    machine: MachineId,
-    disks: &[&DomainDisk],
-) -> Result<(), LiveError> {
-    let Some(disk) = disks.iter().find(|disk| disk.has_io_thread) else {
-        return Ok(());
-    };
-    let version = &hypervisor.monitor(machine, "query-version", json!({})).await?["qemu"];
-    match version["major"].as_u64() {
-        Some(IO_THREADS_SAFE..) => Ok(()),
-        _ => Err(LiveError::IoThread {
-            disk: disk.target.clone(),
-            version: format!("{}.{}.{}", version["major"], version["minor"], version["micro"]),
-        }),
-    }
-}
-
-/// Warnings about the scratch files of these disks.
-///
-/// ◆ With a full scratch file, QEMU fails writes that would succeed without the backup. If the guest got no error, the backup would cause data loss.
-fn warnings(disks: &[&DomainDisk]) -> Result<Vec<String>, LiveError> {
-    let mut warnings = Vec::new();
-    for disk in disks {
-        // An encrypted scratch file needs a key derivation of seconds, while the guest is frozen.
-        if disk.is_encrypted {
-            warnings.push(format!(
-                "{} is encrypted, but its scratch file holds plain text on the host during each backup",
-                disk.target
-            ));
-        }
-        match disk.failing {
-            WriteErrorPolicy::Pauses => {}
-            WriteErrorPolicy::IsTold => warnings.push(format!(
-                "{} has error_policy='report', so its guest gets errors if the scratch space of a backup is full",
-                disk.target
-            )),
-            WriteErrorPolicy::IsDeceived => return Err(LiveError::Lossy(disk.target.clone())),
-        }
-    }
-    for warning in &warnings {
-        tracing::warn!("{warning}");
-    }
-    Ok(warnings)
 }
 
 /// Closes all connections to a job concurrently, because its guard waits only a few seconds.

@@ -6,6 +6,7 @@ use tresor_vocabulary::causes::chain;
 
 use super::attached::RUNNING;
 use super::domain::Domain;
+use super::encryption::was_decrypted;
 use crate::backup::attachments;
 use crate::restore::{Existing, PlacedDisk, spec_of};
 
@@ -30,12 +31,12 @@ pub async fn losses(
     for placed in disks {
         let (name, path) = (&placed.disk.name, placed.target.path.display());
         let defined = domain.as_ref().and_then(|domain| domain.disk(name));
-        if defined.is_some_and(|disk| disk.is_encrypted) {
-            warnings.push(match placed.disk.source_kind.as_str() {
-                "nbd" if defines_machine => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
-                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a VM opens it only without <encryption>"),
+        if defined.is_some_and(|disk| disk.is_encrypted) && placed.secret.is_none() {
+            warnings.push(match domain.as_ref().is_some_and(|domain| was_decrypted(point, domain, name)) {
+                true if defines_machine => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
+                true => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a VM opens it only without <encryption>"),
                 // Earlier versions read the image of a stopped VM without decrypting it.
-                _ => format!(
+                false => format!(
                     "the point has disk {name} as a LUKS container; a VM needs it as a raw image, with its <encryption> element and its secret"
                 ),
             });

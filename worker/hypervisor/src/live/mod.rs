@@ -27,6 +27,8 @@
 //! hooks             run programs that quiesce applications
 //! attached, saved   the files of a point, and the check for saved memory
 //! define, losses    define a VM from a point, and warn of what its disks lack
+//! secrets           collects the secrets of a VM, and keeps those of restored VMs
+//! encryption        encrypts restored disks; encrypted_scratch encrypts scratch files
 //! instant_restore   starts a VM before its disks are restored
 //! ```
 //! Begin with `job`.
@@ -42,7 +44,10 @@ pub mod consistency;
 pub mod define;
 pub mod definition;
 pub mod discover;
+mod disk_checks;
 pub mod domain;
+mod encrypted_scratch;
+pub mod encryption;
 mod error;
 pub mod guard;
 pub mod hooks;
@@ -60,6 +65,7 @@ pub mod plan;
 mod pull;
 pub mod saved;
 pub mod scratch_space;
+pub mod secrets;
 pub mod source;
 pub mod streams;
 pub mod trust;

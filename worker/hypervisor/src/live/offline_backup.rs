@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{STAMPS, VmAttachments};
 use super::bitmap_cleanup::{self, Cleanup};
 use super::domain::{Domain, DomainDisk};
-use super::hypervisor::Hypervisor;
 use super::job::{JobSupervision, LiveDisk, LiveJob, TrackedChanges, VmBackupContext, VmBackupSpec};
 use super::plan::{CurrentVmState, DiskReadMode, FullReadReason, left_out, plan};
 use super::vm_inspection::Parent;
 use super::{LiveError, MachineConfig, name, saved};
 use crate::blocking::blocking;
 use crate::extent::Extent;
-use crate::qemu::{Node, QemuError, QemuExport, contents};
+use crate::qemu::{Node, QemuError, QemuExport, Secret, contents};
 use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
 
 pub struct OfflineDisk {
@@ -57,7 +57,7 @@ pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Li
             continue;
         }
         // ◆ Open the disk before reading its changes. The source reports any write after the open, so no change escapes both.
-        let one = open_disk(hypervisor, disk).await?;
+        let one = open_disk(config, machine, disk).await?;
         if let Some(parent) = wanted.parent.filter(|_| now.all.is_none()) {
             let bitmap = name::bitmap(wanted.item, parent.marked());
             let record = record(parent, &bitmap, (&now.domain, disk), &one).await;
@@ -124,7 +124,12 @@ fn only_running(disk: &DomainDisk, why: impl Into<String>) -> LiveError {
     }
 }
 
-pub async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<OfflineDisk, LiveError> {
+pub async fn open_disk(
+    config: &MachineConfig,
+    machine: MachineId,
+    disk: &DomainDisk,
+) -> Result<OfflineDisk, LiveError> {
+    let hypervisor = config.hypervisor.as_ref();
     let spec = spec(disk, bitmap_cleanup::file(hypervisor, disk).await?)?;
     let failed = |source| match source {
         SourceError::Unsupported {
@@ -137,12 +142,20 @@ pub async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result
             source,
         },
     };
-    let source = source::open(&spec).await.map_err(failed)?;
+    let mut secrets = vec![None; disk.secrets.len()];
+    for (secret, name) in secrets.iter_mut().zip(&disk.secrets) {
+        let Some(name) = name else { continue };
+        let value = super::secrets::find(config, machine, name).await;
+        let value =
+            value.map_err(|why| only_running(disk, format!("it is encrypted, and its secret is missing: {why}")))?;
+        *secret = Some(Secret::new(&value).map_err(LiveError::Secret)?);
+    }
+    let source = source::open_encrypted(&spec, secrets.clone()).await.map_err(failed)?;
     let (mut stamp, mut below) = (None, Vec::new());
     // Our own reader opens the others, and QEMU gives them no backing images.
     if !matches!(spec.format(), DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx) {
         let (path, format) = (spec.path.clone(), spec.format());
-        let images = blocking(move || source::examine(&path, format, false, true)).await;
+        let images = blocking(move || source::examine_encrypted(&path, format, false, true, &secrets)).await;
         let images = images.map_err(failed)?;
         let mut named = Vec::with_capacity(disk.below.len());
         for image in &disk.below {
@@ -161,7 +174,9 @@ pub async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result
                 .map(|node| node.path.clone()),
         );
         let files: Option<Vec<String>> = images.files.iter().map(|file| file.stamp()).collect();
-        stamp = files.map(|files| format!("{} {format} {}", disk.target, files.join(" ")));
+        // ◆ The same files hold another disk once the definition decrypts them.
+        let luks = if disk.is_encrypted { "+luks" } else { "" };
+        stamp = files.map(|files| format!("{} {format}{luks} {}", disk.target, files.join(" ")));
     }
     Ok(OfflineDisk {
         source,
@@ -253,7 +268,9 @@ fn spec(disk: &DomainDisk, path: PathBuf) -> Result<SourceSpec, LiveError> {
     };
     let why = match format {
         _ if !path.is_absolute() => "it is on a server",
-        _ if disk.is_encrypted => "it is encrypted, and only QEMU has its secret",
+        _ if disk.is_encrypted && disk.secrets.iter().all(Option::is_none) => {
+            "it is encrypted, and only QEMU has its secret"
+        }
         _ if disk.is_sliced => "the guest sees only a slice of its image",
         Err(_) => "only QEMU reads images of its format",
         Ok(format) => {

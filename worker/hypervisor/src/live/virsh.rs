@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tresor_proto::drill::is_drill;
 use tresor_proto::v1::LabAddress;
@@ -21,6 +22,7 @@ use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
 use super::{addresses, bitmaps, pull};
+use crate::qemu::Secret;
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
 
@@ -304,8 +306,10 @@ impl Hypervisor for Virsh {
 
     async fn begin(&self, machine: MachineId, backup: &Element) -> Result<(), HypervisorError> {
         let orders = RequestFiles::new()?;
-        let backup = orders.write("backup.xml", backup)?;
-        let words = ["backup-begin", &machine.to_string(), "--backupxml", &backup];
+        let (file, uuid) = (orders.write("backup.xml", backup)?, machine.to_string());
+        let mut words = vec!["backup-begin", &uuid, "--backupxml", &file];
+        // See `encrypted_scratch`.
+        words.extend(backup.at("disks/disk/scratch/encryption").map(|_| "--reuse-external"));
         self.run("begin the backup", &words, self.limits.call).await.map(drop)
     }
 
@@ -486,6 +490,45 @@ impl Hypervisor for Virsh {
             VmAction::Autostart(false) => ("turn autostart off", "autostart", &["--disable"]),
         };
         self.look(doing, machine, command, options).await.map(drop)
+    }
+
+    async fn secret(&self, name: &str) -> Result<(String, Option<Vec<u8>>), HypervisorError> {
+        let (doing, mut uuid) = ("read a secret", name.to_owned());
+        if name.parse::<MachineId>().is_err() {
+            let table = self.run(doing, &["secret-list"], self.limits.call).await?;
+            let found = table
+                .lines()
+                .find_map(|line| line.trim().strip_suffix(name)?.strip_suffix(" volume "));
+            found.unwrap_or(name).trim().clone_into(&mut uuid);
+        }
+        if self
+            .run(doing, &["secret-dumpxml", &uuid], self.limits.call)
+            .await?
+            .contains("private='yes'")
+        {
+            return Ok((uuid, None));
+        }
+        let value = self.run(doing, &["secret-get-value", &uuid], self.limits.call).await?;
+        Ok((uuid, BASE64_STANDARD.decode(value.trim()).ok()))
+    }
+
+    async fn define_secret(&self, definition: &Element, value: &Secret) -> Result<(), HypervisorError> {
+        let (doing, orders) = ("define a secret", RequestFiles::new()?);
+        self.run(
+            doing,
+            &["secret-define", &orders.write("secret.xml", definition)?],
+            self.limits.call,
+        )
+        .await?;
+        let uuid = definition.child("uuid").map(Element::text).unwrap_or_default();
+        let words = ["secret-set-value", &uuid, "--plain", "--file", &value.path()];
+        self.run(doing, &words, self.limits.call).await.map(drop)
+    }
+
+    async fn undefine_secret(&self, uuid: MachineId) {
+        if let Err(error) = self.act("remove a secret", uuid, "secret-undefine").await {
+            tracing::warn!(%error, "a temporary secret stays until libvirt restarts");
+        }
     }
 
     async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {

@@ -85,6 +85,8 @@ pub struct DiscoveredVm {
     pub metadata: BTreeMap<String, String>,
     /// Items that have dirty bitmaps on this VM.
     pub marked_by: BTreeSet<ItemId>,
+    /// Set for a VM with secrets: the owner and cause of the first that the worker cannot read, or else empty.
+    pub missing_secret: Option<String>,
 }
 
 /// The step of the group barrier that all VMs of a lease have reached.

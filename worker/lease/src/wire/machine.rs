@@ -94,6 +94,7 @@ pub fn report_machines(life: Life, machines: &[DiscoveredVm], drill_memory: u64)
         bytes: seen.bytes,
         disks: seen.disks,
         metadata: seen.metadata.clone(),
+        missing_secret: seen.missing_secret.clone(),
         marked_by: seen.marked_by.iter().map(|item| item.0.to_vec().into()).collect(),
     };
     v1::ReportMachinesRequest {

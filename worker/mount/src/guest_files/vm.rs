@@ -198,7 +198,7 @@ impl Vm {
         let (folder, images) = (PrivateFolder::new()?, PrivateFolder::on_disk()?);
         for (number, disk) in disks.iter().enumerate() {
             let overlay = images.0.join(format!("{number}.qcow2"));
-            crate::qemu::create(&overlay, DiskFormat::Qcow2, disk.size()).await?;
+            crate::qemu::create(&overlay, DiskFormat::Qcow2, disk.size(), None).await?;
         }
         let sector_sizes: Vec<_> = disks.iter().map(|disk| disk.sector_size()).collect();
         let exports = disks.into_iter().enumerate();

@@ -61,6 +61,8 @@ const PAUSES: BackoffBounds = BackoffBounds {
 };
 /// The file in the process's directory that has the ids of removed workers.
 pub const REMOVED: &str = "removed";
+/// The file there with the time at which the loan of a key manager's key ends.
+pub const LOAN_END: &str = "loan-end";
 
 /// The running export.
 struct RunningExport {
@@ -402,11 +404,20 @@ impl Process {
         }
     }
 
-    /// Waits until the process has neither clients nor a directory. A worker stopped during the process's start may have removed the directory.
+    /// Waits until the process has neither clients nor a directory, or its key is revoked.
+    /// A worker stopped during the process's start may have removed the directory.
     async fn forgotten(&self) {
-        while self.is_used() || self.room.exists() {
+        while (self.is_used() || self.room.exists()) && !self.is_locked() {
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// Whether the loan of the key has ended. ◆ A VM that runs on the point may still finish its copy.
+    pub(super) fn is_locked(&self) -> bool {
+        let end = std::fs::read_to_string(self.room.join(LOAN_END)).unwrap_or_default();
+        end.parse()
+            .is_ok_and(|end: jiff::Timestamp| end < jiff::Timestamp::now())
+            && need_in(&self.room).is_none()
     }
 
     fn is_used(&self) -> bool {

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use tresor_storage::vault::naming::check_vault_name;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::key_manager::ManagedKey;
 
 pub use crate::clock::now;
 use crate::control::ControlError;
@@ -171,6 +172,19 @@ impl Home {
         self.key_path(vault).exists()
     }
 
+    /// The key managers that open a vault, from a file with one `NAME:KEY` on each line.
+    pub fn key_managers(&self, vault: VaultId) -> Vec<ManagedKey> {
+        key_managers(&self.root, vault)
+    }
+
+    pub fn set_key_managers(&self, vault: VaultId, managers: &[ManagedKey]) -> Result<(), ControlError> {
+        if managers == self.key_managers(vault) {
+            return Ok(());
+        }
+        let lines = Vec::from_iter(managers.iter().map(ToString::to_string)).join("\n");
+        files::replace(&managers_path(&self.root, vault), lines.as_bytes())
+    }
+
     pub fn store_folder(&self, name: &str) -> PathBuf {
         self.root.join("stores").join(name)
     }
@@ -223,3 +237,13 @@ pub fn host_name() -> String {
 
 /// The program name and version, as recorded in the objects that it writes.
 pub const PROGRAM: &str = concat!("tresor ", env!("CARGO_PKG_VERSION"));
+
+fn managers_path(root: &Path, vault: VaultId) -> PathBuf {
+    root.join(format!("keys/{vault}.managers"))
+}
+
+/// As [`Home::key_managers`], without opening the home.
+pub fn key_managers(root: &Path, vault: VaultId) -> Vec<ManagedKey> {
+    let text = std::fs::read_to_string(managers_path(root, vault)).unwrap_or_default();
+    text.lines().filter_map(|line| line.trim().parse().ok()).collect()
+}

@@ -4,7 +4,7 @@ use tresor_storage::Error;
 use tresor_storage::backend::Backend;
 use tresor_storage::keys::{KeyError, KeyFile, KeySlotKind, ObjectHash, OpenedKeys, Unlock, names_slot_kind};
 use tresor_storage::vault::create::open_header;
-use tresor_storage::vault::revisions::{Revisions, open_keys, open_keys_in, read_revisions};
+use tresor_storage::vault::revisions::{Revisions, open_keys, open_with_any, read_revisions};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 use zeroize::Zeroizing;
@@ -26,6 +26,11 @@ pub trait UnlockSource: Send + Sync {
     /// Several forms of the passphrase are tried in order.
     fn passphrase(&self, vault: &str) -> Result<Vec<Zeroizing<String>>, KeyError>;
 
+    /// Secrets that depend on the vault's key revisions, such as one that a key manager unwraps. They come after the home's key file. May block.
+    fn for_revisions(&self, _: VaultId, _: &Revisions) -> Result<Vec<Unlock>, KeyError> {
+        Ok(Vec::new())
+    }
+
     /// Where the secrets come from, for errors: `the passphrase in FILE`. None if they come from no file.
     fn origin(&self) -> Option<String> {
         None
@@ -46,7 +51,7 @@ impl UnlockSource for HomeKeys {
     }
 }
 
-/// Opens a vault's keys with the explicit secret, else the home's key file, else the passphrase.
+/// Opens a vault's keys with the explicit secret, else the home's key file, else a key manager, else the passphrase.
 /// A damaged or outdated key file is an error, because a passphrase prompt would hide the problem.
 pub(super) async fn unlock(
     home: Option<&Home>,
@@ -60,7 +65,9 @@ pub(super) async fn unlock(
         // The keys may have changed while the user typed the passphrase.
         revisions = read_revisions(backend).await?;
     }
-    let opened = open_first(&revisions, vault, header_hash, found).await;
+    let opened = open_with_any(&revisions, vault, header_hash, &found)
+        .await
+        .map_err(HomeError::from);
     let (keys, unlock) = opened.map_err(|error| match error {
         // Name the file that held the wrong secret.
         HomeError::Storage(Error::While(_, cause)) if matches!(*cause, Error::Key(KeyError::Wrong(..))) => {
@@ -129,26 +136,6 @@ pub async fn set_aside_key(home: &Home, open: &OpenVault) -> Result<(), HomeErro
     Ok(KeyFile::replace(&path, &old)?)
 }
 
-/// Opens the keys with the first secret that fits. If none does, returns the first error, because all come from the same file.
-async fn open_first(
-    revisions: &Revisions,
-    vault: VaultId,
-    header_hash: &ObjectHash,
-    found: Vec<Unlock>,
-) -> Result<(OpenedKeys, Unlock), HomeError> {
-    let mut refused = None;
-    for unlock in found {
-        match open_keys_in(revisions.clone(), vault, header_hash, &unlock).await {
-            Ok(keys) => return Ok((keys, unlock)),
-            Err(error) if error.kind() == Kind::Denied => {
-                refused.get_or_insert(error);
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(refused.expect("there is a secret to try").into())
-}
-
 /// Returns at least one secret, and the description of the home's key file if that is their source.
 async fn find(
     home: Option<&Home>,
@@ -174,6 +161,10 @@ async fn find(
         });
         let files = [Some(file.await?), new].into_iter().flatten();
         return Ok((files.map(|file| file.unlock()).collect(), Some(origin)));
+    }
+    let managed = source.for_revisions(vault, revisions)?;
+    if !managed.is_empty() {
+        return Ok((managed, None));
     }
     // Prompt only if the vault has a passphrase slot.
     let given = match names_slot_kind(vault, &revisions.objects, KeySlotKind::Passphrase) {

@@ -108,7 +108,9 @@ pub(super) async fn sample(
         format: Some(placed.target.format),
         ..SourceSpec::new(&placed.target.path)
     };
-    let target = Box::pin(source::open(&spec)).await.map_err(failed)?;
+    let target = Box::pin(source::open_encrypted(&spec, vec![placed.secret.clone()]))
+        .await
+        .map_err(failed)?;
     let (mut found, begun) = (Sample::default(), Instant::now());
     let step = root.segments().div_ceil(SAMPLES).max(1) as usize;
     for segment in (0..root.segments()).step_by(step) {

@@ -8,6 +8,7 @@ use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::recipe::{Entry, NodeSource, Root, Tree};
 use tresor_storage::vault::{VaultError, VaultReader};
 use tresor_storage::{ErrorContext as _, Result};
+use tresor_worker_disk::qemu::Secret;
 
 use super::targets::{DestinationKind, Target, plan_targets};
 use super::{MERGE_GAP_LOCAL, MERGE_GAP_REMOTE};
@@ -43,6 +44,8 @@ pub struct PlacedDisk<'a> {
     pub exists: bool,
     /// The format that the file name suggests, if none is given and the name selects none. See [`refuse_wrong_names`].
     pub promises: Option<&'static str>,
+    /// The passphrase of an encrypted target.
+    pub secret: Option<Secret>,
 }
 
 /// The named disks, each once and in the point's order, or all if none is named. Fails with [`VaultError::NotThere`] for an unknown name.
@@ -83,6 +86,7 @@ pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<D
             target,
             exists,
             promises,
+            secret: None,
         }
     };
     disks.into_iter().zip(targets).map(place).collect()
@@ -163,6 +167,7 @@ pub fn spec_of(placed: &PlacedDisk<'_>, overwrite: bool) -> SinkSpec {
         overwrite,
         durable: true,
         sector_size: placed.disk.sector_size,
+        secret: placed.secret.clone(),
     }
 }
 

@@ -92,7 +92,7 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Repo
             found: hex(&hash),
         });
     }
-    let unlock = Unlock::Slot(job.lease.vault.key.clone());
+    let unlock = Unlock::Slot(vault.keys.secret().clone());
     job.unless_stopped(open_keys(backend, vault.vault.id, &hash, &unlock))
         .await?;
     job.unless_stopped(check_standing(backend, vault.vault.id, job.claim()?))

@@ -43,6 +43,8 @@ use crate::sweep::{ManifestProbe, given_up_by_former, list_of_former, points_of_
 const CLUSTER_SLOT: &str = "cluster";
 /// The name of the key slot whose secret is in a home's key file.
 const HOME_SLOT: &str = "home";
+/// The name of the key slot of the key manager given when the vault is created.
+const MANAGED_SLOT: &str = "key-manager";
 /// The name of the key slot for the passphrase given when the vault is created.
 const PASSPHRASE_SLOT: &str = "passphrase";
 /// Points per call: a few hundred kilobytes, in one log entry.
@@ -152,6 +154,7 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
     );
     let key = lease.key.clone();
     match *slot {
+        FirstSlot::Managed(ref managed) => prepared.add_slot(MANAGED_SLOT, Unlock::Managed(key, managed.clone())),
         FirstSlot::Cluster => prepared.add_slot(CLUSTER_SLOT, Unlock::File(key)),
         FirstSlot::Home => prepared.add_slot(HOME_SLOT, Unlock::File(key)),
         FirstSlot::Passphrase { salt, cost } => {
@@ -163,7 +166,7 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
     }
     let made = Box::pin(prepared.publish(store.backend.as_ref())).await?;
     // In standalone mode, the command warns the user itself.
-    if !made.abilities.deletes && *slot == FirstSlot::Cluster {
+    if !made.abilities.deletes && matches!(slot, FirstSlot::Cluster | FirstSlot::Managed(_)) {
         tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot run garbage collection there");
     }
     Ok(made)

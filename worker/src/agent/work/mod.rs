@@ -8,6 +8,7 @@ mod dates;
 mod delete;
 mod drill;
 mod files;
+mod key_slots;
 mod keyless_verify;
 mod keys;
 mod machine;
@@ -45,8 +46,8 @@ pub(super) enum AttemptSuccess {
         counts: Counts,
         report: Option<v1::Report>,
     },
-    /// The keys of a vault with several stores have changed. These stores have the new ones.
-    Keyed(BTreeSet<u16>),
+    /// The result of a key job, and the stores that have the newest keys.
+    Keyed(Outcome, BTreeSet<u16>),
 }
 
 /// The properties of a kind of job that the agent needs. Each job's module defines its own.
@@ -96,7 +97,7 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Files(work) => (files::PROFILE, runner(|job| files::run(job, work))),
         Work::Start(work) => (start::PROFILE, runner(|job| start::run(job, work, None))),
         Work::Plain(Message::Catalogue(work)) => (catalogue::PROFILE, runner(|job| catalogue::run(job, work.index))),
-        Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, &work.name, &work.revision))),
+        Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, work))),
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
         Work::Plain(Message::Drill(work)) => (drill::PROFILE, runner(|job| drill::run(job, work))),
         // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.

@@ -23,6 +23,7 @@ use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::live::define::VmRestore;
+use crate::live::encryption::Passphrase;
 use crate::live::{LiveConfig, LiveError, saved};
 use crate::restore::{
     self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
@@ -82,11 +83,17 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
         .into_iter()
         .collect();
     let disks = choose_disks(&manifest, &names)?;
-    let placed = place_disks(disks, &to, format);
+    let mut placed = place_disks(disks, &to, format);
     refuse_wrong_targets(&placed, existing)?;
     refuse_saved(job.machines.as_ref(), &placed).await?;
     // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
     let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
+    let host = job.machines.as_ref().filter(|_| work.machine.is_some());
+    let passphrase = host
+        .map_or(Passphrase::Original, |host| Passphrase::New(&host.secrets))
+        .unless(work.decrypt);
+    job.unless_stopped(Box::pin(passphrase.apply(&reader, &manifest, &mut placed, existing)))
+        .await?;
     let anew = match &work.machine {
         None => None,
         Some(machine) => {
@@ -140,7 +147,10 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
             read: String::new(),
         });
     }
-    if let Some(anew) = anew {
+    if let Some(mut anew) = anew {
+        placed
+            .iter()
+            .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));
         let disk = |placed: &PlacedDisk<'_>| {
             let Target { path, format } = &placed.target;
             (placed.disk.name.clone(), (path.clone(), format.qemu_name()))

@@ -25,7 +25,7 @@ use crate::processes::{Process, ProcessCommand};
 use crate::restore::choose_disks;
 use crate::served::client::Client;
 use crate::served::orders::{Access, Listen, Orders};
-use crate::served::process::REMOVED;
+use crate::served::process::{LOAN_END, REMOVED};
 use crate::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
 
 /// The attempt fails after this many processes in a row exit within `LIFE_MIN`. The next attempt starts after a delay.
@@ -54,8 +54,10 @@ pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<AttemptSuccess, J
     };
     let served = Box::pin(server.keep(None)).await;
     match job.stop.cause() {
-        // ◆ Only cancellation ends the process. It may have clients when the worker stops or the lease is not renewed.
-        Some(StopCause::Cancelled) => job.processes.end(server.process(), ProcessCommand::End).await,
+        // ◆ Only cancellation and a revoked key end the process. It may have clients when the worker stops or the lease is not renewed.
+        Some(StopCause::Cancelled | StopCause::Locked) => {
+            job.processes.end(server.process(), ProcessCommand::End).await;
+        }
         _ => served?,
     }
     Err(WorkerError::Interrupted.into())
@@ -84,7 +86,7 @@ fn access_of(vault: &JobVault, lease: &LeaseVault) -> Access {
     Access {
         stores,
         main,
-        secret: *lease.key.expose(),
+        secret: *vault.keys.secret().expose(),
     }
 }
 
@@ -142,7 +144,7 @@ impl<'a> PointServer<'a> {
                 tokio::select! {
                     () = &mut ended => break,
                     () = stop.cancelled() => return Ok(()),
-                    () = tokio::time::sleep(LOOK) => self.note_removed()?,
+                    () = tokio::time::sleep(LOOK) => self.note_loan().and_then(|()| self.note_removed())?,
                 }
             }
             // The process may also be alive, but of another version that this worker does not understand.
@@ -206,6 +208,7 @@ impl<'a> PointServer<'a> {
         let access = self.check().await?;
         let process = self.process();
         job.processes.begin(process)?;
+        self.note_loan()?;
         self.note_removed()?;
         let orders = Orders {
             words,
@@ -239,6 +242,19 @@ impl<'a> PointServer<'a> {
         let manifest = self.job.unless_stopped(read).await?;
         choose_disks(&manifest, &self.disks)?;
         Ok(access_of(&vault, &self.job.lease.vault))
+    }
+
+    /// Writes when the loan of the key ends, so that the process stops even without a worker.
+    fn note_loan(&self) -> Result<(), JobError> {
+        let path = self.job.processes.socket(&self.process()).with_file_name(LOAN_END);
+        let left = self.job.vaults.loans.left(self.job.lease.vault.id, Instant::now());
+        // The margin covers the time until the next write.
+        match left.map(|left| jiff::Timestamp::now() + left + 2 * LOOK) {
+            Some(end) => files::replace(&path, end.to_string().as_bytes())?,
+            None if path.exists() => files::remove(&path)?,
+            None => {}
+        }
+        Ok(())
     }
 
     /// Writes the list of removed workers for the process, because their certificates stay valid for some time.

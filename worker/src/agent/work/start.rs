@@ -25,6 +25,7 @@ use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::live::bare_qemu::BareQemu;
 use crate::live::define::{self, VmRestore};
+use crate::live::encryption::Passphrase;
 use crate::live::hypervisor::Hypervisor;
 use crate::live::instant_restore::{self, InstantRestore, NOTES, Step};
 use crate::live::losses;
@@ -166,7 +167,7 @@ impl<'a> InstantRecoveryJob<'a> {
         Ok((vault.reader(index), point))
     }
 
-    fn place<'p>(&self, point: &'p Manifest) -> Result<Vec<PlacedDisk<'p>>, JobError> {
+    async fn place<'p>(&self, reader: &VaultReader, point: &'p Manifest) -> Result<Vec<PlacedDisk<'p>>, JobError> {
         let disks = choose_disks(point, &[])?;
         let mut placed = place_disks(disks, &self.folder, Some(DiskFormat::Qcow2));
         if let Some(failover) = self.failover {
@@ -174,6 +175,14 @@ impl<'a> InstantRecoveryJob<'a> {
                 .iter_mut()
                 .for_each(|one| one.target.path = failover.image(&one.disk.name));
         }
+        let passphrase = self
+            .libvirt
+            .as_ref()
+            .map_or(Passphrase::Unusable, |config| Passphrase::New(&config.host.secrets));
+        passphrase
+            .unless(self.work.decrypt)
+            .apply(reader, point, &mut placed, Existing::Refuse)
+            .await?;
         Ok(placed)
     }
 
@@ -203,7 +212,7 @@ impl<'a> InstantRecoveryJob<'a> {
             return Ok(moving);
         }
         let (reader, point) = self.open().await?;
-        let placed = self.place(&point)?;
+        let placed = Box::pin(self.place(&reader, &point)).await?;
         let by_hand = match &self.libvirt {
             Some(_) => None,
             None => Some(self.by_hand().machine()),
@@ -211,7 +220,10 @@ impl<'a> InstantRecoveryJob<'a> {
         let named = (self.target.name.as_str(), by_hand);
         let notes = self.notes(&self.process());
         let planning = InstantRestore::plan(&notes, self.hypervisor(), named, &placed, &self.socket);
-        let moving = self.job.unless_stopped(planning).await?;
+        let mut moving = self.job.unless_stopped(planning).await?;
+        if let Some(config) = &self.libvirt {
+            moving.note_secrets(&config.host.secrets, &placed);
+        }
         if let (Some(config), false) = (&self.libvirt, moving.is_prepared()) {
             let looks = define::look(config, &reader, &point, self.target, self.failover.is_some());
             self.job.unless_stopped(looks).await?;
@@ -228,7 +240,7 @@ impl<'a> InstantRecoveryJob<'a> {
     /// Creates the images and the VM. ◆ Anything replaced here is left from an unfinished attempt, and no guest has seen it.
     async fn prepare(&self, moving: &mut InstantRestore) -> Result<Vec<String>, JobError> {
         let (reader, point) = self.open().await?;
-        let placed = self.place(&point)?;
+        let placed = Box::pin(self.place(&reader, &point)).await?;
         let mut warnings = losses(&reader, &point, (&placed, Existing::Refuse), self.libvirt.is_some()).await;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let Some(config) = self.libvirt.clone() else {
@@ -245,6 +257,9 @@ impl<'a> InstantRecoveryJob<'a> {
         let mut anew = VmRestore::new(config, &reader, &point, target, &self.folder, true).await?;
         self.failover.inspect(|failover| failover.adapt(&mut anew));
         moving.make_images(&reader, &placed).await?;
+        placed
+            .iter()
+            .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));
         let machine = anew.machine();
         warnings.extend(anew.define(moving.images(), Some(moving)).await?);
         moving.prepared(machine)?;

@@ -157,6 +157,7 @@ impl Cluster {
     pub(crate) fn restore(&self, point: PointId, to: &Path) -> Work {
         let logged = self.fake.point(point).unwrap();
         Work::Restore(RestoreWork {
+            decrypt: false,
             point,
             item: logged.item,
             manifest: logged.manifest,

@@ -116,6 +116,7 @@ impl Services {
         self.with_plans(|state, plans| {
             let board = ComplianceEvaluator::new(state, plans, self.now(state));
             Some(v1::Item {
+                key_access: crate::view::keys::item_access(state, &presence, id).unwrap_or_default(),
                 machine_at: machine_at(state, &presence, id),
                 ..convert::item(state, &board, id, state.items().get(&id)?)
             })

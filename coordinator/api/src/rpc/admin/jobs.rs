@@ -62,7 +62,7 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
     Ok(RestoreTarget {
         disk: message.disk.clone(),
         path: fields::path("path", &message.path)?,
-        format: fields::format("format", &message.format)?,
+        format: fields::format("format", &message.format)? + if message.decrypt { RestoreTarget::DECRYPT } else { "" },
         overwrite: message.overwrite,
         in_place: message.in_place,
     })

@@ -23,12 +23,12 @@ const LINE_MAX: usize = 255;
 /// Maximum size of a key revision, in bytes. This is the vault format's limit.
 const REVISION_MAX: usize = 1 << 20;
 
-fn vault_id(field: &str, bytes: &[u8]) -> Answer<VaultId> {
+pub(super) fn vault_id(field: &str, bytes: &[u8]) -> Answer<VaultId> {
     let id = bytes.try_into().map(VaultId);
     id.map_err(|_| Refused::invalid(field, "must have 16 bytes"))
 }
 
-fn secret(bytes: &[u8]) -> Answer<Secret> {
+pub(super) fn secret(bytes: &[u8]) -> Answer<Secret> {
     let key = <[u8; 32]>::try_from(bytes).map(Zeroizing::new);
     key.map_err(|_| Refused::invalid("key", "must have 32 bytes"))
 }

@@ -44,6 +44,7 @@ impl Services {
     ) -> Answer<Subject> {
         let build = |state: &State| {
             let (vault, work) = what(state)?;
+            self.check_keys(state, vault, &work)?;
             Ok(Command::Enqueue(JobSpec {
                 vault,
                 work,

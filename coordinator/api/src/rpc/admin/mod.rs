@@ -11,6 +11,7 @@ mod drills;
 pub mod items;
 mod job_log;
 mod jobs;
+mod keys;
 mod lending;
 mod limits;
 mod machines;

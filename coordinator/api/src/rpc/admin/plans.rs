@@ -29,6 +29,7 @@ impl Services {
                 let point = point_named(state, &message.point)?;
                 let worker = resolve::worker(state, &message.host)?;
                 let id = vault_of_point(state, point)?;
+                self.check_unlocked(state, id)?;
                 let vault = found(state.vaults().get(&id), "vault", id)?;
                 let restore = target.message(state, point);
                 let restore = restore.map_err(|_| Refused::missing("point", &message.point))?;
@@ -42,12 +43,10 @@ impl Services {
                 Ok((worker, host, look, vault.spec.key.clone(), id))
             })
             .await?;
-        let key = match self.lent.get(vault) {
-            Some(lent) => bytes::Bytes::copy_from_slice(lent.as_ref()),
-            None => self.logged_key(vault, &wrapped)?,
-        };
+        let key = self.any_key(vault, &wrapped)?;
         if let Some(vault) = &mut look.vault {
             vault.key = key;
+            self.add_keys(vault);
         }
         let (begun, worker) = (Instant::now(), BTreeSet::from([worker]));
         let answer = loop {
@@ -61,9 +60,16 @@ impl Services {
             let why = format!("worker {host} did not say in time what it would do");
             Refused::held(why, format!("tresor worker show {host}"))
         })?;
-        let plan = answer
+        let mut plan = answer
             .plan
             .ok_or_else(|| Refused::held(shown(&answer.message), shown(&answer.hint)))?;
+        self.handle.read(|state| {
+            let failures = crate::view::keys::failures(state, &self.known(), vault);
+            if state.managed_keys(vault).is_some() && plan.key_access.is_empty() || !failures.is_empty() {
+                plan.key_access = String::from(if failures.is_empty() { "OK" } else { "WARNING" });
+            }
+            plan.warnings.extend(failures.iter().map(ToString::to_string));
+        });
         Ok(within(plan, message.limit.and_then(|limit| limit.download)))
     }
 }

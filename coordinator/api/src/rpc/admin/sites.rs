@@ -50,7 +50,11 @@ impl Services {
     }
 
     pub(crate) async fn add_standby(&self, caller: &Caller, message: v1::AddStandbyRequest) -> Answer<v1::Vault> {
-        let (vault, secret) = read_key_file(&message.key_file)?;
+        let (vault, key) = match &message.managed {
+            None => read_key_file(&message.key_file)
+                .and_then(|(vault, secret)| Ok((vault, self.wrapped_key(vault, &secret)?)))?,
+            managed => (super::keys::vault_of(managed.as_ref())?, Vec::new()),
+        };
         let spec = VaultSpec {
             vault,
             name: message.name,
@@ -58,12 +62,16 @@ impl Services {
             region: fields::line("region", message.region, 64)?,
             profile: String::new(),
             origin: VaultOrigin::TakeOver,
-            key: self.wrapped_key(vault, &secret)?,
+            key,
         };
-        self.change(caller, CommandKind::AddStandby, &message.idempotency_key, |_| {
-            Ok(Command::AddStandby(spec))
-        })
-        .await?;
+        let key = &message.idempotency_key;
+        match &message.managed {
+            Some(managed) => self.add_managed(caller, key, spec, true, managed).await?,
+            None => {
+                self.change(caller, CommandKind::AddStandby, key, |_| Ok(Command::AddStandby(spec)))
+                    .await?
+            }
+        };
         self.get_vault(
             caller,
             v1::GetVaultRequest {
@@ -88,6 +96,12 @@ impl Services {
             return Err(Refused::held(
                 "a home keeps its keys itself",
                 "`tresor vault key add` makes a key file",
+            ));
+        }
+        if self.handle.read(|state| state.managed_keys(spec.vault).is_some()) {
+            return Err(Refused::held(
+                "a key manager holds this key, and a copy could not be revoked",
+                "the standby opens the vault with --key-manager NAME:KEY",
             ));
         }
         let secret = self.logged_key(spec.vault, &spec.key)?;

@@ -5,6 +5,7 @@ use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_file;
 use zeroize::Zeroizing;
 
+use super::keys;
 use super::lending;
 use crate::lead::pass;
 use crate::rpc::caller::Caller;
@@ -46,6 +47,13 @@ impl Services {
             profile => fields::one_of("profile", profile, &PROFILES)?,
         };
         let (vault, secret, origin) = match (message.take_over, message.key_file.as_ref()) {
+            (false, []) if message.managed.is_some() => (VaultId::random(), None, VaultOrigin::Make),
+            (true, []) if message.managed.is_some() => {
+                (keys::vault_of(message.managed.as_ref())?, None, VaultOrigin::TakeOver)
+            }
+            _ if message.managed.is_some() => {
+                return Err(Refused::invalid("key_file", "must be empty with a key manager"));
+            }
             // The key stays with the command that lends it.
             (take_over, []) if !message.lent.is_empty() => {
                 let vault = lending::lent_vault(self, &message.lent)?;
@@ -86,6 +94,9 @@ impl Services {
             origin,
             key: wrapped.unwrap_or_default(),
         };
+        if let Some(managed) = &message.managed {
+            return self.job_of(self.add_managed(caller, &key, spec, false, managed).await?, "claim");
+        }
         let made = self
             .change(caller, Kind::AddVault, &key, |_| Ok(Command::AddVault(spec)))
             .await?;

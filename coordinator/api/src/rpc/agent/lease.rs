@@ -108,6 +108,7 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
         cycle: lists.cycle,
         lists_uncounted: lists.uncounted,
         stores: stores::of_lease(state, id, None),
+        ..Default::default()
     }
 }
 

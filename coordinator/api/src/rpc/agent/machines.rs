@@ -45,6 +45,7 @@ fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)> {
         metadata: metadata
             .map(|(key, value)| (report_parsing::cut(key), report_parsing::cut(value)))
             .collect(),
+        missing_secret: message.missing_secret.as_deref().map(report_parsing::cut),
         marked_by: marks
             .map(|item| report_parsing::fixed("machines.marked_by", item).map(ItemId))
             .collect::<Result<_, _>>()?,

@@ -24,6 +24,7 @@ use crate::state::command::{
     VerifyOutcome, WorkerCapabilities,
 };
 use crate::state::entry::Time;
+use crate::state::key_slots::{ListedSlot, SlotListing};
 use crate::state::limits::LimitSubject;
 use crate::store::ENTRY_BYTES_MAX;
 use crate::view::fields::{line, path};
@@ -305,6 +306,7 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
             list: swept.list.map(list_said),
             freed: swept.freed.as_ref().map(freed).transpose()?,
         }),
+        Some(OutcomeMessage::Slots(listing)) => Outcome::Slots(slot_listing(&listing)),
         Some(OutcomeMessage::Nothing(v1::Nothing {})) => Outcome::Done { counts },
         None => return Err(Refused::invalid("outcome", "must say what was made")),
     };
@@ -315,6 +317,23 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
         outcome,
     };
     Ok((completion, harmed_after))
+}
+
+fn slot_listing(listing: &v1::SlotListing) -> SlotListing {
+    let slot = |slot: &v1::KeySlot| ListedSlot {
+        name: cut(&slot.slot),
+        kind: cut(&slot.kind),
+        grant: cut(&slot.grant),
+        created_at: cut(&slot.created_at),
+        manager: cut(&slot.key_manager),
+        secret: slot.secret_id.first_chunk().copied(),
+    };
+    SlotListing {
+        revision: listing.revision,
+        generation: listing.generation,
+        slots: listing.slots.iter().map(slot).collect(),
+        old_revisions: listing.old_revisions,
+    }
 }
 
 pub(super) fn drill(report: &v1::DrillReport) -> DrillReport {
@@ -407,8 +426,12 @@ pub(super) fn shares(state: &State, said: &[v1::Share]) -> BTreeMap<LimitSubject
 }
 
 /// The capabilities that a worker reports.
-pub(super) fn skills(lists: bool, copies: bool) -> Capabilities {
-    Capabilities { lists, stores: copies }
+pub(super) fn skills(lists: bool, copies: bool, keys: bool) -> Capabilities {
+    Capabilities {
+        lists,
+        stores: copies,
+        keys,
+    }
 }
 
 /// Maps the free space that a worker reports per store to vaults. Other stores are ignored.

@@ -254,7 +254,9 @@ impl AgentService {
             };
             let ready = state.vaults().iter().filter_map(ready);
             // After recovery from a standalone node, the log may lack a vault's key.
-            ready.partition(|(id, key, ..)| state.urls_of(*id).any(reaches) && !key.is_empty())
+            // A new leader that has yet to ask a key manager makes the worker retry.
+            let is_lent = |id: &VaultId| state.managed_keys(*id).is_some_and(|keys| !keys.is_locked);
+            ready.partition(|(id, key, ..)| state.urls_of(*id).any(reaches) && (!key.is_empty() || is_lent(id)))
         });
         // If many vaults are damaged, each gets a shorter list.
         let damaged = rows.iter().filter(|(.., damage)| !damage.is_empty()).count();
@@ -262,7 +264,8 @@ impl AgentService {
         for (.., damage) in &mut rows {
             *damage = std::mem::take(damage).within(spans);
         }
-        let vaults = rows.into_iter().map(|(id, key, told, damage)| {
+        let vaults = rows.into_iter().map(|(id, key, mut told, damage)| {
+            self.services.add_keys(&mut told);
             Ok(v1::LeaseVault {
                 key: self.unwrap(id, &key)?,
                 damage: damage.to_bytes().into(),
@@ -280,9 +283,7 @@ impl AgentService {
 fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1::LeaseVault {
     let lists = lists(state, id);
     v1::LeaseVault {
-        evicted: bytes::Bytes::new(),
         id: id.0.to_vec().into(),
-        key: bytes::Bytes::new(),
         name: row.spec.name.clone(),
         url: row.spec.url.clone(),
         region: row.spec.region.clone(),
@@ -290,12 +291,12 @@ fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1
         claim: claim.n,
         cluster: claim.cluster,
         header: claim.header.to_vec().into(),
-        damage: bytes::Bytes::new(),
         list: lists.newest,
         lists_known: lists.known,
         cycle: lists.cycle,
         lists_uncounted: lists.uncounted,
         stores: stores::of_lease(state, id, None),
+        ..Default::default()
     }
 }
 

@@ -38,7 +38,7 @@ impl AgentService {
     ) -> Answer<v1::RegisterResponse> {
         let life = report_parsing::life(&request.life)?;
         let kept_life = report_parsing::kept_life(&request.kept_life)?;
-        let skills = report_parsing::skills(request.lists, request.copies);
+        let skills = report_parsing::skills(request.lists, request.copies, request.key_loans);
         let facts = report_parsing::facts(request)?;
         let serves = !facts.serves.is_empty();
         let command = Command::Register {
@@ -91,7 +91,7 @@ impl AgentService {
                 worker,
                 life,
                 None,
-                report_parsing::skills(request.lists, request.copies),
+                report_parsing::skills(request.lists, request.copies, request.key_loans),
             );
             let (looks, keys) = (self.services.looks.news(), self.services.lent.news());
             // Probes go first, because a user is waiting, and the worker polls again at once.
@@ -200,7 +200,8 @@ impl AgentService {
                 let has_key = state.vaults().get(&vault).is_some_and(Vault::has_key);
                 work.of_home = presence.is_of_home();
                 // If the key is no longer lent, this is empty, and the worker creates no vault. No passphrase would open such a vault.
-                work.passphrase = (!has_key).then(|| self.services.lent.passphrase(vault).unwrap_or_default());
+                work.passphrase = (!has_key && work.managed.is_none())
+                    .then(|| self.services.lent.passphrase(vault).unwrap_or_default());
             }
             if let (Some(v1::lease::Work::Files(work)), Some(row)) = (&mut message.work, state.jobs().get(&job))
                 && let Some(point) = row.spec.work.point()
@@ -237,6 +238,10 @@ impl AgentService {
         tracing::debug!(attempt = message.attempt, "a lease is given");
         if let Some(vault) = &mut message.vault {
             vault.key = key;
+            self.services.add_keys(vault);
+            if let (Some(v1::lease::Work::Keys(work)), Ok(id)) = (&mut message.work, VaultId::from_slice(&vault.id)) {
+                self.services.loans.add_change(id, work);
+            }
             if let Some(v1::lease::Work::Keys(work)) = &mut message.work
                 && let Some(next) = self.services.lent.take_next(&work.name)
             {
@@ -298,7 +303,9 @@ impl AgentService {
                     "worker {worker} does not reach what job {job_id} is about"
                 )));
             }
-            if !report_parsing::skills(request.lists, request.copies).covers(Capabilities::used(state)) {
+            if !report_parsing::skills(request.lists, request.copies, request.key_loans)
+                .covers(Capabilities::used(state))
+            {
                 return Err(denied(format!(
                     "worker {worker} runs an older version, which does not know all that this cluster does"
                 )));
@@ -333,10 +340,10 @@ impl AgentService {
     /// The platform's key of a vault. The copy in the message is dropped without zeroizing, because the transport owns those buffers.
     pub(super) fn unwrap(&self, vault: VaultId, wrapped: &[u8]) -> Answer<bytes::Bytes> {
         let of_home = self.keys_here.as_ref().and_then(|keys| keys.vault_key(vault));
-        if let Some(secret) = of_home.or_else(|| self.services.lent.get(vault)) {
+        if let Some(secret) = of_home {
             return Ok(bytes::Bytes::copy_from_slice(secret.as_ref()));
         }
-        self.services.logged_key(vault, wrapped)
+        self.services.any_key(vault, wrapped)
     }
 
     pub(super) async fn beat(&self, worker: WorkerId, request: v1::BeatRequest) -> Answer<v1::BeatResponse> {
@@ -351,7 +358,7 @@ impl AgentService {
             worker,
             life,
             Some(clock_ms),
-            report_parsing::skills(request.lists, request.copies),
+            report_parsing::skills(request.lists, request.copies, request.key_loans),
         );
         let now = self.services.clock.monotonic_ms();
         // Lock the state before the presence table, as the node's task does.
@@ -403,6 +410,12 @@ impl AgentService {
             ended,
             unknown,
             claim_checks,
+            key_loans: self.services.handle.read(|state| {
+                let vaults = state.vault_keys().iter();
+                vaults
+                    .filter_map(|(id, _)| Some((id.to_string(), self.services.loan_ms(state, *id)?)))
+                    .collect()
+            }),
         })
     }
 }

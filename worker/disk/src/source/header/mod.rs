@@ -43,6 +43,7 @@ pub(super) struct HeaderInfo {
     pub(super) vhd: Option<VhdSize>,
     /// For an overlay on a recovery point: the bytes that it must hold itself once it has no backing file.
     pub(super) filled: Option<u64>,
+    pub(super) is_luks: bool,
 }
 
 #[derive(Debug)]

@@ -12,6 +12,7 @@ pub const DATA_FILE: &str = "its data is in another file";
 const MAGIC: u32 = u32::from_be_bytes(*b"QFI\xfb");
 /// The format's own bound on the backing file's name.
 const NAME_MAX: u32 = 1023;
+const LUKS: u32 = 2;
 const EXTENSION_END: u32 = 0;
 const EXTENSION_BACKING_FORMAT: u32 = 0xe279_2aca;
 const EXTENSION_DATA_FILE: u32 = 0x4441_5441;
@@ -40,11 +41,9 @@ pub(super) fn parse(head: &[u8]) -> Result<HeaderInfo, HeaderError> {
     }
     let cluster = 1_usize << cluster_bits;
     let head = &head[..head.len().min(cluster)];
-    if be32(head, 32)? != 0 {
-        return Err(mendable(
-            ENCRYPTED,
-            "make a copy without encryption, and back that up: `qemu-img convert --object secret,id=key,file=PASSPHRASE-FILE --image-opts driver=qcow2,encrypt.key-secret=key,file.filename=IMAGE -O qcow2 NEW.qcow2`",
-        ));
+    let is_luks = be32(head, 32)? == LUKS;
+    if be32(head, 32)? != 0 && !is_luks {
+        return Err(encrypted());
     }
     let header_length = match version {
         2 => 72,
@@ -71,6 +70,7 @@ pub(super) fn parse(head: &[u8]) -> Result<HeaderInfo, HeaderError> {
         let found = extensions(head, header_length, cluster)?;
         return Ok(HeaderInfo {
             filled: filled(&found),
+            is_luks,
             ..HeaderInfo::default()
         });
     }
@@ -86,6 +86,7 @@ pub(super) fn parse(head: &[u8]) -> Result<HeaderInfo, HeaderError> {
     let found = extensions(head, header_length, start)?;
     Ok(HeaderInfo {
         filled: filled(&found),
+        is_luks,
         backing: Some(Backing {
             name: text(name)?,
             format: found.format,
@@ -123,6 +124,13 @@ fn extensions(head: &[u8], start: usize, end: usize) -> Result<Extensions, Heade
         at += length.next_multiple_of(8);
     }
     Ok(found)
+}
+
+pub(in crate::source) fn encrypted() -> HeaderError {
+    mendable(
+        ENCRYPTED,
+        "make a copy without encryption, and back that up: `qemu-img convert --object secret,id=key,file=PASSPHRASE-FILE --image-opts driver=qcow2,encrypt.key-secret=key,file.filename=IMAGE -O qcow2 NEW.qcow2`",
+    )
 }
 
 fn data_elsewhere() -> HeaderError {
@@ -185,7 +193,7 @@ mod tests {
             parse(&header(INCOMPATIBLE_DATA_FILE, None)),
             Err(HeaderError::Mendable { .. })
         ));
-        for (at, value) in [(35, 2), (7, 4)] {
+        for (at, value) in [(35, 1), (7, 4)] {
             let mut head = header(0, None);
             head[at] = value;
             assert!(matches!(parse(&head), Err(HeaderError::Mendable { .. })), "byte {at}");

@@ -148,6 +148,7 @@ mod tests {
             below: String::new(),
             is_whole: false,
             was_there: false,
+            secret: None,
         };
         let domain = domain.unwrap();
         let has = |path| has(&domain, &image(path));

@@ -26,6 +26,7 @@ use tresor_vocabulary::ids::{MachineId, PointId, hex};
 
 use super::LiveError;
 use super::hypervisor::{Hypervisor, HypervisorError, StreamProgress, VmRunState};
+use super::secrets::{self, SecretFolders};
 use super::xml::Element;
 use super::{name, streams};
 use crate::blocking::blocking;
@@ -66,6 +67,8 @@ struct Overlay {
     /// The image existed before, so a guest may have written to it, whoever started that guest.
     #[serde(default)]
     was_there: bool,
+    /// The file with its passphrase.
+    secret: Option<PathBuf>,
 }
 
 /// The persistent state of an instant recovery.
@@ -188,6 +191,7 @@ impl InstantRestore {
                 below,
                 is_whole: false,
                 was_there: there != ExistingImage::Nothing,
+                secret: None,
             });
             found.push(there);
         }
@@ -290,6 +294,13 @@ impl InstantRestore {
             .collect()
     }
 
+    /// Records where the passphrases of encrypted images are.
+    pub fn note_secrets(&mut self, folders: &SecretFolders, disks: &[PlacedDisk<'_>]) {
+        for (image, placed) in self.notes.images.iter_mut().zip(disks) {
+            image.secret = placed.secret.as_ref().map(|_| folders.image_file(&image.path));
+        }
+    }
+
     /// Creates the missing overlays.
     pub async fn make_images(&self, reader: &Arc<VaultReader>, disks: &[PlacedDisk<'_>]) -> Result<(), WorkerError> {
         for (image, placed) in self.notes.images.iter().zip(disks) {
@@ -297,10 +308,14 @@ impl InstantRestore {
                 continue;
             }
             let holes = overlay::holes(reader, placed.disk.root).await?;
+            let luks = match placed.secret.clone() {
+                Some(secret) => Some(overlay::Luks::new(secret).await?),
+                None => None,
+            };
             let asked = image.clone();
             let made = blocking(move || {
                 make_file(&asked.path, |file| {
-                    overlay::write(file, asked.size, &asked.below, &holes)
+                    overlay::write(file, asked.size, &asked.below, &holes, luks.as_ref())
                 })
             });
             made.await.map_err(|source| WorkerError::sink(&image.disk, source))?;
@@ -612,7 +627,8 @@ impl InstantRestore {
                 disk = image.disk,
                 "the VM ended before QEMU had written all of the disk; it needs its recovery point again"
             );
-            let stood = qemu::stand_on(&image.path, &image.below).await;
+            let secret = secrets::load(image.secret.as_deref())?;
+            let stood = qemu::stand_on(&image.path, &image.below, secret.as_ref()).await;
             stood.map_err(|source| WorkerError::Source {
                 disk: image.disk.clone(),
                 source: SourceError::Qemu {

@@ -14,6 +14,8 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
 
+use crate::live::LiveError;
+use crate::qemu::{self, Secret};
 use crate::source::{BackingState, EXTENSION_FILLED, SourceError, look_below};
 
 /// QEMU's default cluster size.
@@ -28,10 +30,33 @@ const COPIED: u64 = 1 << 63;
 const ZEROS: u64 = 1;
 const HEADER: u32 = 104;
 const BACKING_FORMAT: u32 = 0xe279_2aca;
+const ENCRYPTION_HEADER: u32 = 0x0537_be77;
 /// Segments whose nodes are read at once.
 const SEGMENTS_AT_ONCE: u64 = 4096;
 /// Seconds that QEMU waits for a lost server to return. After that, a guest that reads is paused.
 pub(super) const RECONNECT: u32 = 3600;
+
+/// A LUKS header with its passphrase.
+pub struct Luks {
+    pub secret: Secret,
+    /// The header without its unused key slots, which are zeros.
+    start: Vec<u8>,
+    length: u64,
+}
+
+impl Luks {
+    pub async fn new(secret: Secret) -> Result<Self, LiveError> {
+        let header = qemu::luks_header(&secret)
+            .await
+            .map_err(|error| LiveError::Secret(io::Error::other(error)))?;
+        let used = header.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        Ok(Self {
+            secret,
+            start: header[..used].to_vec(),
+            length: header.len() as u64,
+        })
+    }
+}
 
 /// QEMU's backing file name for a disk served at `socket`.
 pub fn below(socket: &str, disk: &str) -> String {
@@ -61,7 +86,7 @@ pub(super) async fn holes(reader: &Arc<VaultReader>, root: Root) -> tresor_stora
     Ok(holes)
 }
 
-/// Cluster offsets in an image. The order is header, refcount table, refcount blocks, L1 table, L2 tables.
+/// Cluster offsets in an image. The order is header, refcount table, refcount blocks, L1 table, LUKS header, L2 tables.
 struct Layout {
     counts: u64,
     first_level: u64,
@@ -69,8 +94,8 @@ struct Layout {
 }
 
 impl Layout {
-    /// A layout with space for `tables` L2 tables.
-    fn of(tables: u64) -> Self {
+    /// A layout with space for `tables` L2 tables and `extra` other clusters.
+    fn of(tables: u64, extra: u64) -> Self {
         let first_level = (tables * 8).div_ceil(CLUSTER).max(1);
         let mut counts = 1_u64;
         loop {
@@ -79,7 +104,7 @@ impl Layout {
                 first_level: 1 + (counts * 8).div_ceil(CLUSTER) + counts,
                 second_level: 1 + (counts * 8).div_ceil(CLUSTER) + counts + first_level,
             };
-            if layout.second_level + tables <= counts * COUNTS {
+            if layout.second_level + extra + tables <= counts * COUNTS {
                 return layout;
             }
             counts += 1;
@@ -88,7 +113,16 @@ impl Layout {
 }
 
 /// The first cluster. It follows `docs/interop/qcow2.rst` of QEMU, version 3.
-fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
+fn header(size: u64, below: &str, layout: &Layout, tables: u64, luks: Option<&Luks>) -> Vec<u8> {
+    let encryption = luks.map(|luks| {
+        [
+            &ENCRYPTION_HEADER.to_be_bytes()[..],
+            &16_u32.to_be_bytes(),
+            &(layout.second_level * CLUSTER).to_be_bytes(),
+            &luks.length.to_be_bytes(),
+        ]
+        .concat()
+    });
     let extensions = [
         &BACKING_FORMAT.to_be_bytes()[..],
         &3_u32.to_be_bytes(),
@@ -96,11 +130,16 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
         &EXTENSION_FILLED.to_be_bytes(),
         &8_u32.to_be_bytes(),
         &size.to_be_bytes(),
+        &encryption.unwrap_or_default(),
         // End of the header extensions.
         &[0; 8],
     ]
     .concat();
-    let name = u64::from(HEADER) + extensions.len() as u64;
+    let name = if below.is_empty() {
+        0
+    } else {
+        u64::from(HEADER) + extensions.len() as u64
+    };
     [
         &b"QFI\xfb"[..],
         &3_u32.to_be_bytes(),
@@ -108,8 +147,8 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
         &(below.len() as u32).to_be_bytes(),
         &CLUSTER.ilog2().to_be_bytes(),
         &size.to_be_bytes(),
-        // It is not encrypted.
-        &0_u32.to_be_bytes(),
+        // The encryption method.
+        &luks.map_or(0_u32, |_| 2).to_be_bytes(),
         &(tables as u32).to_be_bytes(),
         &(layout.first_level * CLUSTER).to_be_bytes(),
         &CLUSTER.to_be_bytes(),
@@ -126,10 +165,14 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
 }
 
 /// Writes an overlay of `size` bytes into an empty file. Holes become zero clusters, and the rest stays unallocated.
-pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::Result<()> {
+pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>], luks: Option<&Luks>) -> io::Result<()> {
     let clusters = size.div_ceil(CLUSTER);
     let tables = clusters.div_ceil(ENTRIES);
-    let layout = Layout::of(tables);
+    let extra = luks.map_or(0, |luks| luks.length.div_ceil(CLUSTER));
+    let layout = Layout::of(tables, extra);
+    if let Some(luks) = luks {
+        file.write_all_at(&luks.start, layout.second_level * CLUSTER)?;
+    }
     // A cluster is zero if a hole covers all of it, or all of it up to the end of the disk.
     let zeros = holes.iter().map(|hole| {
         let end = if hole.end >= size { clusters } else { hole.end / CLUSTER };
@@ -137,7 +180,7 @@ pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::R
     });
     let zeros: Vec<Range<u64>> = zeros.filter(|zeros| !zeros.is_empty()).collect();
     let mut first_level = Vec::with_capacity(tables as usize * 8);
-    let mut end = layout.second_level;
+    let mut end = layout.second_level + extra;
     let mut next = 0;
     for table in 0..tables {
         let covered = table * ENTRIES..(table + 1) * ENTRIES;
@@ -165,7 +208,7 @@ pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::R
     file.write_all_at(&counts, layout.counts * CLUSTER)?;
     let of_counts = (layout.counts..layout.first_level).flat_map(|cluster| (cluster * CLUSTER).to_be_bytes());
     file.write_all_at(&of_counts.collect::<Vec<_>>(), CLUSTER)?;
-    file.write_all_at(&header(size, below, &layout, tables), 0)?;
+    file.write_all_at(&header(size, below, &layout, tables, luks), 0)?;
     file.set_len(end * CLUSTER)
 }
 
@@ -222,7 +265,14 @@ mod tests {
                     }
                 }
             }
-            write(&File::create(&image).unwrap(), size, base.to_str().unwrap(), &holes).unwrap();
+            write(
+                &File::create(&image).unwrap(),
+                size,
+                base.to_str().unwrap(),
+                &holes,
+                None,
+            )
+            .unwrap();
             let named = base.to_str().unwrap().to_owned();
             assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Named(named)));
             let (image, want) = (image.to_str().unwrap(), want.to_str().unwrap());
@@ -238,7 +288,7 @@ mod tests {
         let image = folder.path().join("vda.qcow2");
         assert_eq!(stands_on(&image).unwrap(), None);
         let (served, mib) = (below("/run/a,b/s", "vda"), 1 << 20);
-        write(&File::create(&image).unwrap(), 2 * mib, &served, &[mib..2 * mib]).unwrap();
+        write(&File::create(&image).unwrap(), 2 * mib, &served, &[mib..2 * mib], None).unwrap();
         let stands = Some(BackingState::Named(served.clone()));
         assert_eq!(stands_on(&image).unwrap(), stands);
         assert!(!is_filled(&image).unwrap(), "it lacks a half");
@@ -248,7 +298,7 @@ mod tests {
         assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Torn));
         let refused = crate::source::examine(&image, DiskFormat::Qcow2, false, false).unwrap_err();
         assert!(refused.to_string().contains("before all data were moved"), "{refused}");
-        crate::qemu::stand_on(&image, &served).await.unwrap();
+        crate::qemu::stand_on(&image, &served, None).await.unwrap();
         assert_eq!(stands_on(&image).unwrap(), stands);
 
         // It is complete as soon as the other half is there, also when it grows later.
@@ -263,7 +313,7 @@ mod tests {
             assert!(written.unwrap().status.success());
             assert_eq!(stands_on(&image).unwrap(), Some(found), "{order}");
         }
-        crate::qemu::stand_on(&image, &served).await.unwrap();
+        crate::qemu::stand_on(&image, &served, None).await.unwrap();
         assert_eq!(stands_on(&image).unwrap(), stands);
         assert!(is_filled(&image).unwrap(), "it can let go now");
         qemu_img(&let_go);
@@ -276,7 +326,14 @@ mod tests {
     fn a_copy_of_an_image_is_not_ours() {
         let folder = tempfile::tempdir().unwrap();
         let [image, copy] = ["vda.qcow2", "copy.qcow2"].map(|name| folder.path().join(name));
-        write(&File::create(&image).unwrap(), 1 << 20, &below("/run/s", "vda"), &[]).unwrap();
+        write(
+            &File::create(&image).unwrap(),
+            1 << 20,
+            &below("/run/s", "vda"),
+            &[],
+            None,
+        )
+        .unwrap();
         let [from, to] = [&image, &copy].map(|path| path.to_str().unwrap());
         qemu_img(&["rebase", "-u", "-f", "qcow2", "-b", "", from]);
         qemu_img(&["convert", "-f", "qcow2", "-O", "qcow2", from, to]);
@@ -287,7 +344,7 @@ mod tests {
     #[test]
     fn counts_have_room_for_all_clusters() {
         for tables in [1, 2, 8192, 32_000, 3 << 20] {
-            let layout = Layout::of(tables);
+            let layout = Layout::of(tables, 0);
             let counts = layout.first_level - layout.counts;
             assert!(layout.second_level + tables <= counts * COUNTS, "{tables}");
             assert!((layout.counts - 1) * ENTRIES >= counts, "{tables}");

@@ -38,6 +38,7 @@ fn moving(room: &Path, image: &Path, device: u64) -> InstantRestore {
             below: overlay::below("/run/point", "vda"),
             is_whole: false,
             was_there: false,
+            secret: None,
         }],
         is_prepared: true,
         device,
@@ -110,7 +111,7 @@ async fn tell(listener: UnixListener, image: PathBuf, status: &'static str, move
 fn play(folder: &Path, status: &'static str, moved: &Arc<AtomicU64>) -> (JoinHandle<()>, InstantRestore) {
     let image = folder.join("vda.qcow2");
     let below = overlay::below("/run/point", "vda");
-    overlay::write(&File::create(&image).unwrap(), SIZE, &below, &[]).unwrap();
+    overlay::write(&File::create(&image).unwrap(), SIZE, &below, &[], None).unwrap();
     let listener = UnixListener::bind(folder.join("qmp")).unwrap();
     let telling = tokio::spawn(tell(listener, image.clone(), status, Arc::clone(moved)));
     (telling, moving(folder, &image, 0))
@@ -215,7 +216,7 @@ async fn only_disks_that_stand_on_this_point_are_those_of_an_earlier_start() {
     let [vda, vdb] = ["vda.qcow2", "vdb.qcow2"].map(|name| folder.path().join(name));
     let stand = |image: &Path, disk: &str, socket: &str| {
         let below = overlay::below(folder.path().join(socket).to_str().unwrap(), disk);
-        overlay::write(&File::create(image).unwrap(), SIZE, &below, &[]).unwrap();
+        overlay::write(&File::create(image).unwrap(), SIZE, &below, &[], None).unwrap();
     };
     assert!(!plan_by_hand(folder.path()).await.unwrap().is_prepared());
 

@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use crate::blocking::lock;
 
-const QUERIES: [&str; 9] = [
+const QUERIES: [&str; 11] = [
     "backup-dumpxml",
     "checkpoint-list",
     "domblkinfo",
@@ -24,6 +24,8 @@ const QUERIES: [&str; 9] = [
     "domstate",
     "dumpxml",
     "list",
+    "secret-dumpxml",
+    "secret-list",
 ];
 const QMP: &str = "qemu-monitor-command";
 

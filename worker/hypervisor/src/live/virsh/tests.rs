@@ -275,7 +275,7 @@ dumpxml) echo "<domain><name>web</name><uuid>{WEB}</uuid><devices>{disks}</devic
 domblkinfo) [ $3 = vdb ] && printf 'Capacity:       4096\nAllocation:     512\n' ;;
 esac"#
         ));
-        let seen = discover::see(&played.virsh, Bitmaps::Memory, web(), &mut None)
+        let (seen, _) = discover::see(&played.virsh, Bitmaps::Memory, web(), &mut None)
             .await
             .unwrap();
         assert_eq!((seen.state, seen.bytes, seen.disks), (known, 4096, 2));

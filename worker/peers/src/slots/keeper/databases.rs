@@ -73,6 +73,9 @@ impl Keeper {
                 open.damage = Arc::clone(&lease.damage);
             }
         }
+        if let Err(error) = self.follow_keys(&claimed).await {
+            failed = Some(error);
+        }
         if let Err(error) = self.follow_lists(&claimed).await {
             failed = Some(error);
         }
@@ -96,6 +99,21 @@ impl Keeper {
         self.unkept = unkept;
         self.tell_unkept().await;
         Ok(failed.map_or(Ok(()), Err))
+    }
+
+    /// Opens vaults again that have a new key generation. Otherwise the index could not read new segments, and would write with the old keys.
+    async fn follow_keys(&mut self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
+        for (id, open) in &mut self.open {
+            if let Some(lease) = claimed
+                .get(id)
+                .filter(|lease| lease.keys.generation > open.vault.vault.keyring.newest().0)
+            {
+                let opened = tokio::time::timeout(OPENING, self.context.vaults.open(lease)).await;
+                let opened = opened.unwrap_or_else(|_| Err(JobError::Slow(lease.url.clone())));
+                open.vault = opened.map_err(|source| KeeperError::Open { vault: *id, source })?;
+            }
+        }
+        Ok(())
     }
 
     /// Updates open databases to the newest pack lists. A database whose list cannot be read keeps the previous one.

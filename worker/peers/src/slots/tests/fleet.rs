@@ -83,6 +83,7 @@ const SHUT: VaultId = VaultId([0; 16]);
 fn lease_vault(id: VaultId) -> LeaseVault {
     LeaseVault {
         id,
+        keys: Default::default(),
         name: String::from("main"),
         url: String::from("memory:"),
         region: String::new(),

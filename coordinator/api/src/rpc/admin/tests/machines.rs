@@ -23,6 +23,7 @@ impl Cluster {
             disks: 2,
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
+            missing_secret: None,
         };
         let machines = machines.iter().map(|(machine, name)| (*machine, seen(name)));
         let machines = machines.collect();

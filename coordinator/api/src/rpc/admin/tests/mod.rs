@@ -3,6 +3,7 @@
 mod channels;
 mod items;
 mod jobs;
+mod keys;
 mod limits;
 mod machines;
 mod nodes;

@@ -329,6 +329,7 @@ async fn who_passes_objects_on_is_named_in_the_lease_and_hears_of_its_stores() {
     assert_eq!(relays, [vec![story.w2.0], vec![]]);
 
     let request = v1::LeaseOfRequest {
+        key_loans: true,
         life: LIFE.to_vec().into(),
         lease: lease.id,
         worker: story.w1.0,

@@ -1,0 +1,95 @@
+//! The story goes on with key managers, which came in log version 15.
+
+use super::*;
+use crate::key_slots::{KeyChange, ListedSlot, SlotListing, SlotSecret};
+use crate::work::KeysJob;
+
+const SAFE: VaultId = VaultId([16; 16]);
+
+fn secret(number: u8, pending_since: Option<Time>) -> SlotSecret {
+    SlotSecret {
+        id: [number; 16],
+        manager: String::from("transit:backups"),
+        wrapped: vec![number],
+        pending_since,
+    }
+}
+
+fn command(change: KeyChange) -> Command {
+    Command::Keys { vault: SAFE, change }
+}
+
+fn held(bench: &Bench) -> Vec<u8> {
+    bench
+        .state
+        .vault_keys()
+        .get(&SAFE)
+        .unwrap()
+        .secrets
+        .iter()
+        .map(|secret| secret.id[0])
+        .collect()
+}
+
+/// Runs a key job that may bring a new secret, and that finds the slot of `found`.
+fn rotate(bench: &mut Bench, worker: WorkerId, new: Option<u8>, found: u8) {
+    let work = KeysJob {
+        revision: String::from("change"),
+        what: String::from("rotate"),
+        key: Vec::new(),
+    };
+    let (before, pending) = (held(bench), Vec::from_iter(new.map(|new| secret(new, Some(bench.now)))));
+    let job = JobId(bench.made(PERSON, command(KeyChange::Job(work, pending))));
+    let leased = bench.lease(job, worker);
+    assert_eq!(
+        held(bench),
+        [Vec::from_iter(new), before].concat(),
+        "either revision must open"
+    );
+    let slot = ListedSlot {
+        name: String::from("key-manager"),
+        grant: String::from("full"),
+        secret: Some([found; 16]),
+        ..ListedSlot::default()
+    };
+    bench.completes(
+        leased,
+        Outcome::Slots(SlotListing {
+            revision: found.into(),
+            slots: vec![slot],
+            ..SlotListing::default()
+        }),
+    );
+}
+
+pub(in super::super) fn keys() -> (Vec<Entry>, Bench) {
+    let (_, mut bench) = sites();
+    bench.log = Some(Vec::new());
+    let worker = bench.worker("keys", 1);
+    bench.vault(SAFE, "safe", worker);
+    bench.does(command(KeyChange::Import(vec![secret(1, None)])));
+    rotate(&mut bench, worker, Some(2), 2);
+    assert_eq!(held(&bench), [2]);
+    assert!(bench.state.lacks_second_key(SAFE));
+    bench.does(command(KeyChange::AllowSingle));
+    assert!(!bench.state.lacks_second_key(SAFE));
+    bench.does(command(KeyChange::Lock(true)));
+    let (vault, secret) = (VaultId([17; 16]), secret(9, None));
+    let change = KeyChange::AddVault {
+        spec: Box::new(vault_spec(vault, "managed")),
+        is_standby: true,
+        secret,
+    };
+    bench.does(Command::Keys { vault, change });
+    (bench.log.take().unwrap(), bench)
+}
+
+#[test]
+fn the_secret_of_a_killed_rotation_stays_for_its_late_write_and_a_rolled_back_store_drops_none() {
+    let (_, mut bench) = keys();
+    let worker = bench.state.worker_named("keys").unwrap();
+    for (new, found, kept) in [(Some(3), 2, &[3, 2][..]), (None, 1, &[3, 2]), (None, 3, &[3])] {
+        rotate(&mut bench, worker, new, found);
+        assert_eq!(held(&bench), kept);
+    }
+}
