@@ -146,6 +146,9 @@ fails locked at restore web --to "w1:$WORK/revoked.raw"
 { at status || true; } | grep 'is locked'
 fails "key manager $key" alone point list --key-manager "$key"
 fails 'key' tresor cluster vault-key --store "file://$WORK/store" --cluster-key c1/cluster.key platform.key
+# A kit changes the keys of a locked vault, and starts no other job.
+at vault key add spare --new-key-file spare.key --recovery-kit kit.txt
+holds a '.state != "running"' job show "$slow"
 
 grant
 at vault key check

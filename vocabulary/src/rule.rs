@@ -2,6 +2,7 @@
 //!
 //! Code that enforces a rule calls [`holds`]. It is constantly true without the feature `mutations`, which only tests enable.
 //! `without` applies to one thread. `drop_everywhere` applies to the whole process, and nextest gives each test its own.
+//! The variable `TEST_WITHOUT_RULE` applies to child processes, too.
 
 /// A rule of garbage collection, of replication between stores, or of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,7 +195,11 @@ pub const fn holds(_: Rule) -> bool {
 /// Whether a rule is enforced in this thread.
 #[cfg(feature = "mutations")]
 pub fn holds(rule: Rule) -> bool {
-    MISSING.get() != Some(rule) && DROPPED.get() != Some(&rule)
+    static NAMED: std::sync::LazyLock<Option<Rule>> = std::sync::LazyLock::new(|| {
+        let name = std::env::var("TEST_WITHOUT_RULE").ok()?;
+        Rule::ALL.into_iter().find(|rule| format!("{rule:?}") == name)
+    });
+    MISSING.get() != Some(rule) && DROPPED.get() != Some(&rule) && *NAMED != Some(rule)
 }
 
 /// Disables one rule in all threads, for the rest of the process.

@@ -188,6 +188,10 @@ played! {
     set_item_drills(SetItemDrillsRequest) -> Item;
     add_standby(AddStandbyRequest) -> Vault;
     export_vault_key(ExportVaultKeyRequest) -> VaultKeyFile;
+    change_key_slot(ChangeKeySlotRequest) -> Job;
+    check_key_access(CheckKeyAccessRequest) -> Vault;
+    import_key(ImportKeyRequest) -> Empty;
+    confirm_single_key(ConfirmSingleKeyRequest) -> Empty;
     apply_recovery_plan(ApplyRecoveryPlanRequest) -> ApplyRecoveryPlanResponse;
     get_recovery_plan(GetRecoveryPlanRequest) -> RecoveryPlan;
     list_recovery_plans(ListRecoveryPlansRequest) -> ListRecoveryPlansResponse;

@@ -28,6 +28,8 @@ pub struct VaultKeys {
     pub is_listed: bool,
     /// The owner has declined a second full slot.
     pub allows_single: bool,
+    /// Another cluster or home made the vault. A failover must not end its backups, so they never wait for a second slot.
+    pub is_adopted: bool,
     /// The leader has no secret from a key manager, so workers have wiped the keys.
     pub is_locked: bool,
     /// The log index of the last change.
@@ -40,7 +42,7 @@ pub struct SlotSecret {
     /// `NAME:KEY` of the key manager that wraps it. Empty: the cluster key does.
     pub manager: String,
     pub wrapped: Vec<u8>,
-    /// Set until a job has found its slot.
+    /// Set while the main store has no slot for it.
     pub pending_since: Option<Time>,
 }
 
@@ -106,11 +108,15 @@ impl VaultKeys {
     }
 
     /// Takes what a job has read, and drops the secrets that open no slot.
-    pub fn settle(&mut self, listing: &SlotListing, now: Time) {
+    /// ◆ While another store has an older revision, all secrets stay. Otherwise the loss of the main store would lock the cluster out.
+    pub fn settle(&mut self, listing: &SlotListing, has_lagging_store: bool, now: Time) {
         // If no secret fits, the job has used a command's key. The store may have been rolled back, so nothing is dropped.
         if self.secrets.iter().any(|secret| listing.slot_of(secret).is_some()) {
             self.secrets.retain_mut(|secret| {
                 let has_slot = listing.slot_of(secret).is_some();
+                if has_lagging_store {
+                    secret.pending_since = Some(now);
+                }
                 secret.pending_since.take_if(|_| has_slot);
                 has_slot || secret.is_awaited(now)
             });

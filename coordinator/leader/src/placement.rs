@@ -112,8 +112,8 @@ impl fmt::Display for WaitReason {
             ),
             Self::Alone => f.write_str("it begins when the other jobs of its vault have ended"),
             Self::Index => f.write_str("the workers are about to share the index, so it begins in some seconds"),
-Self::KeyManager => f.write_str("it waits for its vault's key manager: tresor vault key check"),
-Self::SecondKey => f.write_str("it waits for a second key of its vault: tresor vault recovery-kit"),
+            Self::KeyManager => f.write_str("it waits for its vault's key manager: tresor vault key check"),
+            Self::SecondKey => f.write_str("it waits for a second key of its vault: tresor vault recovery-kit"),
             Self::Key => {
                 f.write_str("only a passphrase opens its vault, so it begins when a command hands the passphrase over")
             }
@@ -396,6 +396,10 @@ pub(crate) fn unfit_apart(
     }
 }
 
+fn lacks_key(state: &State, presence: &Presence, vault: VaultId, is_key_job: bool) -> bool {
+    presence.lacks_key(state, vault) && !(is_key_job && presence.keyed_changes.contains(&vault))
+}
+
 /// The next detached job for a worker, if any.
 pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time, now_ms: u64) -> Option<JobId> {
     let worker = state.workers().get(&id).filter(|worker| !worker.removed)?;
@@ -470,7 +474,7 @@ pub fn choose(
                 || in_vault >= VAULT_JOBS_MAX
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
                 || best.is_some_and(|(found, ..)| urgency > found)
-                || kind.reach.needs_key() && presence.lacks_key(state, kind.vault)
+                || kind.reach.needs_key() && lacks_key(state, presence, kind.vault, kind.is_key_job)
             {
                 continue;
             }
@@ -558,7 +562,8 @@ pub fn explain(
     if state.running_in(job.spec.vault) > 0 && is_being_deleted(state, job.spec.vault) {
         return Some(WaitReason::Alone);
     }
-    if job.spec.work.reach().needs_key() && presence.lacks_key(state, job.spec.vault) {
+    let is_key_job = matches!(job.spec.work, Work::Keys(_));
+    if job.spec.work.reach().needs_key() && lacks_key(state, presence, job.spec.vault, is_key_job) {
         return Some(
             state
                 .managed_keys(job.spec.vault)

@@ -116,6 +116,8 @@ pub struct Presence {
     pub checks: super::checks::Checks,
     pub drills: super::drills::Drills,
     pub key_checks: Arc<super::key_access::KeyChecks>,
+    /// Vaults whose key job has a key of its own, such as a recovery kit.
+    pub keyed_changes: BTreeSet<VaultId>,
     pub(crate) scans: super::sites::Scans,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,

@@ -68,7 +68,7 @@ impl State {
     /// ◆ Whether backups wait for a second full slot. Otherwise one deleted key would destroy them all.
     pub fn lacks_second_key(&self, vault: VaultId) -> bool {
         let keys = self.managed_keys(vault).filter(|_| holds(Rule::SecondSlot));
-        keys.is_some_and(|keys| !keys.allows_single && !keys.listing.has_second_key())
+        keys.is_some_and(|keys| !keys.allows_single && !keys.is_adopted && !keys.listing.has_second_key())
     }
 
     pub fn open_key_job(&self, vault: VaultId) -> Option<(JobId, &KeysJob)> {
@@ -101,15 +101,14 @@ impl State {
                     true => self.add_standby(index, &spec)?,
                     false => self.add_vault(index, actor, &spec)?,
                 };
-                // The owner has decided that where the vault was made. A failover must not end its backups.
-                keys.allows_single = spec.origin == VaultOrigin::TakeOver;
+                keys.is_adopted = spec.origin == VaultOrigin::TakeOver;
                 keys.add(secret);
             }
             KeyChange::Job(_, secrets) | KeyChange::Import(secrets) => {
                 if self.is_standby(vault) {
                     // No job reads a standby's slots, so nothing else would drop the old secrets.
                     keys.secrets.clear();
-                    keys.allows_single = true;
+                    keys.is_adopted = true;
                 }
                 for secret in secrets {
                     check_blob("secret", &secret.wrapped)?;
@@ -154,7 +153,9 @@ impl State {
         // ◆ A listing from before another change would drop that change's secret.
         match listing.filter(|_| keys.changed < session.0) {
             Some(listing) => {
-                keys.settle(listing, self.clock.now);
+                let mut stores = self.stores.get(&vault).into_iter().flat_map(|row| row.stores.keys());
+                let has_lagging_store = stores.any(|number| self.old_keys_since(vault, *number).is_some());
+                keys.settle(listing, has_lagging_store, self.clock.now);
                 self.set_platform_key(vault, &keys);
             }
             None => keys.is_listed = false,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
 
 use super::State;
-use super::command::{StoreRequirement, Urgency, VmLocator};
+use super::command::{StoreRequirement, Urgency, VmLocator, Work};
 use super::entry::Time;
 use super::indexes::Change::{self, Comes, Goes};
 use super::indexes::{count, put_under};
@@ -42,6 +42,8 @@ pub struct JobClass {
     pub is_detached: bool,
     /// ◆ A store that no worker can reach blocks only its own jobs.
     pub reach: StoreRequirement,
+    /// A key job can run in a locked vault.
+    pub is_key_job: bool,
 }
 
 /// Jobs of one kind, ordered by earliest start time.
@@ -81,6 +83,7 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         labels: BTreeMap::new(),
         is_detached: job.spec.work.is_detached(),
         reach: job.spec.work.reach(),
+        is_key_job: matches!(job.spec.work, Work::Keys(_)),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.

@@ -188,6 +188,23 @@ fn a_key_manager_that_hangs_is_killed() {
     assert!(error.contains("no answer"), "{error}");
 }
 
+#[test]
+fn long_a_test_fails_without_each_rule() {
+    for (rule, test, cause) in [
+        ("Unwrap", "a_managed_vault_needs", "vault key rotate"),
+        ("SecondSlot", "a_managed_vault_needs", "backup --item web"),
+        ("Generation", "the_removed_platform_key", "restore new"),
+    ] {
+        let ran = Command::new(std::env::current_exe().unwrap())
+            .arg(test)
+            .env("TEST_WITHOUT_RULE", rule)
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&ran.stdout);
+        assert!(!ran.status.success() && said.contains(cause), "{rule}: {said}");
+    }
+}
+
 fn passes(script: &str, arguments: &[&str]) -> bool {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts").join(script);
     Command::new(script)

@@ -21,6 +21,7 @@ use crate::live::domain::{Domain, DomainDisk};
 use crate::live::hypervisor::VmAction;
 use crate::live::offline_backup::open_disk;
 use crate::live::plan::left_out;
+use crate::live::secrets::{SECRETS, VmSecrets};
 use crate::live::xml::Element;
 use crate::notes::{self, Image, Locked, Replica, Start, StoppedCopy};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping, replica};
@@ -72,9 +73,11 @@ impl SiteHost<'_> {
                 return fail(attached.lacks.join("; "));
             }
             files::make_folder(&folder)?;
+            // Secrets must not reach this disk. The backup of the old disks collects them again.
             attached
                 .files
                 .iter()
+                .filter(|(name, _)| name != SECRETS)
                 .try_for_each(|(name, bytes)| files::replace(&folder.join(name), bytes))?;
             let paths = disks(&domain)
                 .into_iter()
@@ -367,6 +370,8 @@ impl SiteHost<'_> {
                 std::fs::read(file.path())?.into(),
             ));
         }
+        let secrets = Box::pin(VmSecrets::collect(&self.config, &domain)).await;
+        files.extend(secrets.map(|(secrets, _)| (SECRETS.to_owned(), serde_json::json!(secrets).to_string().into())));
         Ok(BackupRequest {
             item: vm.item,
             item_name: vm.name.clone(),

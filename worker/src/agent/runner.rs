@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 use tresor_proto::trace;
+use tresor_proto::v1::lease::Work as Message;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
 
@@ -29,7 +30,7 @@ use super::failure::Failure;
 use super::host_prober::HostProber;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
-use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, Offer, Registered};
+use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, Offer, Registered, Work};
 use super::progress::StopCause;
 use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
@@ -459,8 +460,9 @@ impl Agent {
             before.get_or_insert_with(|| running.ended.clone());
         }
         let mut running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
-        // A job that needs no key gets zeros.
-        running.vault = (*lease.vault.key.expose() != [0; 32]).then_some(lease.vault.id);
+        // A job that needs no key gets zeros. A key job may use a recovery kit, and ends with its lease.
+        let is_key_job = matches!(lease.work, Work::Plain(Message::Keys(_)));
+        running.vault = (!is_key_job && *lease.vault.key.expose() != [0; 32]).then_some(lease.vault.id);
         self.vaults.loans.extend(lease.vault.id, lease.vault.keys.loan, now);
         let span = tracing::info_span!(
             "job",

@@ -36,7 +36,10 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<A
     let has_manager = app.secrets.key_manager().is_some();
     let asked = match verb {
         KeyVerb::List => return Ok(answer(app, &vault)),
-        KeyVerb::Check => return Box::pin(check(app, cluster, &vault.id)).await,
+        KeyVerb::Check => {
+            let failure = standby_failure(cluster, &vault).await?;
+            return Box::pin(check(app, cluster, &vault.id, failure)).await;
+        }
         KeyVerb::Import => return Box::pin(import(app, cluster, vault)).await,
         KeyVerb::ConfirmSingle => {
             cluster.confirm_single_key(&vault.id).await?;
@@ -269,14 +272,42 @@ fn answer(app: &App, vault: &v1::Vault) -> Answer {
     )
 }
 
-async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliError> {
+/// A standby runs no key job, so its last read of the store shows whether its key works.
+async fn standby_failure(cluster: &Cluster, vault: &v1::Vault) -> Result<Option<String>, CliError> {
+    if vault.state != "standby" {
+        return Ok(None);
+    }
+    let request = v1::ListJobsRequest {
+        vault: vault.id.clone(),
+        page_size: 20,
+        ..Default::default()
+    };
+    let attempts = cluster
+        .list_jobs(request)
+        .await?
+        .jobs
+        .into_iter()
+        .flat_map(|job| job.attempts);
+    let last = attempts
+        .filter(|attempt| !attempt.ended.is_empty())
+        .max_by_key(|attempt| attempt.epoch);
+    Ok(last.filter(|last| last.kind == "denied").map(|last| {
+        format!(
+            "The standby cannot read its store: {}. After a rotation, run: tresor vault key import",
+            last.failure
+        )
+    }))
+}
+
+async fn check(app: &App, cluster: &Cluster, vault: &str, failure: Option<String>) -> Result<Answer, CliError> {
     let mut vault = cluster.check_key_access(vault).await?;
     // An unwrapped secret proves nothing until it has opened the store.
     if vault.state == "ready" && (!vault.key.is_empty() || app.has_explicit_key()) {
         vault.keys = None;
         vault = listed(app, cluster, vault).await?;
     }
-    let (warnings, slots) = (warnings(&vault), listing(&vault).slots);
+    let (mut warnings, slots) = (warnings(&vault), listing(&vault).slots);
+    warnings.extend(failure);
     let shown =
         json!({ "vault": vault.name, "ok": warnings.is_empty(), "access": access(&vault), "warnings": warnings });
     let mut answer = app.screen.answer(&shown, || {
@@ -306,7 +337,19 @@ async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliE
 }
 
 async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer, CliError> {
-    let (key_file, managed) = existing_key(app, app.store().unwrap_or(&vault.url)).await?;
+    let url = app.store().unwrap_or(&vault.url);
+    let (key_file, managed) = existing_key(app, url).await?;
+    // A standby runs no key job, and drops its old secret at once. So this command proves the new one.
+    if vault.state == "standby" {
+        let open = Box::pin(home::open_for_reading(
+            None,
+            VaultSelector::Url(url),
+            &app.secrets,
+            &app.stores,
+        ))
+        .await?;
+        open.vault.cutter()?;
+    }
     let request = v1::ImportKeyRequest {
         vault: vault.id.clone(),
         key_file,
@@ -317,7 +360,7 @@ async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer
         .import_key(request)
         .await
         .doing(|| format!("could not import a key of vault {}", vault.name))?;
-    check(app, cluster, &vault.id).await
+    check(app, cluster, &vault.id, None).await
 }
 
 pub(crate) fn for_new_vault(app: &App) -> Option<v1::ManagedSlots> {

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use tresor_proto::v1;
 use tresor_storage::keys::{Change, Key, NewKeySlot, RecoveryKit, create_secret};
-use tresor_vocabulary::durable;
-use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
 use tresor_worker::home::now;
 
 use super::key::change;
@@ -48,9 +47,9 @@ pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliErr
     let kit = new_kit(app, (entry.id, &name), Some(open.header_hash), stores, &taken);
     let (unlock, slot) = (kit.unlock(), &kit.slot);
     let add = Change::Add(NewKeySlot::full(slot, unlock.clone()));
-    let opened = Box::pin(change(app, &vault, &unlock, &add, format!("add key slot {slot}"), None)).await;
-    opened.doing(|| format!("could not add key slot {slot}"))?;
-    output(app, args, &kit)
+    let adding = Box::pin(change(app, &vault, &unlock, &add, format!("add key slot {slot}"), None));
+    let adding = async { adding.await.doing(|| format!("could not add key slot {slot}")) };
+    issue(app, args, &kit, adding).await
 }
 
 /// As [`run`]. The cluster sees the kit's secret only while a worker makes the slot.
@@ -67,14 +66,35 @@ pub(super) async fn in_cluster(app: &App, cluster: &Cluster, args: &VaultKitArgs
         stores_of(&vault).collect(),
         &taken,
     );
-    key_slots::change(
-        app,
-        cluster,
-        &vault,
-        key_slots::slot_change("add", &kit.slot, Some(kit.unlock()))?,
-    )
-    .await?;
-    output(app, args, &kit)
+    let add = key_slots::slot_change("add", &kit.slot, Some(kit.unlock()))?;
+    issue(app, args, &kit, key_slots::change(app, cluster, &vault, add)).await
+}
+
+/// ◆ A slot without its kit would count as the vault's second key, and a kit without its slot opens nothing.
+/// So a draft is durable before the slot, and the kit gets its name afterwards.
+async fn issue<T>(
+    app: &App,
+    args: &VaultKitArgs,
+    kit: &RecoveryKit,
+    adding: impl Future<Output = Result<T, CliError>>,
+) -> Result<Answer, CliError> {
+    let suffix = format!("unconfirmed-{}", hex(&random_bytes::<4>()));
+    let draft = args.out.as_ref().map(|path| path.with_extension(suffix));
+    draft.iter().try_for_each(|path| create_secret(path, &kit.to_text()))?;
+    let answer = adding.await.and_then(|_| output(app, args, kit));
+    let warn = |cure: &str| {
+        app.screen.say(&format!(
+            "warning: if `tresor vault key list` shows {}, {cure}",
+            kit.slot
+        ));
+    };
+    match (draft, &answer) {
+        (Some(path), Ok(_)) => std::fs::remove_file(&path).map_err(|error| CliError::File("remove", path, error))?,
+        (Some(path), Err(_)) => warn(&format!("its kit is {}; otherwise delete that file", path.display())),
+        (None, Err(_)) => warn("remove that slot, because nobody has its kit"),
+        (None, Ok(_)) => {}
+    }
+    answer
 }
 
 fn stores_of(vault: &v1::Vault) -> impl Iterator<Item = String> {
@@ -116,11 +136,6 @@ fn check_output(app: &App, args: &VaultKitArgs) -> Result<(), CliError> {
     if let Some(path) = args.out.as_ref().filter(|path| std::fs::symlink_metadata(path).is_ok()) {
         return Err(CliError::usage(format!("{} exists", path.display())));
     }
-    // ◆ A slot whose kit was never written would count as the vault's second key.
-    if let Some(path) = &args.out {
-        let writable = rustix::fs::access(durable::folder_of(path), rustix::fs::Access::WRITE_OK);
-        writable.map_err(|error| CliError::File("create", path.clone(), error.into()))?;
-    }
     Ok(())
 }
 
@@ -128,8 +143,7 @@ fn output(app: &App, args: &VaultKitArgs, kit: &RecoveryKit) -> Result<Answer, C
     let (name, slot) = (&kit.vault_name, &kit.slot);
     let text = kit.to_text();
     if let Some(path) = &args.out {
-        create_secret(path, &text)
-            .doing(|| format!("made key slot {slot}, but lost its kit; remove the slot and try again"))?;
+        create_secret(path, &text)?;
         let shown = CreatedKit {
             vault: name,
             slot,

@@ -43,6 +43,7 @@ pub(in crate::pages) struct RestoreForm {
     /// The new VM's name; empty: the item's name.
     name: String,
     same_identity: bool,
+    decrypt: bool,
     /// "end" starts the VM after the restore, and "now" at once (instant recovery). Any other value leaves it off.
     start: String,
     networks: BTreeMap<String, String>,
@@ -108,6 +109,7 @@ impl RestoreForm {
             format: text("format"),
             name: text("name"),
             same_identity: fields.is("same", "1"),
+            decrypt: fields.is("decrypt", "1"),
             start: text("start"),
             networks: networks(fields.get("networks"))?,
         })
@@ -152,6 +154,7 @@ impl RestoreForm {
         let common = v1::StartRestoreRequest {
             point: point.to_owned(),
             host: host.to_owned(),
+            decrypt: self.decrypt,
             ..v1::StartRestoreRequest::default()
         };
         if common.host.is_empty() {
@@ -261,6 +264,9 @@ pub(in crate::pages) fn command(request: &v1::StartRestoreRequest, point: &str) 
     }
     if request.overwrite {
         add("overwrite", "");
+    }
+    if request.decrypt {
+        add("decrypt", "");
     }
     if request.in_place {
         add("in-place", "");

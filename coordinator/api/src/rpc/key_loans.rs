@@ -17,7 +17,6 @@ use tresor_vocabulary::ids::{MemberId, VaultId, random_bytes};
 use tresor_vocabulary::key_manager::{KeyManagers, ManagedKey, Secret, SecretId};
 
 use super::context::Services;
-use super::lent_keys::KeyLoan;
 use crate::lead::key_access::{self, KeyCheck};
 use crate::state::State;
 use crate::state::command::Command;
@@ -45,7 +44,7 @@ struct VaultLoans {
     /// Each secret, and the monotonic time at which its loan ends.
     secrets: BTreeMap<SecretId, (Secret, u64)>,
     /// The message of the open key job, and the key that it needs. Neither may enter the log.
-    change: Option<(v1::KeysWork, Option<KeyLoan>)>,
+    change: Option<(v1::KeysWork, Option<Secret>)>,
     /// The change after which the leader last had the slots read, and when.
     listed: Option<(u64, u64)>,
 }
@@ -86,8 +85,13 @@ impl KeyLoans {
             .await
     }
 
-    pub(crate) fn keep_change(&self, vault: VaultId, work: v1::KeysWork, loan: Option<KeyLoan>) {
-        self.vaults().entry(vault).or_default().change = Some((work, loan));
+    pub(crate) fn keep_change(&self, vault: VaultId, work: v1::KeysWork, key: Option<Secret>) {
+        self.vaults().entry(vault).or_default().change = Some((work, key));
+    }
+
+    /// The key that came with a key job. No other job gets it, because that would undo a revocation.
+    pub(crate) fn key_of_change(&self, vault: VaultId) -> Option<Secret> {
+        self.vaults().get(&vault)?.change.as_ref()?.1.clone()
     }
 
     /// Adds the change to a key job's message, unless another leader has queued the job.
@@ -143,9 +147,11 @@ impl Services {
     /// Tells the scheduler which vaults have a key.
     pub(crate) fn publish_loans(&self) {
         self.handle.read(|state| {
-            let vaults = state.vault_keys().iter().map(|(id, _)| *id);
+            let vaults = || state.vault_keys().iter().map(|(id, _)| *id);
+            let keyed = vaults().filter(|id| self.loans.key_of_change(*id).is_some()).collect();
+            self.known().keyed_changes = keyed;
             self.lent
-                .set_managed(vaults.filter(|id| self.managed_key(state, *id).is_some()).collect());
+                .set_managed(vaults().filter(|id| self.managed_key(state, *id).is_some()).collect());
         });
     }
 

@@ -75,11 +75,11 @@ impl JobKind for KeysJob {
             _ => (done.counts()?, None),
         };
         let revision = state.vault_keys.get(&done.vault).map(|keys| keys.listing.revision);
-        state.note_slots(done.vault, done.session, listing);
         // A check may find the revision of a job that died before it reached the other stores.
-        if self.revision == CHECK && listing.is_none_or(|now| [Some(0), Some(now.revision)].contains(&revision)) {
-            return Ok(AttemptEnding::Done(counts));
+        if self.revision != CHECK || listing.is_some_and(|now| ![Some(0), Some(now.revision)].contains(&revision)) {
+            state.owe_keys(done.vault, done.placed);
         }
+        state.note_slots(done.vault, done.session, listing);
         if !self.key.is_empty() {
             state
                 .vaults
@@ -87,7 +87,6 @@ impl JobKind for KeysJob {
             // This makes workers fetch the new key.
             state.clock.vaults = state.clock.applied;
         }
-        state.owe_keys(done.vault, done.placed);
         Ok(AttemptEnding::Done(counts))
     }
 }

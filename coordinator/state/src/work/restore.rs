@@ -13,6 +13,7 @@ use super::{
 };
 use crate::State;
 use crate::audit::point_name;
+use crate::key_slots::KEYS_FORM;
 use crate::reply::Refusal;
 use crate::texts::{check_label, check_labels, check_line, check_path};
 
@@ -28,7 +29,7 @@ impl JobKind for RestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
             word: "restore",
-            log_version: 1,
+            log_version: self.target.log_version(1),
             mode: Mode::Awaited,
             host: Some(&self.host),
             reach: StoreRequirement::Any,
@@ -74,7 +75,7 @@ impl JobKind for MachineRestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
             word: "restore",
-            log_version: 5,
+            log_version: self.target.log_version(5),
             mode: Mode::Awaited,
             host: Some(&self.host),
             reach: StoreRequirement::Any,
@@ -125,7 +126,7 @@ impl JobKind for InstantRestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
             word: "restore",
-            log_version: 8,
+            log_version: self.target.log_version(8),
             mode: Mode::Detached,
             host: Some(&self.host),
             reach: StoreRequirement::Any,
@@ -204,6 +205,15 @@ impl MachineTarget {
 impl RestoreTarget {
     /// The suffix of `format` for `--decrypt`. Released logs have this struct, so it cannot get another field.
     pub const DECRYPT: &str = "+decrypt";
+
+    /// An older leader would take the suffix for a format.
+    fn log_version(&self, otherwise: u16) -> u16 {
+        if self.format.ends_with(Self::DECRYPT) {
+            KEYS_FORM
+        } else {
+            otherwise
+        }
+    }
 
     pub fn message(&self, state: &State, id: PointId) -> Result<v1::RestoreWork, LeaseError> {
         let point = pinned(state, id)?;

@@ -69,6 +69,11 @@ pub fn is_filled(image: &Path) -> Result<bool, SourceError> {
     has_filled(image, &file, size, &facts)
 }
 
+/// Whether a qcow2 image is encrypted.
+pub fn is_luks(image: &Path) -> Result<bool, SourceError> {
+    Ok(examined(image)?.2.is_luks)
+}
+
 fn examined(image: &Path) -> Result<(File, u64, header::HeaderInfo), SourceError> {
     let failed = |source| SourceError::from_io("read", image, source);
     let file = File::open(image).map_err(failed)?;

@@ -11,7 +11,6 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
-use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
@@ -151,11 +150,7 @@ impl VmRestore {
             );
         }
 
-        // A damaged secret must not keep the disks from being restored.
-        let stored = match VmSecrets::of(reader, point).await {
-            Err(error) if matches!(error.kind(), Kind::Corrupt | Kind::Missing) => VmSecrets::default(),
-            stored => stored?.unwrap_or_default(),
-        };
+        let stored = VmSecrets::of(reader, point).await?.unwrap_or_default();
         let secrets = NewSecrets {
             tpm: tpm_secret(&stored, &domain, &mut notes)?,
             ..NewSecrets::default()

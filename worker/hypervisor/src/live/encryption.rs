@@ -17,7 +17,7 @@ use crate::error::WorkerError;
 use crate::qemu::Secret;
 use crate::restore::{Existing, PlacedDisk};
 use crate::sink::is_device;
-use crate::source::DiskFormat;
+use crate::source::{self, DiskFormat};
 
 /// Whether a point has the plain text of an encrypted disk. Earlier versions stored the LUKS container of a stopped VM.
 pub fn was_decrypted(point: &Manifest, domain: &Domain, disk: &str) -> bool {
@@ -103,6 +103,17 @@ impl Passphrase<'_> {
         }
         Ok(())
     }
+}
+
+/// An overlay of an earlier job has the guest's writes. So it keeps its encryption, whatever this job asks for.
+pub fn keep_existing(folders: &SecretFolders, disks: &mut [PlacedDisk<'_>]) -> Result<(), LiveError> {
+    for placed in disks {
+        if let Ok(is_luks) = source::is_luks(&placed.target.path) {
+            let file = Some(folders.image_file(&placed.target.path)).filter(|file| is_luks && file.exists());
+            placed.secret = secrets::load(file.as_deref())?;
+        }
+    }
+    Ok(())
 }
 
 /// A private libvirt secret. libvirt never writes an ephemeral one to disk.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 use tresor_vocabulary::{durable, human};
 
@@ -157,7 +158,11 @@ impl VmSecrets {
 
     /// `None` for a VM without secrets, and for points of earlier versions.
     pub async fn of(reader: &VaultReader, point: &Manifest) -> Result<Option<Self>, WorkerError> {
-        let file = attachments::read(reader, point, SECRETS).await?;
+        let file = match attachments::read(reader, point, SECRETS).await {
+            // Damaged secrets count as missing, so that they stop no restore that can do without them.
+            Err(error) if matches!(error.kind(), Kind::Corrupt | Kind::Missing) => return Ok(Some(Self::default())),
+            file => file?,
+        };
         // A parser's error could quote a secret.
         Ok(file
             .map(|file| serde_json::from_slice(&file))

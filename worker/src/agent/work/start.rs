@@ -25,7 +25,7 @@ use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::live::bare_qemu::BareQemu;
 use crate::live::define::{self, VmRestore};
-use crate::live::encryption::Passphrase;
+use crate::live::encryption::{self, Passphrase};
 use crate::live::hypervisor::Hypervisor;
 use crate::live::instant_restore::{self, InstantRestore, NOTES, Step};
 use crate::live::losses;
@@ -183,6 +183,9 @@ impl<'a> InstantRecoveryJob<'a> {
             .unless(self.work.decrypt)
             .apply(reader, point, &mut placed, Existing::Refuse)
             .await?;
+        if let Some(config) = &self.libvirt {
+            encryption::keep_existing(&config.host.secrets, &mut placed)?;
+        }
         Ok(placed)
     }
 

@@ -361,8 +361,8 @@ impl Services {
             key: Vec::new(),
         };
         // A worker may ask for the job as soon as the log has it.
-        self.loans
-            .keep_change(vault, work, opener.map(|key| self.lent.lend(vault, key, None)));
+        self.loans.keep_change(vault, work, opener);
+        self.publish_loans();
         let change = KeyChange::Job(job, logged.into_iter().chain(new).collect());
         self.handle
             .change(actor, Some(key), Command::Keys { vault, change })

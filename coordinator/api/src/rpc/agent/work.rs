@@ -265,6 +265,9 @@ impl AgentService {
             // The vault's keys may be gone already.
             return Some(Ok(none));
         }
+        if let (Work::Keys(_), Some(key)) = (&work, self.services.loans.key_of_change(vault)) {
+            return Some(Ok(key.to_vec().into()));
+        }
         match self.unwrap(vault, &wrapped) {
             Err(Refused::Busy { .. }) if !work.reach().needs_key() => Some(Ok(none)),
             Err(Refused::Busy { .. }) => None,

@@ -93,3 +93,15 @@ fn the_secret_of_a_killed_rotation_stays_for_its_late_write_and_a_rolled_back_st
         assert_eq!(held(&bench), kept);
     }
 }
+
+#[test]
+fn a_replaced_secret_stays_while_a_store_has_the_old_revision() {
+    let (_, bench) = keys();
+    let mut keys = bench.state.vault_keys().get(&SAFE).unwrap().clone();
+    let listing = keys.listing.clone();
+    keys.add(&secret(1, None));
+    for (hours, is_lagging, kept) in [(0, true, 2), (2, true, 2), (4, false, 1)] {
+        keys.settle(&listing, is_lagging, bench.now.plus(hours * 3_600_000));
+        assert_eq!((keys.secrets.len(), keys.current().count()), (kept, 1));
+    }
+}
