@@ -84,6 +84,7 @@ step = [{ start = ["db"], replica = true, checks = ["agent"] }]
 PLAN
 at a recovery apply shop.toml --yes
 at a vault key add standby --new-key-file main.key
+await "site b has both points" holds a '.stores[1].points >= 2' vault store list main
 at b vault standby main --store file:///run/store-b/main --key-file main.key
 await "site b is ready" holds b '.state == "ready" and .machines[0].replica != ""' recovery show shop
 at b recovery drill shop
@@ -95,7 +96,7 @@ await "the guest has found its writes" console b db found
 
 # The new secrets are private, and still reach the next point.
 inside b virsh -q destroy db
-at b backup --item db
+await "no other backup runs" at b backup --item db
 for way in start start-now; do
     at b restore db --machine b-kvm:$way --$way
     await "the restored guest has booted" has_booted b $way

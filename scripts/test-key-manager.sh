@@ -129,9 +129,10 @@ if [ "$manager" = pkcs11 ]; then
     done
 fi
 
-# From here on, an hour of the loan lasts 32 seconds.
-crash coordinator
+# From here on, an hour of the loan lasts 32 seconds. A restart makes the worker forget its longer loan.
+crash coordinator worker
 TRESOR_TEST_KEY_CHECK_MS=8000 coordinator
+worker
 await "the keys work" at vault key check
 head -c 20M /dev/urandom >slow.raw
 slow=$(at --json backup "w1:$WORK/slow.raw" --item slow --limit-upload 10kB/s --detach | jq .job)
@@ -146,8 +147,8 @@ fails locked at restore web --to "w1:$WORK/revoked.raw"
 { at status || true; } | grep 'is locked'
 fails "key manager $key" alone point list --key-manager "$key"
 fails 'key' tresor cluster vault-key --store "file://$WORK/store" --cluster-key c1/cluster.key platform.key
-# A kit changes the keys of a locked vault, and starts no other job.
-at vault key add spare --new-key-file spare.key --recovery-kit kit.txt
+# A kit opens a locked vault for a key job, and for no other job.
+fails 'first add a key manager' at vault key add spare --new-key-file spare.key --recovery-kit kit.txt
 holds a '.state != "running"' job show "$slow"
 
 grant

@@ -34,8 +34,6 @@ fn what_a_cluster_cannot_do_is_refused_and_not_left_out() {
     let here = Here::new();
     for args in [
         &["vault", "rebuild"][..],
-        &["vault", "recovery-kit"],
-        &["vault", "key", "list"],
         &["vault", "verify", "--pack", "x"],
         &["vault", "remove", "main", "--delete-data"],
         &["vault", "create", "v2", "--passphrase", "--store", "s3://b/x"],

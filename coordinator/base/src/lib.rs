@@ -3,8 +3,10 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod admission;
+pub mod channels;
 pub mod error;
 pub mod key_slots;
+pub mod limits;
 pub mod reply;
 pub mod sweeps;
 pub mod table;

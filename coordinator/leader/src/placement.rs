@@ -400,7 +400,7 @@ fn lacks_key(state: &State, presence: &Presence, vault: VaultId, is_key_job: boo
     presence.lacks_key(state, vault) && !(is_key_job && presence.keyed_changes.contains(&vault))
 }
 
-/// The next detached job for a worker, if any.
+/// The next detached job or key job for a worker, if any.
 pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time, now_ms: u64) -> Option<JobId> {
     let worker = state.workers().get(&id).filter(|worker| !worker.removed)?;
     let is_full = match unfit_apart(state, presence, id, worker, now_ms) {
@@ -424,7 +424,11 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
             return Some(job);
         }
     }
-    None
+    let kinds = state.waiting_at(&JobLocation::Anywhere);
+    let key_jobs = kinds.filter(|(kind, _)| kind.is_key_job && !lacks_key(state, presence, kind.vault, true));
+    key_jobs.flat_map(|(_, line)| line).find_map(|(not_before, job)| {
+        (not_before <= now && state.skips_permit(&state.jobs().get(&job)?.spec) && may_begin(&job)).then_some(job)
+    })
 }
 
 /// The next job for a worker, if any. `choose_apart` returns those that need no permit.
@@ -474,7 +478,7 @@ pub fn choose(
                 || in_vault >= VAULT_JOBS_MAX
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
                 || best.is_some_and(|(found, ..)| urgency > found)
-                || kind.reach.needs_key() && lacks_key(state, presence, kind.vault, kind.is_key_job)
+                || kind.reach.needs_key() && presence.lacks_key(state, kind.vault)
             {
                 continue;
             }
@@ -586,7 +590,7 @@ pub fn explain(
     let mut workers = Vec::new();
     for (worker_id, worker) in state.workers().iter().filter(|(_, worker)| !worker.removed) {
         let unfit = unfit_for_work(state, presence, *worker_id, worker, job).or_else(|| {
-            if job.spec.work.is_detached() {
+            if job.spec.work.is_detached() || state.skips_permit(&job.spec) {
                 return unfit_apart(state, presence, *worker_id, worker, now_ms);
             }
             let goes_elsewhere = || should_go_elsewhere(state, presence, *worker_id, id, job, now, now_ms);

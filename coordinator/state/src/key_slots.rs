@@ -71,6 +71,11 @@ impl State {
         keys.is_some_and(|keys| !keys.allows_single && !keys.is_adopted && !keys.listing.has_second_key())
     }
 
+    /// Whether a job starts although its worker has no free permit. The removal of a leaked key must not wait for a backup.
+    pub fn skips_permit(&self, spec: &JobSpec) -> bool {
+        matches!(spec.work, Work::Keys(_)) && self.vault_keys.contains(&spec.vault)
+    }
+
     pub fn open_key_job(&self, vault: VaultId) -> Option<(JobId, &KeysJob)> {
         self.open_jobs().find_map(
             |id| match &self.jobs.get(&id).filter(|job| job.spec.vault == vault)?.spec.work {

@@ -60,7 +60,10 @@ impl State {
             false => (running.permits, u64::from(row.facts.permits)),
         };
         // Memory bounds the VMs of a plan.
-        if taken >= max && !(job.spec.work.is_detached() && self.sites.contains(&job.spec.vault)) {
+        if taken >= max
+            && !self.skips_permit(&job.spec)
+            && !(job.spec.work.is_detached() && self.sites.contains(&job.spec.vault))
+        {
             let why = format!("worker {} has no free permit", row.name);
             return Err(Refusal::held(why));
         }

@@ -15,6 +15,7 @@ use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 
 use crate::live::plan::{LeftOut, left_out};
+use crate::live::secrets::VmSecrets;
 use crate::live::{define, instant_restore};
 use crate::{Result, SiteHost, Vm, at, mapping, notes};
 
@@ -106,6 +107,16 @@ impl SiteHost<'_> {
             found
                 .warnings
                 .push(String::from("the point lacks the state of its TPM"));
+        }
+        if let Some(name) = &domain.tpm_secret
+            && VmSecrets::of(reader, &point)
+                .await?
+                .unwrap_or_default()
+                .get(Some(name))?
+                .is_none()
+            && self.config.hypervisor.secret(name).await.is_err()
+        {
+            found.problems.push(define::NO_TPM_SECRET.to_owned());
         }
         let has_replica = notes::read(self.worker, vm.item)?
             .replica

@@ -194,7 +194,7 @@ mod tests {
                     "StartSession",
                     "EndSession",
                 ];
-                let nodes = ["/tresor.v1.Peer/", "/tresor.v1.Join/"];
+                let nodes = ["/tresor.v1.Peer/", "/tresor.v1.KeyCheck/", "/tresor.v1.Join/"];
                 if access.is_given_to(role) && !nodes.iter().any(|service| path.starts_with(service)) {
                     assert!(looks.iter().any(|verb| method.starts_with(verb)), "{role} {path}");
                 }

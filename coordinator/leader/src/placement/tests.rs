@@ -5,14 +5,16 @@ use std::cmp::Reverse;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::*;
+use crate::capabilities::Capabilities;
 use crate::state::command::{
     Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerCapabilities,
     WorkerSpec,
 };
 use crate::state::entry::Actor;
+use crate::state::key_slots::{KeyChange, SlotSecret};
 use crate::state::reply::Reply;
 use crate::state::table::looks;
-use crate::state::work::{BackupJob, RestoreJob, VerifyJob};
+use crate::state::work::{BackupJob, KeysJob, RestoreJob, VerifyJob};
 use crate::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
@@ -440,4 +442,56 @@ fn a_verify_is_one_of_the_jobs_of_its_host_and_has_no_share_of_its_disks() {
     let limited = limited(&story.state, &plans, workers[0], job, story.now);
     assert!(matches!(limited, Some(Unfit::Limited { max: 1, .. })), "{limited:?}");
     assert!(running(&story.state, &host).is_empty());
+}
+
+#[test]
+fn a_key_job_needs_no_permit_and_its_key_starts_no_other_job() {
+    let (mut story, mut presence, plans, workers) = story();
+    let worker = workers[1];
+    presence.note_capabilities(worker, LIFE, Capabilities::ALL);
+    let lease = |job| Command::Lease {
+        job,
+        worker,
+        life: LIFE,
+    };
+    for number in 0..7 {
+        let name = format!("vm-{number}");
+        let item = crate::testing::item_id(&name, MAIN);
+        story.does(Command::Protect {
+            item,
+            spec: item_spec(&name, MAIN, None),
+            also: true,
+        });
+        let work = Work::Backup(BackupJob { item, keep_until: None });
+        let job = JobId(story.makes(Command::Enqueue(JobSpec::at_once(MAIN, work, story.now))));
+        if number < 6 {
+            story.does(lease(job));
+        }
+    }
+    let secret = SlotSecret {
+        id: [1; 16],
+        manager: String::from("transit:revoked"),
+        wrapped: vec![1],
+        pending_since: None,
+    };
+    let work = KeysJob {
+        revision: String::from("change"),
+        what: String::from("add"),
+        key: Vec::new(),
+    };
+    for change in [
+        KeyChange::AllowSingle,
+        KeyChange::Import(vec![secret]),
+        KeyChange::Job(work, Vec::new()),
+    ] {
+        story.does(Command::Keys { vault: MAIN, change });
+    }
+    assert_eq!(choose_apart(&story.state, &presence, worker, story.now, 0), None);
+    presence.keyed_changes.insert(MAIN);
+    let job = choose_apart(&story.state, &presence, worker, story.now, 0).unwrap();
+    story.does(lease(job));
+    presence.note_capabilities(workers[0], LIFE, Capabilities::ALL);
+    assert_eq!(choose(&story.state, &presence, &plans, workers[0], story.now, 0), None);
+    presence.note_lent([MAIN].into());
+    assert!(choose(&story.state, &presence, &plans, workers[0], story.now, 0).is_some());
 }

@@ -60,7 +60,7 @@ impl EncryptedScratch {
 
     /// The UUID follows from the VM's, so the next backup removes a secret that a killed one has left.
     pub(super) fn secret(&self) -> MachineId {
-        let hash = blake3::derive_key("tresor scratch secret", &self.machine.0);
+        let hash = blake3::derive_key("tresor 2026 UUID of a scratch secret", &self.machine.0);
         MachineId(std::array::from_fn(|at| hash[at]))
     }
 

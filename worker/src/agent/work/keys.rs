@@ -17,7 +17,7 @@ use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 
-pub(super) const PROFILE: JobProfile = JobProfile::new("keys", Mode::NeedsLease);
+pub(super) const PROFILE: JobProfile = JobProfile::new("keys", Mode::Urgent);
 
 /// The job has one attempt, which stops with its lease. So once the command sees a failure, the revision cannot be written later.
 pub(super) async fn run(job: &Job, work: &v1::KeysWork) -> Result<AttemptSuccess, JobError> {
