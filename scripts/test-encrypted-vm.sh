@@ -69,7 +69,7 @@ at a point show db | grep 'secret of the TPM'
 at a restore db --machine a-kvm:copy --dry-run | grep 'key access: WARNING'
 install -D -m 600 $tpm "a/etc/tresor/secrets/$machine/$tpm"
 printf hunter2-for-recovery >"a/etc/tresor/secrets/$machine/bitlocker.txt"
-at a backup --item db
+old=$(at a backup --item db)
 at a restore db --machine a-kvm:copy --dry-run | grep 'key access: OK'
 [ "$(inside a virsh -q secret-list | wc -l)" = 2 ]
 
@@ -105,6 +105,11 @@ for way in start start-now; do
     cmp "a/etc/tresor/secrets/$machine/bitlocker.txt" "b/lib/tresor/worker/machine-secrets/$uuid/bitlocker.txt"
     inside b virsh -q destroy $way
 done
+# A point from before the failover has the old secret, but the VM needs its new one.
+image=$(inside b virsh -q domblklist db | awk '/vda/ { print $2 }')
+at b restore "$old" --disk vda --to "b-kvm:$image" --in-place
+at b restore "$old" --disk vda --to "b-kvm:$image" --overwrite
+inside b virsh -q "start --paused db"
 # libvirt logs here when it makes a new TPM, instead of opening the old one.
 if grep -r 'vTPM manufacturing' b/log; then false; fi
 grep -rq 'vTPM manufacturing' a/log

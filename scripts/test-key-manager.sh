@@ -137,12 +137,16 @@ await "the keys work" at vault key check
 head -c 20M /dev/urandom >slow.raw
 slow=$(at --json backup "w1:$WORK/slow.raw" --item slow --limit-upload 10kB/s --detach | jq .job)
 await "the slow backup runs" holds a '.state == "running"' job show "$slow"
+TRESOR_TEST_KEY_CHECK_MS=8000 alone serve web --key-manager "$key" --listen "$WORK/nbd" >serve.log 2>&1 &
+await "a standalone export runs" test -S nbd
 revoke
 fails WARNING at vault key check
 metric access_ok 0
 fails "key manager $key" at vault key rotate
 await "the loan ends" metric locked 1
 await "the slow backup stops" holds a '.state != "running"' job show "$slow"
+await "the export ends" test ! -S nbd
+grep 'no longer gives the key' serve.log
 fails locked at restore web --to "w1:$WORK/revoked.raw"
 { at status || true; } | grep 'is locked'
 fails "key manager $key" alone point list --key-manager "$key"
@@ -159,9 +163,12 @@ crash coordinator
 coordinator
 await "the keys work" at vault key check
 round_trip
+cp -a store/catalog catalog.then
 at vault key rotate
 
+# The cluster is lost before its catalogue has the new secret.
 crash worker coordinator
+rm -r store/catalog && mv catalog.then store/catalog
 mv c1/cluster.key .
 rm -r c1 w1 home
 alone restore web --key-manager "$key" --to alone.raw

@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
+use rustix::process::{Signal, getpid, kill_process};
+use tresor_coordinator::lead::key_access;
 use tresor_storage::keys::{Key, KeyError, KeyFile, ManagedSecret, RecoveryKit, Unlock, managed_secrets};
 use tresor_storage::text;
 use tresor_storage::vault::revisions::Revisions;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_manager::{KeyManagers, ManagedKey};
-use tresor_worker::home::UnlockSource;
+use tresor_worker::home::{OpenVault, UnlockSource};
 use zeroize::Zeroizing;
 
 use crate::args::GlobalArgs;
@@ -24,6 +26,15 @@ const UNWRAPS_MAX: usize = 4;
 /// How long a command reuses an unwrapped secret.
 const UNWRAPPED_FOR: Duration = Duration::from_secs(60);
 
+/// The milliseconds between two unwraps of a key. A test of a revocation cannot wait an hour.
+pub fn key_check_ms() -> u64 {
+    let text = std::env::var("TRESOR_TEST_KEY_CHECK_MS").unwrap_or_default();
+    text.parse().unwrap_or(key_access::CHECK_MS).min(key_access::CHECK_MS)
+}
+
+/// A secret, its wrapped form, and when which key manager unwrapped it.
+type Unwrapped = (Key, ManagedSecret, Instant, ManagedKey);
+
 /// The sources of secrets that the caller named.
 #[derive(Clone)]
 pub struct Secrets {
@@ -32,8 +43,8 @@ pub struct Secrets {
     key_manager: Option<ManagedKey>,
     programs: KeyManagers,
     home: PathBuf,
-    /// The last unwrapped secret and its time, cached because several steps of a command open the same vault.
-    unwrapped: Arc<Mutex<Option<(Key, ManagedSecret, Instant)>>>,
+    /// The last unwrapped secret, cached because several steps of a command open the same vault.
+    unwrapped: Arc<Mutex<Option<Unwrapped>>>,
     /// The flag says whether an option of this command named the file. Then no other secret is tried.
     passphrase_file: Option<(PathBuf, bool)>,
     can_ask: bool,
@@ -143,6 +154,36 @@ impl Secrets {
         pairs.sort_by_key(|(manager, secret)| manager.to_string() != secret.label);
         pairs.truncate(UNWRAPS_MAX);
         pairs
+    }
+
+    /// The key manager that has just given this secret, and its wrapped form.
+    pub fn unwrapped_by(&self, unlock: &Unlock) -> Option<(ManagedKey, Vec<u8>)> {
+        let (_, secret, _, manager) = self.unwrapped.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        matches!(unlock, Unlock::Managed(..)).then(|| (manager, secret.wrapped.to_vec()))
+    }
+
+    /// Stops this command when a key manager's loan ends, as workers stop their jobs.
+    pub fn stop_at_revocation(&self, vault: &OpenVault) {
+        let Some((manager, wrapped)) = self.unwrapped_by(&vault.unlock) else {
+            return;
+        };
+        let (programs, vault, pause) = (
+            self.programs.clone(),
+            vault.vault.id,
+            Duration::from_millis(key_check_ms()),
+        );
+        std::thread::spawn(move || {
+            let mut failures = 0;
+            while failures < key_access::LOAN_CHECKS {
+                std::thread::sleep(pause);
+                let answer = programs
+                    .unwrap(&manager, vault, &wrapped)
+                    .inspect_err(|why| tracing::warn!("{why}"));
+                failures = if answer.is_ok() { 0 } else { failures + 1 };
+            }
+            tracing::error!("stopping, because key manager {manager} no longer gives the key");
+            let _ = kill_process(getpid(), Signal::TERM);
+        });
     }
 
     pub fn files(&self) -> Vec<PathBuf> {
@@ -287,17 +328,19 @@ impl UnlockSource for Secrets {
     fn for_revisions(&self, vault: VaultId, revisions: &Revisions) -> Result<Vec<Unlock>, KeyError> {
         let (slots, mut first_error) = (self.managed_slots(vault, revisions), None);
         let mut last = self.unwrapped.lock().unwrap_or_else(PoisonError::into_inner);
-        last.take_if(|(_, known, at)| at.elapsed() > UNWRAPPED_FOR || slots.iter().all(|(_, secret)| secret != known));
+        last.take_if(|(_, known, at, _)| {
+            at.elapsed() > UNWRAPPED_FOR || slots.iter().all(|(_, secret)| secret != known)
+        });
         for (manager, secret) in slots {
             if last.is_none() {
                 match self.programs.unwrap(&manager, vault, &secret.wrapped) {
-                    Ok(key) => *last = Some((Key::from_bytes(*key), secret, Instant::now())),
+                    Ok(key) => *last = Some((Key::from_bytes(*key), secret, Instant::now(), manager)),
                     Err(why) => drop(first_error.get_or_insert(why)),
                 }
             }
         }
         match (last.clone(), first_error) {
-            (Some((key, secret, _)), _) => Ok(vec![Unlock::Managed(key, secret)]),
+            (Some((key, secret, ..)), _) => Ok(vec![Unlock::Managed(key, secret)]),
             (None, Some(why)) if self.passphrase_file.is_none() => Err(KeyError::Manager(why)),
             (None, _) => Ok(Vec::new()),
         }

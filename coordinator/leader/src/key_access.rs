@@ -12,6 +12,8 @@ use crate::timing::Timing;
 
 /// The time between two unwraps of the leader, in milliseconds. All other times are multiples of it.
 pub const CHECK_MS: u64 = 15 * 60 * 1000;
+/// A loan lasts for this many of these times.
+pub const LOAN_CHECKS: u64 = 4;
 
 /// The last unwrap of each secret by each coordinator.
 pub type KeyChecks = BTreeMap<(VaultId, SecretId, MemberId), KeyCheck>;
@@ -28,7 +30,7 @@ pub struct KeyCheck {
 
 /// How long an unwrapped secret is lent.
 pub fn loan_ms(timing: Timing) -> u64 {
-    4 * timing.key_check_ms
+    LOAN_CHECKS * timing.key_check_ms
 }
 
 /// Whether a coordinator should unwrap a secret now. Followers do so daily, only to show that they could lead.

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::ids::{MemberId, VaultId, hex};
+use tresor_vocabulary::key_manager::secret_id;
 use zeroize::Zeroizing;
 
 use super::folder::{Folder, FolderError};
@@ -14,6 +15,7 @@ use crate::state::State;
 use crate::state::archive::{self, ArchiveError};
 use crate::state::entry::{Entry, Time};
 use crate::state::error::{EntryError, LoadError};
+use crate::state::key_slots::SlotSecret;
 use crate::store::rocks::Rocks;
 use crate::store::{EntryKind, Stamp, Store, StoreError};
 use crate::view::catalogue::{self, CatalogueError};
@@ -234,6 +236,39 @@ impl SalvagedState {
             self.state.begin_from(url.trim_end_matches('/'));
         }
         self
+    }
+
+    /// Keeps the secret that opened a vault, because its catalogue may be older than its last rotation.
+    /// `managed` has the key manager, and the secret as that has wrapped it.
+    pub fn keep_secret(
+        &mut self,
+        vault: VaultId,
+        secret: &[u8; 32],
+        managed: Option<(String, Vec<u8>)>,
+    ) -> Result<(), WrapError> {
+        let purpose = || Purpose::VaultKey(vault);
+        let slot = |secret: &[u8; 32], (manager, wrapped)| SlotSecret {
+            id: secret_id(vault, secret),
+            manager,
+            wrapped,
+            pending_since: None,
+        };
+        let mut secrets = Vec::new();
+        if let Some(row) = self.state.vaults().get(&vault).filter(|row| row.has_key()) {
+            let logged = self.key.unwrap_from_log(purpose(), &row.spec.key)?;
+            if logged.as_slice() == secret {
+                return Ok(());
+            }
+            secrets.extend(
+                logged
+                    .first_chunk()
+                    .map(|logged| slot(logged, (String::new(), row.spec.key.clone()))),
+            );
+        }
+        let own = (String::new(), self.key.wrap_for_log(purpose(), secret)?);
+        secrets.push(slot(secret, managed.unwrap_or(own)));
+        self.state.salvage_secrets(vault, &secrets);
+        Ok(())
     }
 
     fn new(state: State, applied: u64, key: ClusterKey, from: String) -> Result<Self, SalvageError> {

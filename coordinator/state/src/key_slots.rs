@@ -169,6 +169,19 @@ impl State {
         self.put_keys(vault, keys);
     }
 
+    /// Gives a salvaged state secrets that it may lack, the newest last. The first key job drops those without a slot.
+    pub fn salvage_secrets(&mut self, vault: VaultId, secrets: &[SlotSecret]) {
+        let adopted = || VaultKeys {
+            is_adopted: true,
+            ..VaultKeys::default()
+        };
+        let mut keys = self.vault_keys.get(&vault).cloned().unwrap_or_else(adopted);
+        secrets.iter().for_each(|secret| keys.add(secret));
+        keys.is_listed = false;
+        self.set_platform_key(vault, &keys);
+        self.vault_keys.insert(vault, keys);
+    }
+
     fn set_platform_key(&mut self, vault: VaultId, keys: &VaultKeys) {
         let own = keys.current().find(|secret| secret.manager.is_empty());
         self.vaults.change(&vault, |row| {

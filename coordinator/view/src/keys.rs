@@ -9,6 +9,8 @@ use crate::lead::Presence;
 use crate::lead::key_access::KeyCheck;
 use crate::state::State;
 use crate::state::key_slots::{ListedSlot, SlotSecret};
+use crate::state::rows::VaultState;
+use crate::state::site::SiteTask;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyWarning {
@@ -54,9 +56,16 @@ pub fn failures(state: &State, presence: &Presence, vault: VaultId) -> Vec<KeyWa
         let failed =
             checks(state, presence, vault, secret).filter_map(|(host, check)| Some((host, check?.error.as_ref()?)));
         let (hosts, errors): (Vec<_>, Vec<_>) = failed.unzip();
+        let has_access = |(_, check): &(&str, Option<&KeyCheck>)| check.is_some_and(|check| check.error.is_none());
+        let other = checks(state, presence, vault, secret)
+            .find(has_access)
+            .filter(|_| presence.lacks_key(state, vault));
+        let transfer = other
+            .map(|(host, _)| format!(", or try `tresor coordinator transfer --to {host}`"))
+            .unwrap_or_default();
         Some(KeyWarning {
             why: format!("{effect}. On {}, {}", hosts.join(", "), errors.first()?),
-            cure: format!("Restore access to the key, then run: tresor vault key check --vault {name}"),
+            cure: format!("Restore access to the key{transfer}, then run: tresor vault key check --vault {name}"),
         })
     };
     keys.managed().filter_map(failure).collect()
@@ -80,15 +89,48 @@ pub fn single_key(state: &State, vault: VaultId) -> Option<KeyWarning> {
     })
 }
 
+/// A standby or a restored cluster may have missed a rotation. Neither runs key jobs, so its last read of the store decides.
+fn outdated(state: &State, vault: VaultId) -> Option<KeyWarning> {
+    const JOBS_MAX: usize = 1000;
+    let row = state
+        .vaults()
+        .get(&vault)
+        .filter(|row| matches!(row.state, VaultState::Claiming | VaultState::Standby))?;
+    let reads =
+        state.jobs().values().rev().take(JOBS_MAX).filter(|job| {
+            job.spec.vault == vault && job.spec.work.site().is_some_and(|work| work.task == SiteTask::Read)
+        });
+    let claim = state.open_upkeep(vault, true).and_then(|job| state.jobs().get(&job));
+    let last = claim
+        .into_iter()
+        .chain(reads)
+        .flat_map(|job| job.attempts.iter().rev())
+        .find(|attempt| attempt.ended.is_some())?;
+    let is_current = state
+        .vault_keys()
+        .get(&vault)
+        .is_none_or(|keys| keys.changed < last.session.0);
+    let name = &row.spec.name;
+    (is_current && last.failure.as_ref()?.message.contains("does not open vault")).then(|| KeyWarning {
+        why: format!("This cluster's key does not open vault {name}; it may have been rotated"),
+        cure: format!("Name the present key file or key manager to: tresor vault key import --vault {name}"),
+    })
+}
+
 pub fn warnings(state: &State, presence: &Presence, vault: VaultId) -> Vec<KeyWarning> {
     failures(state, presence, vault)
         .into_iter()
         .chain(single_key(state, vault))
+        .chain(outdated(state, vault))
         .collect()
 }
 
 pub fn message(state: &State, presence: &Presence, vault: VaultId) -> Option<v1::VaultKeys> {
-    let keys = state.vault_keys().get(&vault)?;
+    let none = crate::state::key_slots::VaultKeys::default();
+    let keys = state
+        .vault_keys()
+        .get(&vault)
+        .or_else(|| outdated(state, vault).map(|_| &none))?;
     let access = keys.current().flat_map(|secret| {
         checks(state, presence, vault, secret).map(|(coordinator, check)| v1::KeyAccess {
             slot: keys

@@ -20,6 +20,7 @@ pub use opening::{
     Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, managed_secrets,
     names_slot_kind, open_revisions,
 };
+pub(crate) use revision::check_format;
 pub use revision::{ObjectHash, Revision};
 pub use slot::{Grant, KeySlotInfo, KeySlotKind, NewKeySlot, SLOT_NAME_MAX};
 pub use unlock::{ManagedSecret, PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, StretchedPassphrase, Unlock};

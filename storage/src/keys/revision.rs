@@ -29,6 +29,10 @@ const FORMAT_MANAGED: u32 = 2;
 const GENERATION_MAX: u32 = 1 << 20;
 const WHAT: &str = "key revision";
 
+pub(crate) fn check_format(what: &'static str, version: u32) -> Result<(), FormatError> {
+    FormatError::check_version(what, version, version.clamp(FORMAT_VERSION, FORMAT_MANAGED))
+}
+
 /// A BLAKE3 hash of a whole stored object.
 pub type ObjectHash = [u8; 32];
 
@@ -185,11 +189,7 @@ impl Revision {
             return Err(malformed("it cannot be decoded"));
         }
         let body = stored::KeyRevisionBody::decode(body.clone()).map_err(|_| malformed("it cannot be decoded"))?;
-        FormatError::check_version(
-            "format version of the key revision",
-            body.format_version,
-            body.format_version.clamp(FORMAT_VERSION, FORMAT_MANAGED),
-        )?;
+        check_format("format version of the key revision", body.format_version)?;
         let found = VaultId::from_slice(&body.vault_id).map_err(|_| malformed("vault id is not 16 bytes"))?;
         FormatError::check_same("vault of the key revision", &vault, &found)?;
         FormatError::check_bound("number of key slots", body.slots.len(), KEY_SLOTS_MAX)?;

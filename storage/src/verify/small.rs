@@ -96,7 +96,7 @@ fn check_revision(vault: VaultId, bytes: &[u8]) -> Result<(), FormatError> {
     if revision.mac.len() != 32 {
         return Err(FormatError::Malformed(what, "its MAC is not 32 bytes long"));
     }
-    FormatError::check_version("key revision version", body.format_version, 1)?;
+    crate::keys::check_format("key revision version", body.format_version)?;
     if body.vault_id != vault.0.as_slice() {
         let found = hex(&body.vault_id.slice(..body.vault_id.len().min(32)));
         return Err(FormatError::Mismatch("vault id", vault.to_string(), found));

@@ -83,6 +83,7 @@ fn a_managed_vault_needs_a_second_key_and_a_faulty_manager_changes_none() {
         "both coordinators unwrap"
     );
 
+    it.ok("vault verify main");
     it.sh("cp -r store before");
     for (fault, why) in [
         (
@@ -169,6 +170,25 @@ fn a_home_opens_its_vault_through_a_key_manager() {
     it.manager.set_fault("");
     it.ok("home restore web --to @back.raw");
     it.sh("cmp disk.raw back.raw");
+}
+
+#[test]
+fn a_standby_warns_of_a_rotation_and_imports_only_a_key_that_works() {
+    let Some((a, b)) = Keyed::start(1).zip(Keyed::start(1)) else {
+        return;
+    };
+    let at_b = |line: &str| line.replace('%', &a.cluster.text(""));
+    a.ok("vault create main --store file://@store --region a --key-manager test:first");
+    a.ok("vault key add old --new-key-file @old.key");
+    a.ok("vault store add main file://@second --region b --yes");
+    b.ok(&at_b("vault standby main --store file://%second --key-file %old.key"));
+    a.ok("vault key add new --new-key-file @new.key");
+    a.ok("vault key remove old");
+    tresor_testkit::wait::until("the standby warns", || {
+        b.run("vault key check").stdout.contains("key import")
+    });
+    b.fails(&at_b("vault key import --key-file %old.key"), "does not open");
+    b.ok(&at_b("vault key import --key-file %new.key"));
 }
 
 #[test]

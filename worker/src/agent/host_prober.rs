@@ -112,7 +112,7 @@ impl HostProber {
         let reader = opened.reader(None);
         let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
         let passphrase = match (&work.machine, &config) {
-            (None, _) => Passphrase::Original,
+            (None, _) => Passphrase::Original(self.machines.as_ref().map(|host| &host.secrets)),
             (_, None) => Passphrase::Unusable,
             (_, Some(config)) => Passphrase::Planned(&config.secrets),
         };

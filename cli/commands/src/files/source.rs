@@ -137,6 +137,7 @@ impl Source {
         // Look for the file-restore image first: without it, opening the vault is pointless.
         let image = image()?;
         let vault = app.open_for_reading("files", None).await?;
+        app.secrets.stop_at_revocation(&vault);
         let points = app.points(&vault).await?;
         Ok(Self::Here(Box::new(LocalFileSource { vault, points, image })))
     }

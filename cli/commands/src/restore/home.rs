@@ -69,6 +69,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
         .as_deref()
         .ok_or_else(|| CliError::usage("name the target with --to PATH"))?;
     let vault = app.open_for_reading("restore", None).await?;
+    app.secrets.stop_at_revocation(&vault);
     limits::keep(app, args.limit, &vault.url).await;
     // The store may have high latency, so list the relocations of garbage collection concurrently.
     let (points, ()) = join(app.points(&vault), vault.reader.moves().list()).await;
@@ -77,11 +78,13 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let disks = restore::choose_disks(manifest, &args.disks)?;
     let mut work = restore::place_disks(disks, to, args.format);
     let existing = Existing::of(args.overwrite, args.in_place);
-    Box::pin(
-        Passphrase::Original
-            .unless(args.decrypt)
-            .apply(&vault.reader, manifest, &mut work, existing),
-    )
+    let secrets = app.settings.machines.live(&app.settings.home.value).secrets;
+    Box::pin(Passphrase::Original(Some(&secrets)).unless(args.decrypt).apply(
+        &vault.reader,
+        manifest,
+        &mut work,
+        existing,
+    ))
     .await?;
     if args.dry_run {
         return preview(app, &vault, manifest, (&work, to), existing).await;
@@ -284,6 +287,9 @@ async fn preview(
     let planned = restore::outlook(&vault.reader, manifest, work, to, existing, merge_gap(&vault.url));
     let mut planned = Box::pin(planned).await;
     if let Ok(plan) = &mut planned {
+        if app.secrets.unwrapped_by(&vault.unlock).is_some() || work.iter().any(|disk| disk.secret.is_some()) {
+            plan.key_access = String::from("OK");
+        }
         plan.warnings
             .extend(tresor_worker::live::losses(&vault.reader, manifest, (work, existing), false).await);
     }

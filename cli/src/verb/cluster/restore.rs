@@ -268,17 +268,30 @@ async fn from_stores(
         files,
         managers,
     };
-    let mut catalogues = Vec::with_capacity(urls.len());
+    let (mut catalogues, mut secrets) = (Vec::with_capacity(urls.len()), Vec::new());
     for url in urls {
         let doing = || format!("could not read what the cluster left in {}", human::url(url));
         let opening = home::open_for_reading(None, VaultSelector::Url(url), &source, &app.stores);
         let vault = Box::pin(opening).await.doing(doing)?;
+        if source.files.iter().all(|file| file.vault != vault.vault.id) {
+            let managed = app
+                .secrets
+                .unwrapped_by(&vault.unlock)
+                .map(|(manager, wrapped)| (manager.to_string(), wrapped));
+            secrets.push((vault.vault.id, vault.keys.secret().clone(), managed));
+        }
         match read_newest_of_coordinators(&vault.vault).await.doing(doing)? {
             Some((_, state)) => catalogues.push(state),
             None => return Err(failed(RESTORING, SalvageError::NoCatalogue)).doing(doing),
         }
     }
-    waiting(RESTORING, move || SalvagedState::of_catalogues(&catalogues, key)).await
+    let mut remains = waiting(RESTORING, move || SalvagedState::of_catalogues(&catalogues, key)).await?;
+    for (vault, secret, managed) in secrets {
+        remains
+            .keep_secret(vault, secret.expose(), managed)
+            .map_err(|error| failed(RESTORING, error))?;
+    }
+    Ok(remains)
 }
 
 pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<Answer, CliError> {

@@ -26,11 +26,7 @@ fn timing() -> Timing {
         Some(_) => (whole.lease_ms, whole.silent_ms),
         None => (timing.lease_ms, timing.silent_ms),
     };
-    // A test of a revocation cannot wait an hour.
-    let check = std::env::var("TRESOR_TEST_KEY_CHECK_MS")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    timing.key_check_ms = check.unwrap_or(timing.key_check_ms);
+    timing.key_check_ms = tresor_cli_base::unlock::key_check_ms();
     timing
 }
 

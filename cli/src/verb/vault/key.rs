@@ -253,16 +253,7 @@ async fn rotate(app: &App, args: KeyRotateArgs) -> Result<Answer, CliError> {
         compromised,
     };
     let changed = match there.kind {
-        KeySlotKind::Manager => {
-            return by_node(
-                app,
-                KeyVerb::Rotate(KeyRotateArgs {
-                    slot: Some(slot),
-                    ..args
-                }),
-            )
-            .await;
-        }
+        KeySlotKind::Manager => return by_node(app, KeyVerb::Rotate(args)).await,
         _ if app.secrets.key_manager().is_some() => {
             return by_node(
                 app,

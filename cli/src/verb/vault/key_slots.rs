@@ -36,10 +36,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<A
     let has_manager = app.secrets.key_manager().is_some();
     let asked = match verb {
         KeyVerb::List => return Ok(answer(app, &vault)),
-        KeyVerb::Check => {
-            let failure = standby_failure(cluster, &vault).await?;
-            return Box::pin(check(app, cluster, &vault.id, failure)).await;
-        }
+        KeyVerb::Check => return Box::pin(check(app, cluster, &vault.id)).await,
         KeyVerb::Import => return Box::pin(import(app, cluster, vault)).await,
         KeyVerb::ConfirmSingle => {
             cluster.confirm_single_key(&vault.id).await?;
@@ -272,42 +269,14 @@ fn answer(app: &App, vault: &v1::Vault) -> Answer {
     )
 }
 
-/// A standby runs no key job, so its last read of the store shows whether its key works.
-async fn standby_failure(cluster: &Cluster, vault: &v1::Vault) -> Result<Option<String>, CliError> {
-    if vault.state != "standby" {
-        return Ok(None);
-    }
-    let request = v1::ListJobsRequest {
-        vault: vault.id.clone(),
-        page_size: 20,
-        ..Default::default()
-    };
-    let attempts = cluster
-        .list_jobs(request)
-        .await?
-        .jobs
-        .into_iter()
-        .flat_map(|job| job.attempts);
-    let last = attempts
-        .filter(|attempt| !attempt.ended.is_empty())
-        .max_by_key(|attempt| attempt.epoch);
-    Ok(last.filter(|last| last.kind == "denied").map(|last| {
-        format!(
-            "The standby cannot read its store: {}. After a rotation, run: tresor vault key import",
-            last.failure
-        )
-    }))
-}
-
-async fn check(app: &App, cluster: &Cluster, vault: &str, failure: Option<String>) -> Result<Answer, CliError> {
+async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliError> {
     let mut vault = cluster.check_key_access(vault).await?;
     // An unwrapped secret proves nothing until it has opened the store.
     if vault.state == "ready" && (!vault.key.is_empty() || app.has_explicit_key()) {
         vault.keys = None;
         vault = listed(app, cluster, vault).await?;
     }
-    let (mut warnings, slots) = (warnings(&vault), listing(&vault).slots);
-    warnings.extend(failure);
+    let (warnings, slots) = (warnings(&vault), listing(&vault).slots);
     let shown =
         json!({ "vault": vault.name, "ok": warnings.is_empty(), "access": access(&vault), "warnings": warnings });
     let mut answer = app.screen.answer(&shown, || {
@@ -360,7 +329,7 @@ async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer
         .import_key(request)
         .await
         .doing(|| format!("could not import a key of vault {}", vault.name))?;
-    check(app, cluster, &vault.id, None).await
+    check(app, cluster, &vault.id).await
 }
 
 pub(crate) fn for_new_vault(app: &App) -> Option<v1::ManagedSlots> {

@@ -20,6 +20,9 @@ pub enum Refused {
     /// A worker's probe of an item's disks found something that the user must resolve first.
     #[error("{why}")]
     Disks { why: String, hint: String },
+    /// A key manager has failed.
+    #[error("{0}")]
+    Key(String),
     /// The job belongs to another user, and the caller's role covers only its own jobs.
     #[error("{name} did not start job {job}, and the role {role} may only cancel its own jobs")]
     NotOwn { job: JobId, name: String, role: String },
@@ -90,7 +93,7 @@ impl Refused {
         match self {
             Self::Request(error) => error.kind(),
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
-            Self::NotOwn { .. } => failure::Kind::Denied,
+            Self::NotOwn { .. } | Self::Key(_) => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),
             Self::Node(_) | Self::Busy { .. } | Self::Checking => failure::Kind::Retry,
             Self::Secrets { .. } | Self::Bug { .. } => failure::Kind::Bug,
@@ -111,6 +114,7 @@ impl Refused {
     fn hint(&self) -> String {
         match self {
             Self::Request(error) => error.hint().to_owned(),
+            Self::Key(_) => String::from("check the key manager's program, its credentials and the key's policy"),
             Self::Disks { hint, .. } => hint.clone(),
             Self::Node(NodeError::Refused(Refusal::Missing { what, .. })) => list_hint(what).to_owned(),
             Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "job" => {

@@ -207,6 +207,11 @@ fn long_an_encrypted_disk_is_restored_for_its_own_vm_with_its_own_secret() {
         let to = site.here(&format!("/var/lib/libvirt/images/safe-{disk}"));
         site.run(&["restore", point, "--disk", disk, "--to", &to, "--format", format, how])
     };
+    // A wrong secret counts as missing.
+    machine.sh(&format!(
+        "echo wrong | install -D /dev/stdin /etc/tresor/secrets/$(virsh -q domuuid $M)/{}",
+        site::SECRET
+    ));
     let (without_secret, _) = machine.back_up();
     machine.sh("virsh destroy $M");
     let refused = restore(&without_secret, "vda", "raw", "--overwrite");

@@ -80,6 +80,31 @@ pub async fn luks_header(secret: &Secret) -> Result<Vec<u8>, QemuError> {
     std::fs::read(path).map_err(failed)
 }
 
+/// Whether a secret opens an image, which may be in use. No secret opens a plain image. The key derivation takes about two seconds.
+pub async fn unlocks(image: &Path, format: DiskFormat, secret: &Secret) -> Result<bool, QemuError> {
+    let image = std::path::absolute(image).map_err(|_| QemuError::Name)?;
+    let node = Node {
+        is_device: crate::sink::is_device(&image),
+        ..Node::file(&image, format).with_secret(Some(secret))
+    };
+    let name = node.pseudo_name(true).ok_or(QemuError::Name)?;
+    let refusals = [
+        "Invalid password",
+        "not in LUKS format",
+        "No encryption in image header",
+    ];
+    match tool::run(
+        PROGRAM,
+        ["map", "--output=json", "--max-length=512", &secret.argument(), &name],
+        CREATE_TIMEOUT,
+    )
+    .await
+    {
+        Err(QemuError::Failed { message, .. }) if refusals.iter().any(|words| message.contains(words)) => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
 /// QEMU's name for one of our own qcow2 images, with the backing file that its header names.
 fn own_image(image: &Path, secret: Option<&Secret>) -> Result<Value, QemuError> {
     let path = image.to_str().filter(|_| image.is_absolute()).ok_or(QemuError::Name)?;

@@ -13,7 +13,7 @@ pub mod tool;
 pub use error::{Cause, QemuError};
 pub use export::{Access, QemuExport};
 pub use image::{
-    Qcow2Metadata, contents, create, create_layer, flatten, luks_header, merge_layer, remove_bitmap, stand_on,
+    Qcow2Metadata, contents, create, create_layer, flatten, luks_header, merge_layer, remove_bitmap, stand_on, unlocks,
 };
 pub use node::{Node, VhdSize};
 pub use secret::Secret;

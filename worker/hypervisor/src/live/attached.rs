@@ -55,7 +55,8 @@ impl VmAttachments {
     ) -> Self {
         let mut all = Self::default();
         all.add(RUNNING, running.to_string());
-        if let Some((secrets, missing)) = Box::pin(VmSecrets::collect(config, domain)).await {
+        if let Some((mut secrets, mut missing)) = Box::pin(VmSecrets::collect(config, domain)).await {
+            missing.extend(Box::pin(secrets.drop_wrong(&config.host.secrets, domain)).await);
             all.add(SECRETS, serde_json::json!(secrets).to_string());
             // ◆ Without its secret, a TPM's state is unreadable once the host is lost. The leader repeats this remark daily.
             all.lacks

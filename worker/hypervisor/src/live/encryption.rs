@@ -14,8 +14,8 @@ use super::secrets::{self, SECRETS, SecretFolders, VmSecrets};
 use super::xml::{Element, Node};
 use crate::backup::attachments;
 use crate::error::WorkerError;
-use crate::qemu::Secret;
-use crate::restore::{Existing, PlacedDisk};
+use crate::qemu::{self, Secret};
+use crate::restore::{Existing, PlacedDisk, Target};
 use crate::sink::is_device;
 use crate::source::{self, DiskFormat};
 
@@ -34,8 +34,8 @@ pub fn was_decrypted(point: &Manifest, domain: &Domain, disk: &str) -> bool {
 pub enum Passphrase<'a> {
     /// `--decrypt`.
     Omitted,
-    /// The disk's own, so that its VM can open it.
-    Original,
+    /// The disk's own, so that its VM can open it. A target that an earlier restore made keeps its passphrase.
+    Original(Option<&'a SecretFolders>),
     /// A new one, which libvirt gets with the VM.
     New(&'a SecretFolders),
     /// As `New`, for a plan. Nothing is written.
@@ -48,6 +48,28 @@ impl Passphrase<'_> {
     #[must_use]
     pub fn unless(self, decrypt: bool) -> Self {
         if decrypt { Self::Omitted } else { self }
+    }
+
+    /// The secret that opens an existing target: that of an earlier restore, or else `other`.
+    async fn of_target(self, placed: &PlacedDisk<'_>, other: Option<Secret>) -> Result<Option<Secret>, LiveError> {
+        let Target { path, format } = &placed.target;
+        let file = match self {
+            _ if !placed.exists => return Ok(None),
+            Self::Original(Some(folders)) | Self::New(folders) | Self::Planned(folders) => {
+                Some(folders.image_file(path))
+            }
+            _ => None,
+        };
+        for secret in secrets::load(file.filter(|file| file.exists()).as_deref())?
+            .into_iter()
+            .chain(other)
+        {
+            // QEMU cannot open a damaged target, but its VM still has this secret.
+            if Box::pin(qemu::unlocks(path, *format, &secret)).await.unwrap_or(true) {
+                return Ok(Some(secret));
+            }
+        }
+        Ok(None)
     }
 
     /// Gives each encrypted disk its secret, or refuses. Points of earlier versions fall back to plain text, of which `losses` warns.
@@ -83,12 +105,17 @@ impl Passphrase<'_> {
                 }
                 _ if is_device(path) && !in_place => Err("a block device needs its LUKS header and --in-place"),
                 Self::Unusable => Err("this host has no libvirt"),
-                Self::New(folders) | Self::Planned(folders) if folders.image_file(path).exists() => {
-                    Ok(secrets::load(Some(&folders.image_file(path)))?)
-                }
                 Self::New(folders) if !in_place => Ok(secrets::load(Some(&folders.create_image_file(path)?))?),
                 Self::Planned(_) if !in_place => Ok(Some(Secret::random().map_err(LiveError::Secret)?)),
-                _ => Ok(stored.as_ref().map_or(Ok(None), |stored| stored.get(name))?),
+                _ => {
+                    let original = stored.as_ref().map_or(Ok(None), |stored| stored.get(name))?;
+                    match self.of_target(placed, original.clone().filter(|_| in_place)).await? {
+                        None if in_place && placed.exists => {
+                            Err("the target is not encrypted, or no known secret opens it")
+                        }
+                        found => Ok(found.or(original)),
+                    }
+                }
             };
             match chosen.and_then(|secret| secret.ok_or("the point does not have its secret")) {
                 Err(why) if stored.is_some() => {

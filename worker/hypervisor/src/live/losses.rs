@@ -41,6 +41,14 @@ pub async fn losses(
                 ),
             });
         }
+        if placed.secret.is_some()
+            && !defines_machine
+            && defined.is_some_and(|disk| disk.secrets.first() == Some(&None))
+        {
+            warnings.push(format!(
+                "{path} has the secret of the backing image of disk {name}; a VM opens it only with that <encryption>"
+            ));
+        }
         let is_new = !(placed.exists && existing == Existing::InPlace);
         let is_kept = defines_machine || (is_new && spec_of(placed, false).has_wide_sectors());
         if let Some(size) = placed.disk.sector_size.filter(|size| *size != 512 && !is_kept) {

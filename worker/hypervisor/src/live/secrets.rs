@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,10 @@ use super::domain::Domain;
 use super::plan::left_out;
 use super::{LiveError, MachineConfig};
 use crate::backup::attachments;
+use crate::blocking::lock;
 use crate::error::WorkerError;
-use crate::qemu::Secret;
+use crate::qemu::{self, Secret};
+use crate::source::DiskFormat;
 
 pub const FOLDER: &str = "/etc/tresor/secrets";
 /// The attachment with [`VmSecrets`].
@@ -55,7 +58,11 @@ fn save(path: &Path, value: &[u8]) -> io::Result<()> {
 impl SecretFolders {
     /// The file with the passphrase of the images that restores create at this path.
     pub fn image_file(&self, image: &Path) -> PathBuf {
-        let path: PathBuf = image.components().collect();
+        let path: PathBuf = std::path::absolute(image)
+            .as_deref()
+            .unwrap_or(image)
+            .components()
+            .collect();
         self.own
             .join("images")
             .join(blake3::hash(path.as_os_str().as_encoded_bytes()).to_string())
@@ -154,6 +161,41 @@ impl VmSecrets {
             }
         }
         (all.named.len() + all.files.len() + missing.len() > 0).then_some((all, missing))
+    }
+
+    /// Drops the operator's secrets that do not open their disks, and returns the causes. A restore would encrypt a disk with them.
+    pub async fn drop_wrong(&mut self, folders: &SecretFolders, domain: &Domain) -> Vec<String> {
+        /// The hashes of the images and secrets that fit. Each trial costs a key derivation.
+        static PROVEN: Mutex<BTreeSet<[u8; 32]>> = Mutex::new(BTreeSet::new());
+        let (folder, mut wrong) = (folders.given.join(domain.machine.to_string()), Vec::new());
+        for disk in &domain.disks {
+            let (Some(image), Some(Some(name))) = (&disk.image, disk.secrets.first()) else {
+                continue;
+            };
+            let hash = *blake3::hash(format!("{image} {:?}", self.named.get(name)).as_bytes()).as_bytes();
+            let format = if disk.format == "qcow2" {
+                DiskFormat::Qcow2
+            } else {
+                DiskFormat::Raw
+            };
+            let is_due = folder.exists() && image.starts_with('/') && !disk.is_sliced && !lock(&PROVEN).contains(&hash);
+            let (true, Ok(Some(secret))) = (is_due, self.get(Some(name))) else {
+                continue;
+            };
+            match qemu::unlocks(Path::new(image), format, &secret).await {
+                Ok(true) => drop(lock(&PROVEN).insert(hash)),
+                Ok(false) => {
+                    self.named.remove(name);
+                    wrong.push(format!(
+                        "disk {}: its value in {} is wrong; correct it, and add no newline",
+                        disk.target,
+                        folder.display()
+                    ));
+                }
+                Err(error) => tracing::warn!(image, error = chain(&error), "could not check the secret of a disk"),
+            }
+        }
+        wrong
     }
 
     /// `None` for a VM without secrets, and for points of earlier versions.

@@ -88,9 +88,10 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     refuse_saved(job.machines.as_ref(), &placed).await?;
     // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
     let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
-    let host = job.machines.as_ref().filter(|_| work.machine.is_some());
-    let passphrase = host
-        .map_or(Passphrase::Original, |host| Passphrase::New(&host.secrets))
+    let secrets = job.machines.as_ref().map(|host| &host.secrets);
+    let passphrase = secrets
+        .filter(|_| work.machine.is_some())
+        .map_or(Passphrase::Original(secrets), Passphrase::New)
         .unless(work.decrypt);
     job.unless_stopped(Box::pin(passphrase.apply(&reader, &manifest, &mut placed, existing)))
         .await?;

@@ -12,7 +12,7 @@ use super::vaults::read_key_file;
 use crate::lead::capabilities::{self, Capabilities};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
-use crate::rpc::refused::{Answer, Refused, denied};
+use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::{Command, CommandKind as Kind, VaultOrigin, VaultSpec, Work};
 use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::key_slots::{CHECK, KeyChange, SlotSecret};
@@ -41,7 +41,7 @@ impl Services {
     pub(super) fn check_unlocked(&self, state: &State, vault: VaultId) -> Answer<()> {
         let presence = self.known();
         match keys::failures(state, &presence, vault).first() {
-            Some(warning) if presence.lacks_key(state, vault) => Err(denied(warning.to_string())),
+            Some(warning) if presence.lacks_key(state, vault) => Err(Refused::Key(warning.to_string())),
             _ => Ok(()),
         }
     }
@@ -90,7 +90,7 @@ impl Services {
                     .map(|secret| (wrapped.to_vec(), secret));
             }
         }
-        let (wrapped, secret) = found.map_err(denied)?;
+        let (wrapped, secret) = found.map_err(Refused::Key)?;
         let id = secret_id(vault, &secret);
         self.note_unwrap((vault, id, self.handle.me()), at_ms, Ok(Some(secret.clone())));
         Ok((
@@ -270,7 +270,9 @@ impl Services {
             .iter()
             .map(|secret| checks.get(&(vault, secret.id, self.handle.me()))?.error.clone());
         match errors.collect::<Option<Vec<_>>>().unwrap_or_default().first() {
-            Some(error) if !goes.is_empty() => Err(denied(format!("the vault needs key slot {slot}, because {error}"))),
+            Some(error) if !goes.is_empty() => Err(Refused::Key(format!(
+                "the vault needs key slot {slot}, because {error}"
+            ))),
             _ => Ok(()),
         }
     }

@@ -110,6 +110,8 @@ impl Services {
     }
 
     pub(crate) async fn get_vault(&self, _: &Caller, message: v1::GetVaultRequest) -> Answer<v1::Vault> {
+        // A key job may have unlocked the vault since the last tick.
+        self.publish_loans();
         let presence = self.presence();
         self.look(|state| {
             let id = resolve::vault(state, &message.name)?;
