@@ -21,6 +21,11 @@ encrypted() {
 
 for site in a b; do
     boot $site
+    install -D /dev/stdin $site/etc/tresor/key-managers/test <<'MANAGER'
+#!/bin/sh
+[ "$1" = wrap ] || direction=-d
+exec openssl enc $direction -aes-256-cbc -iter 1 -pass "pass:$2"
+MANAGER
     # These wrappers log the arguments of every tool that gets a secret.
     install -m 666 /dev/null $site/run/arguments.log
     inside $site mount -t tmpfs -o mode=755 tmpfs /usr/local/bin
@@ -52,7 +57,8 @@ inside a virsh -q "define $images/db.xml; start db"
 machine=$(inside a virsh -q domuuid db)
 start_cluster a 1
 start_cluster b 1
-at a vault create main --store file:///run/store-a/main --region a
+at a vault create main --store file:///run/store-a/main --region a --key-manager test:shared
+at a vault recovery-kit main --out kit.txt
 at a vault store add main file:///run/store-b/main --region b --yes
 at a policy create nightly --schedule 'daily 02:00' --yes
 await "the guest has booted" has_booted a db
@@ -83,9 +89,8 @@ network = [{ a = { bridge = "lan-a" }, b = { bridge = "lan-b" }, gateway = "10.1
 step = [{ start = ["db"], replica = true, checks = ["agent"] }]
 PLAN
 at a recovery apply shop.toml --yes
-at a vault key add standby --new-key-file main.key
 await "site b has both points" holds a '.stores[1].points >= 2' vault store list main
-at b vault standby main --store file:///run/store-b/main --key-file main.key
+inside b /run/tresor --cluster site-b vault standby main --store file:///run/store-b/main --key-manager test:shared
 await "site b is ready" holds b '.state == "ready" and .machines[0].replica != ""' recovery show shop
 at b recovery drill shop
 [ -z "$(inside b virsh -q secret-list)" ]

@@ -80,8 +80,8 @@ found() {
     coordinator
     jq -r .token founded.json >token
     await "the cluster answers" tresor login $address --name site-a --token-file token --ca-fingerprint "$(jq -r .ca_fingerprint founded.json)"
-    at --json cluster join-token create --role worker | jq -r .token >join
-    worker --join $address --token-file join --name w1
+    at --json cluster join-token create --role worker | jq -r .token >join.token
+    worker --join $address --token-file join.token --name w1
     await "the worker is ready" holds a 'any(.workers[]; .state == "ready")' worker list
 }
 round_trip() {

@@ -8,7 +8,7 @@ use tresor_testkit::key_manager::TestKeyManager;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_manager::KeyManagers;
 
-use super::cluster::{Cluster, Pace};
+use super::cluster::{Cluster, Pace, Place};
 use super::program::{Ran, command, program};
 
 struct Keyed {
@@ -18,8 +18,11 @@ struct Keyed {
 
 impl Keyed {
     fn start(coordinators: usize) -> Option<Self> {
-        let mut cluster = Cluster::start_paced(coordinators, Pace::Endless);
-        cluster.add_worker("w1");
+        Self::with(Cluster::start_paced(coordinators, Pace::Endless), "w1")
+    }
+
+    fn with(mut cluster: Cluster, worker: &str) -> Option<Self> {
+        cluster.add_worker(worker);
         Some(Self {
             manager: TestKeyManager::install(&cluster.path("key-managers"))?,
             cluster,
@@ -174,7 +177,10 @@ fn a_home_opens_its_vault_through_a_key_manager() {
 
 #[test]
 fn a_standby_warns_of_a_rotation_and_imports_only_a_key_that_works() {
-    let Some((a, b)) = Keyed::start(1).zip(Keyed::start(1)) else {
+    let Some((a, b)) = Keyed::start(1).zip(Keyed::with(
+        Cluster::start_at(&[Place::loopback(2)], Pace::Endless),
+        "w2",
+    )) else {
         return;
     };
     let at_b = |line: &str| line.replace('%', &a.cluster.text(""));

@@ -182,10 +182,12 @@ fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
     empty_disk(&cluster, "db");
     // Nobody listens there, and nothing is sent before a minute has passed.
     cluster.verb(&["notify", "add", "ops", "--webhook", "http://127.0.0.1:9/"]);
-    apply_plan(&cluster);
 
     let (leader, worker) = (cluster.http_address("c1"), cluster.metrics_address("w1"));
     let mut families = Families::new();
+    // The plan adds a store that no verify has read, which hides the time of the last one.
+    collect(&scrape(&leader), &mut families);
+    apply_plan(&cluster);
     let snapshot =
         root().join("cli/base/src/snapshots/tresor_cli_base__metrics__tests__the_text_of_a_successful_backup.snap");
     collect(&std::fs::read_to_string(snapshot).unwrap(), &mut families);
