@@ -870,9 +870,7 @@ tests:
       - {series: 'tresor_coordinator_vault_key_access_ok{instance="a:7421",vault="main"}', values: '0x15'}
       - {series: 'tresor_coordinator_vault_key_access_ok{instance="a:7421",vault="brief"}', values: '0x5 1x10'}
     alert_rule_test:
-      - eval_time: 4m
-        alertname: TresorKeyAccess
-        exp_alerts: []
+      - {eval_time: 4m, alertname: TresorKeyAccess, exp_alerts: []}
       - eval_time: 12m
         alertname: TresorKeyAccess
         exp_alerts:

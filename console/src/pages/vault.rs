@@ -59,6 +59,8 @@ struct Page {
     /// Failover targets that must be in sync before backups continue.
     turning: Vec<String>,
     keys: Option<v1::VaultKeys>,
+    /// `cluster.key` does not open the vault.
+    is_managed: bool,
     /// The URL of the failover page; empty without replicas, and in standalone mode, which shows a command instead.
     turn_url: String,
     turn_command: String,
@@ -208,6 +210,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         facts.push(("Write quorum", format!("{} stores", vault.least)));
     }
     facts.retain(|(_, value)| !value.is_empty());
+    let is_managed = vault.keys.is_some() && vault.key != "kept";
     page(&Page {
         sign,
         items_url: url("/items", &[("vault", &vault.name)]),
@@ -218,6 +221,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .collect(),
         turning,
         keys: vault.keys,
+        is_managed,
         turn_url: match ask.frame.home {
             None if has_several => url("/vault/fail-over", &[("name", &vault.name)]),
             _ => String::new(),
@@ -231,9 +235,9 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         facts,
         copy,
         copy_command: format!("tresor vault store add {} URL", shell::word(&vault.name)),
-        kit: match ask.frame.home {
-            Some(_) => format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
-            None => String::from("tresor cluster confirm-key"),
+        kit: match ask.frame.home.is_some() || is_managed {
+            true => format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
+            false => String::from("tresor cluster confirm-key"),
         },
         versioned: vault
             .versioned
@@ -333,6 +337,7 @@ mod tests {
                 items_url: url("/items", &[("vault", name)]),
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
                 turning: vec![name.to_owned()],
+                is_managed: true,
                 keys: Some(v1::VaultKeys {
                     warnings: vec![name.to_owned()],
                     access: vec![v1::KeyAccess {

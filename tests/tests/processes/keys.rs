@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tresor_testkit::key_manager::TestKeyManager;
+use tresor_testkit::wait::until;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_manager::KeyManagers;
 
@@ -190,11 +191,45 @@ fn a_standby_warns_of_a_rotation_and_imports_only_a_key_that_works() {
     b.ok(&at_b("vault standby main --store file://%second --key-file %old.key"));
     a.ok("vault key add new --new-key-file @new.key");
     a.ok("vault key remove old");
-    tresor_testkit::wait::until("the standby warns", || {
+    until("the standby warns", || {
         b.run("vault key check").stdout.contains("key import")
     });
     b.fails(&at_b("vault key import --key-file %old.key"), "does not open");
     b.ok(&at_b("vault key import --key-file %new.key"));
+}
+
+#[test]
+fn a_cluster_is_restored_from_a_catalogue_that_is_older_than_a_rotation() {
+    let Some(mut it) = Keyed::start(1) else { return };
+    it.cluster.make_vault();
+    it.ok("vault recovery-kit main --out @kit");
+    let is_done = |job: &serde_json::Value| job["kind"] == "catalogue" && job["state"] == "done";
+    until("the store has a catalogue", || {
+        it.run("job list").value()["jobs"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(is_done)
+    });
+    it.cluster.pause(&["w1"]);
+    it.sh("cp -r store/catalog before; cp c1/cluster.key .");
+    it.cluster.resume("w1");
+    it.ok("vault key rotate");
+    it.cluster.kill("w1");
+    it.sh("rm -r store/catalog; mv before store/catalog");
+    let (url, key) = (
+        format!("file://{}", it.cluster.text("store")),
+        it.cluster.text("cluster.key"),
+    );
+    it.cluster.begin_again(
+        &["restore", "--from-store", &url, "--cluster-key", &key, "--yes"],
+        "d1",
+        2,
+    );
+    it.cluster.add_worker("w2");
+    until("the vault is ready", || {
+        it.run("vault show main").value()["state"] == "ready"
+    });
 }
 
 #[test]
