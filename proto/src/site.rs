@@ -100,3 +100,7 @@ pub fn lineage_message(lineage: Lineage) -> Option<v1::Lineage> {
         short: lineage.is_short,
     })
 }
+
+/// The failure of a start that a person must confirm. The leader halts the run when it sees this.
+pub const UNCONFIRMED: &str =
+    "the worker restarted, or the step timed out; continue if the other site does not run the VM";

@@ -54,6 +54,8 @@ pub enum Trouble {
     Refused,
     /// It begins, and fails then.
     AfterBeginning,
+    /// It ends before anybody connects, and its server stays without exports.
+    EndsAtOnce,
     /// No bitmap can be removed. It lasts until [`Host::calm`].
     KeepsBitmaps,
     /// Somebody puts a snapshot above the disks just before the job begins. It lasts until [`Host::calm`].

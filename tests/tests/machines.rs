@@ -363,6 +363,16 @@ async fn long_a_backup_that_did_not_begin_costs_no_full_read_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_ends_before_the_first_connection_is_retried() {
+    let story = Story::new(&[("web", &[SIZE])]).await;
+    story.host.trouble("web", Trouble::EndsAtOnce).await;
+    let failed = story.cluster.failing(story.begin("web").await.id).await;
+    assert_eq!(failed.attempts[0].kind, "retry", "{failed:?}");
+    story.cancel(failed.id).await;
+    story.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_backup_whose_job_somebody_has_ended_makes_no_point() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(8);

@@ -286,6 +286,15 @@ impl Machine {
             self.end();
             return Err(String::from("it is not its day, after all"));
         }
+        if self
+            .trouble
+            .take_if(|trouble| *trouble == Trouble::EndsAtOnce)
+            .is_some()
+        {
+            self.end();
+            std::os::unix::fs::symlink(self.folder.join("nbd"), said(backup.child("server").unwrap(), "socket"))
+                .unwrap();
+        }
         Ok(())
     }
 

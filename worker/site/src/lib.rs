@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use tresor_proto::site::SiteTask;
+use tresor_proto::site::{SiteTask, UNCONFIRMED};
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
@@ -151,7 +151,7 @@ impl SiteHost<'_> {
     /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.
     fn check_confirmed(&self) -> Result<()> {
         if self.work.unconfirmed {
-            return fail("the worker restarted, or the step timed out; continue if the other site does not run the VM");
+            return fail(UNCONFIRMED);
         }
         Ok(())
     }

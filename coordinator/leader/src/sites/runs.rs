@@ -1,6 +1,7 @@
 //! Decides what the current step of a run needs next.
 
 use tresor_proto::drill::DrillResult;
+use tresor_proto::site::UNCONFIRMED;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -337,6 +338,13 @@ impl SiteView<'_> {
                 (Some(JobState::Done { .. }), _) | (_, Some(_)) => {}
                 (Some(JobState::Leased), _) if work.outlives_attempts() => {}
                 (Some(JobState::Leased), _) => open.push(key),
+                // A start with prepared disks never fails for good, but no retry helps before a person continues.
+                (Some(JobState::Queued { .. }), _)
+                    if self.failure(id) == Some(UNCONFIRMED)
+                        && work.host().is_some_and(|host| run.is_unconfirmed(host, self.now)) =>
+                {
+                    failed.push(format!("{key}: {UNCONFIRMED}"));
+                }
                 (Some(JobState::Queued { .. }), _) => open.push(format!(
                     "{key} ({})",
                     self.failure(id).unwrap_or("no worker has begun it")

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tresor_proto::site::UNCONFIRMED;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -14,9 +15,9 @@ use crate::capabilities::Capabilities;
 use crate::inventory::ReportedVm;
 use crate::plans::Plans;
 use crate::state::command::{
-    AdoptedPoint, CommittedPoint, CondemnedBatch, CopyProgress, FreedTotals, ItemSpec, MachineSpec, ObjectPlacement,
-    Outcome, PackListSummary, PartUpload, PolicySpec, StoreSpec, StoreTask, SweepPart, SweepPartResult, VaultClaim,
-    VaultOrigin, VaultSpec, VmLocator,
+    AdoptedPoint, CommittedPoint, CondemnedBatch, CopyProgress, Failure, FreedTotals, ItemSpec, MachineSpec,
+    ObjectPlacement, Outcome, PackListSummary, PartUpload, PolicySpec, StoreSpec, StoreTask, SweepPart,
+    SweepPartResult, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
 };
 use crate::state::groups::{GroupBackupResult, MachinePoint, PointNote};
 use crate::state::site::{Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind};
@@ -480,6 +481,32 @@ fn starts_from_one_moment() -> bool {
 fn a_consistency_group_starts_from_the_newest_moment_that_all_its_vms_have() {
     assert!(starts_from_one_moment());
     assert!(!without(Rule::Moment, starts_from_one_moment));
+}
+
+#[test]
+fn a_retried_start_that_needs_a_confirmation_halts_the_run_at_once() {
+    let (mut lead, job, worker) = run_until(RunKind::Failover, SiteTask::Start);
+    let (epoch, _) = lead.story.leases(job, worker);
+    let failure = Failure {
+        kind: Kind::Retry,
+        message: UNCONFIRMED.to_owned(),
+        hint: String::new(),
+    };
+    let retry_at = Some(lead.story.now.plus(MINUTE));
+    lead.story.does(Command::Fail {
+        job,
+        epoch,
+        failure,
+        retry_at,
+    });
+    let mut run = run(&lead).clone();
+    assert!(
+        lead.view(SHOP).advance(&run).is_empty(),
+        "a continued run waits for the retry"
+    );
+    run.restarted
+        .insert(lead.story.state.workers().get(&worker).unwrap().name.clone());
+    assert!(format!("{:?}", lead.view(SHOP).advance(&run)).contains(UNCONFIRMED));
 }
 
 fn halts_at_a_lost_hook() -> bool {

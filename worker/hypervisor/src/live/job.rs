@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument as _;
@@ -232,7 +233,10 @@ impl PreparedVmBackup {
     pub async fn release(mut self) -> Result<LiveJob, LiveError> {
         let time = crate::home::now();
         let opened = match self.let_go().await {
-            Ok(()) => self.open_disks().await,
+            Ok(()) => match self.open_disks().await {
+                Err(error @ LiveError::Export { .. }) => Err(Box::pin(self.explain(error)).await),
+                opened => opened,
+            },
             Err(error) => Err(error),
         };
         if let Some(encrypted) = self.encrypted.take() {
@@ -283,6 +287,21 @@ impl PreparedVmBackup {
             _end: attended.guard(),
             attended,
         })
+    }
+
+    /// An export vanishes with its job, which may end before the first connection. A retry helps then.
+    async fn explain(&mut self, error: LiveError) -> LiveError {
+        let job = JobConnections {
+            about: self.about.clone(),
+            socket: self.socket.clone(),
+            sources: Vec::new(),
+        };
+        let end = job.end().await;
+        // The guard's reason is more exact. It tells that before it ends the job.
+        match self.next().now_or_never() {
+            Some(Err(told @ LiveError::Ended(_))) => told,
+            _ => end.map_or(error, LiveError::Ended),
+        }
     }
 
     async fn let_go(&mut self) -> Result<(), LiveError> {
