@@ -66,6 +66,20 @@ schedule!(
     without_terms_both_sites_go_on: Term => "the old site keeps its copy"
 );
 
+/// A copy of the old site reaches the new site's store after the failover has listed it.
+async fn a_late_copy() -> Verdict {
+    let mut world = World::paired(false).await;
+    world.cut();
+    world.write(A).await;
+    assert!(world.back_up(A).await);
+    world.fail_over(B).await?;
+    let paths = ["store-a/packs", "store-a/points", "store-b"].map(|name| world.sites[A].cluster.path(name));
+    assert!(Command::new("cp").arg("-ru").args(paths).status().unwrap().success());
+    world.settle(B).await?;
+    world.audit(B).await
+}
+schedule!(a_late_copy, without_its_adoption_the_point_is_not_listed: Returning => "an acknowledged point is lost");
+
 /// The new site claims the vault, but cannot write its term. The old site still reaches that store.
 async fn a_claim_without_its_term() -> Verdict {
     let mut world = World::paired(true).await;

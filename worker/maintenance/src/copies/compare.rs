@@ -19,6 +19,7 @@ use tresor_storage::verify::{self, Finding, Options, Progress, Scope, Target};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::backlog::PACKS_A_STEP;
 use super::{Copier, CopyError, LOOKS, OBJECTS, names_in};
@@ -257,11 +258,13 @@ impl Copier<'_> {
         let mut writers = self.give_back_moved(target, &ours, lacks).await?;
         let mut needed = self.needed(&self.there);
         let mut unknown = Vec::new();
-        for (item, point) in lacks
-            .points
-            .iter()
-            .filter(|(_, point)| !logged.given_up.contains(point))
-        {
+        // ◆ A former holder's copy may have reached the main store after the takeover listed it. Both stores have that point, and the log does not.
+        let listed = names_in(self.target(), names::POINTS).await?;
+        let listed = listed.iter().filter_map(|name| names::parse_point(name));
+        let late = listed.filter(|(_, point)| !logged.points.contains_key(point) && holds(Rule::Returning));
+        let only_here = BTreeSet::from_iter(lacks.points.iter().copied());
+        let candidates = BTreeSet::from_iter(late.chain(only_here.iter().copied()));
+        for ids @ (item, point) in candidates.iter().filter(|(_, point)| !logged.given_up.contains(point)) {
             let name = names::point(*item, *point);
             let (manifest, _) = match read(&self.there, &name).await {
                 Ok(read) => read,
@@ -271,7 +274,7 @@ impl Copier<'_> {
             let list = self.list.as_ref().map(|counted| &counted.list);
             let counts =
                 logged.points.contains_key(point) || list.is_none_or(|list| list.counts(*point, manifest.writer));
-            if !counts {
+            if !counts || manifest.writer.cluster == self.engine.claim.cluster && !only_here.contains(ids) {
                 continue;
             }
             let packs = match needed.by(&manifest).await {
