@@ -113,8 +113,8 @@ test_() {
     # The web console is tested with a browser that has no window.
     have chromium || command_from chromium-headless-shell
     command_from curl
-    # It writes the dashboards.
-    command_from python3
+    # It writes the dashboards. Providers find it without the user's PATH.
+    path_from /usr/bin/python3 python3
     command_from git
     # Tests run the program, and `command -v` would find the shell's own.
     path_from /bin/kill procps
@@ -137,6 +137,12 @@ long() {
     # The key manager for PKCS#11.
     command_from softhsm2-util softhsm2
     command_from pkcs11-tool opensc
+    # Providers are tested with a Ceph and an SSH server of their own.
+    command_from ceph-mon
+    command_from ceph-osd
+    command_from rbd ceph-common
+    command_from sshd openssh-server
+    command_from fusermount3 fuse3
     # What the plugin for Proxmox VE reads answers with.
     path_from /usr/share/perl5/JSON.pm libjson-perl
     flush
@@ -164,13 +170,13 @@ machines() {
     command_from swtpm_setup swtpm-tools
     command_from tcpdump
     flush
-    if ! have qemu-system-x86_64 || ! have libvirtd || ! have virsh; then
+    if ! have qemu-system-x86_64 || ! have libvirtd || ! have virsh || ! compgen -G '/usr/lib/*/qemu/block-rbd.so' >/dev/null; then
         local suite='' options=()
         if [[ $(dpkg-query --show --showformat='${Version}' qemu-utils 2>/dev/null) == *~bpo* ]]; then
             backports
         fi
         apt_install "${options[@]}" \
-            "qemu-system-x86$suite" "qemu-system-common$suite" "qemu-system-data$suite" "seabios$suite" \
+            "qemu-system-x86$suite" "qemu-system-common$suite" "qemu-system-data$suite" "qemu-block-extra$suite" "seabios$suite" \
             libvirt-daemon libvirt-daemon-driver-qemu libvirt-clients
     fi
     # One that another version of the script has made is made again.

@@ -26,7 +26,7 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker::backup::{self, BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Steering};
 use tresor_worker::extent::{align, length};
-use tresor_worker::live::source::{self, LiveSource};
+use tresor_worker::live::source;
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 
 const SIZE: u64 = 100 << 30;
@@ -176,7 +176,7 @@ impl Machine {
     async fn back_up(&mut self, engine: &Engine, mark: &str, parent: Option<(&str, &Manifest)>) -> BackupOutcome {
         self.begin(mark, parent.map(|(since, _)| since));
         let begun = Instant::now();
-        let source = LiveSource::open(&self.path("nbd"), "vda", "vda").await;
+        let source = source::open(&self.path("nbd"), "vda", "vda").await;
         let source = Arc::new(source.expect("the job has an export"));
         let changes = match parent {
             None => Changes::Unknown,
@@ -217,7 +217,7 @@ impl Machine {
         };
         let made = Box::pin(backup::run(engine, request, Steering::default())).await;
         let made = made.expect("the backup is made");
-        source.hang_up().await;
+        source::hang_up(&source).await;
         let (read, took) = (made.counts.bytes_read, begun.elapsed());
         self.end();
         assert!(read <= named, "{read} bytes were read, and only {named} were named");

@@ -176,7 +176,7 @@ fn what_is_no_disk_leaves_no_item_that_fails_and_no_home() {
     ] {
         told(&site.run(&["backup", path]), 1, &[why]);
     }
-    told(&site.run(&["backup", "nbd://host/web"]), 2, &["is a URL"]);
+    told(&site.run(&["backup", "iscsi://host/web"]), 2, &["is a URL"]);
     let image = site.file("web.img", noise(1, 50_000));
     let other = site.run(&["--vault", "other", "backup", &image]);
     told(&other, 4, &["no vault other", "tresor vault create"]);

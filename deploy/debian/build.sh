@@ -59,6 +59,8 @@ put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
 put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
 put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
 for manager in "$deploy"/key-managers/*; do put 755 "$manager" "etc/tresor/key-managers/${manager##*/}"; done
+for provider in example hyperv; do put 755 "$deploy/providers/$provider" "usr/lib/tresor/providers/$provider"; done
+put 644 "$deploy/providers/hyperv.ps1" usr/lib/tresor/providers/hyperv.ps1
 put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
 put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
 for example in "$deploy"/systemd/examples/*; do
@@ -76,7 +78,7 @@ tresor ($package_version) unstable; urgency=medium
  -- Tresor maintainers <maintainers@localhost>  $(LC_ALL=C date -u -R -d "@$SOURCE_DATE_EPOCH")
 EOF
 # Pages, alerts, dashboards and units lie as in a clone, because they name each other by their paths there.
-find README.md CHANGELOG.md ARCHITECTURE.md LICENSE docs deploy/README.md deploy/{prometheus,grafana,systemd,proxmox/PVE} -type f | sort | while read -r file; do
+find README.md CHANGELOG.md ARCHITECTURE.md LICENSE docs deploy/README.md deploy/{prometheus,grafana,systemd,providers/example,proxmox/PVE} -type f | sort | while read -r file; do
     put 644 "$file" "usr/share/doc/tresor/$file"
 done
 

@@ -6,12 +6,14 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap '[ ! -e "$work/nbd.pid" ] || kill "$(cat "$work/nbd.pid")"; rm -rf "$work"' EXIT
+[ "$(id -u)" = 0 ] || { echo 'only root may make offers'; exit 77; }
 perl -MJSON -e 1 2>/dev/null || { echo 'no JSON module of Perl'; exit 77; }
 mkdir "$work/bin"
 ln -s "$(realpath "$1")" "$work/bin/tresor"
-export PATH=$work/bin:$PATH HOME=$work
-head -c 1000000 /dev/urandom >"$work/disk"
+export PATH=$work/bin:$PATH HOME=$work TRESOR_MACHINES_OFFERS=$work/offers
+head -c 1024000 /dev/urandom >"$work/disk"
+qemu-nbd --fork --pid-file "$work/nbd.pid" --persistent --shared 0 --read-only -f raw -x drive-scsi0 --socket "$work/nbd" "$work/disk"
 # Two nodes, set up as in docs/proxmox.md.
 for node in pve1 pve2; do
     tresor -q --home "$work/$node" vault create main --store "file://$work/store/$node"
@@ -30,6 +32,7 @@ my ($work) = $ARGV[0] =~ m/(.*)/;
 $ENV{PATH} = "$work/bin:/usr/bin:/bin";
 delete @ENV{qw(ENV BASH_ENV CDPATH IFS)};
 my $plugin = 'PVE::Storage::Custom::TresorPlugin';
+($PVE::BackupProvider::Plugin::Tresor::offers, $PVE::Storage::Custom::TresorPlugin::shared) = ("$work/offers", "$work/shared");
 my ($scfg, $failed);
 END { $? ||= 1 if $failed }
 
@@ -44,15 +47,15 @@ sub remove { $plugin->free_image('vault', $scfg, shift, 0); }
 sub protect { $plugin->update_volume_attribute($scfg, 'vault', shift, 'protected', shift); }
 sub begin { return 'backup/' . $_[0]->backup_init($_[1], 'qemu', int(time()))->{'archive-name'}; }
 
-# One job with one machine, in the order of vzdump. As there, the disk has another path each time.
-my @handles;
+# One job with one machine, in the order of vzdump. tests/providers/proxmox.py has clusters and dirty bitmaps.
 sub backup {
     my ($vmid, $settings, %info) = @_;
     my $provider = provider();
     $provider->job_init(int(time()));
     my $name = begin($provider, $vmid);
-    open($handles[@handles], '+<:raw', "$work/disk") or die $!;
-    $provider->backup_vm($vmid, $settings, { 'drive-scsi0' => { size => 1000000, 'file-handle' => $handles[-1] } }, \%info);
+    my $volumes = { 'drive-scsi0' => { size => 1024000, 'nbd-path' => "$work/nbd", 'bitmap-mode' => 'new' } };
+    $provider->backup_vm_query_incremental($vmid, $volumes);
+    $provider->backup_vm($vmid, $settings, $volumes, \%info);
     check('it says how much was stored', $provider->backup_cleanup($vmid, 'qemu', 1, {})->{stats}->{'archive-size'} > 0);
     $provider->job_cleanup();
     return $name;
@@ -76,7 +79,7 @@ check('a node without a vault makes no backup', fails(qr/has no vault/, sub { pr
 
 # Backups and restores.
 use_home('pve1');
-check('machines are read from file handles', provider()->backup_get_mechanism(100, 'qemu') eq 'file-handle');
+check('machines are read over NBD', provider()->backup_get_mechanism(100, 'qemu') eq 'nbd');
 check('containers are refused', fails(qr/no containers/, sub { provider()->backup_get_mechanism(101, 'lxc') }));
 tresor('backup', "$work/disk", '--item', 'other');
 my $old = old_backup(100, 'old');
@@ -93,7 +96,7 @@ check('the name of a failed backup means nothing', settings($aborted) eq 'error'
     local *PVE::Storage::Custom::TresorPlugin::point = sub { $lookups++; $look_up->(@_) };
     my $provider = provider();
     my $disks = $provider->restore_vm_init($names[2]);
-    check('only drives are disks', keys(%$disks) == 1 && $disks->{'drive-scsi0'}->{size} == 1000000);
+    check('only drives are disks', keys(%$disks) == 1 && $disks->{'drive-scsi0'}->{size} == 1024000);
     check('the firewall is back', $provider->archive_get_firewall_config($names[2]) eq "[OPTIONS]\n");
     my $image = $provider->restore_vm_volume_init($names[2], 'drive-scsi0', {})->{'qemu-img-path'};
     check('the disk is back', file_get_contents($image) eq file_get_contents("$work/disk"));

@@ -208,6 +208,8 @@ impl Host {
                 own: self.folder.path().join("secrets"),
             },
             shared: self.folder.path().to_owned(),
+            providers: self.folder.path().join("providers"),
+            offers: self.folder.path().join("offers"),
         }
     }
 

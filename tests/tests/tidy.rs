@@ -17,7 +17,7 @@ const LINES_MAX: usize = 700;
 const CRATE_LINES_MAX: usize = 15_000;
 
 /// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
-const INNER: [(&str, &[&str]); 24] = [
+const INNER: [(&str, &[&str]); 25] = [
     ("tresor-cli-base", &[]),
     ("tresor-cli-commands", &["tresor-cli-base"]),
     ("tresor-coordinator-raft", &[]),
@@ -53,6 +53,7 @@ const INNER: [(&str, &[&str]); 24] = [
     ("tresor-worker-mount", &["tresor-worker-hypervisor"]),
     ("tresor-worker-drill", &["tresor-worker-mount"]),
     ("tresor-worker-site", &["tresor-worker-hypervisor"]),
+    ("tresor-worker-provider", &["tresor-worker-hypervisor"]),
     ("tresor-worker-peers", &["tresor-worker-lease"]),
     ("tresor-worker-maintenance", &["tresor-worker-lease"]),
 ];

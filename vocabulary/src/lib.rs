@@ -46,6 +46,7 @@ pub mod level;
 pub mod lineage;
 pub mod login_throttle;
 pub mod pauses;
+pub mod provider;
 pub mod row;
 pub mod rule;
 pub mod seeded;

@@ -70,6 +70,7 @@ pub use tresor_worker_pipeline::index;
 pub use tresor_worker_pipeline::limits;
 pub use tresor_worker_pipeline::point_disk;
 pub use tresor_worker_pipeline::restore;
+pub use tresor_worker_provider as provider;
 pub use tresor_worker_site as site;
 
 pub use error::WorkerError;

@@ -15,9 +15,10 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_worker::backup::{BackupDisk, BackupOutcome, Changes};
 use tresor_worker::extent::{self, Extent};
-use tresor_worker::live::source::{self, LiveSource, read_bitmap};
+use tresor_worker::live::source::{self, read_bitmap};
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 use tresor_worker::source::DiskSource;
+use tresor_worker::source::NbdSource;
 
 use crate::disks::{eventually, noise, run, text};
 use crate::pipeline::Bench;
@@ -179,13 +180,13 @@ impl Machine {
     }
 
     /// The disk of the job, and what its bitmap names.
-    async fn source(&self, tells_changes: bool) -> (LiveSource, Vec<Extent>) {
+    async fn source(&self, tells_changes: bool) -> (NbdSource, Vec<Extent>) {
         let recorded = match tells_changes {
             true => read_bitmap(&self.socket(), "vda", SINCE).await.unwrap(),
             false => Vec::new(),
         };
         (
-            LiveSource::open(&self.socket(), "vda", "/vm/web.qcow2").await.unwrap(),
+            source::open(&self.socket(), "vda", "/vm/web.qcow2").await.unwrap(),
             recorded,
         )
     }
@@ -237,7 +238,7 @@ impl Machine {
 /// Backs up what the export shows, by its changes where there is a parent.
 async fn back_up(
     bench: &Bench,
-    (source, recorded): (LiveSource, Vec<Extent>),
+    (source, recorded): (NbdSource, Vec<Extent>),
     parent: Option<&Manifest>,
 ) -> (BackupOutcome, Changes) {
     let changes = match parent {
@@ -258,7 +259,7 @@ async fn back_up(
         changes: changes.clone(),
     };
     let outcome = Box::pin(bench.try_back_up(vec![disk], parent)).await.unwrap();
-    source.hang_up().await;
+    source::hang_up(&source).await;
     (outcome, changes)
 }
 

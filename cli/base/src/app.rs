@@ -36,6 +36,11 @@ pub struct App {
 }
 
 impl App {
+    /// The settings for the VMs and providers of this host.
+    pub fn host(&self) -> tresor_worker::live::LiveConfig {
+        self.settings.machines.live(&self.settings.home.value)
+    }
+
     pub fn new(args: &GlobalArgs, settings: Settings, screen: Screen) -> Self {
         let stores = StoreTables::new(settings.stores.clone(), &settings.home.value);
         let secrets = Secrets::new(args, &settings, &screen);

@@ -15,6 +15,7 @@ use tresor_worker::control::ControlError;
 use tresor_worker::guest_files::FilesError;
 use tresor_worker::home::HomeError;
 use tresor_worker::live::LiveError;
+use tresor_worker::provider::protocol::ProviderError;
 
 use self::cluster::ClusterError;
 use crate::exit::Failure;
@@ -56,6 +57,12 @@ pub enum CliError {
     While(String, #[source] Box<CliError>),
     #[error("interrupted")]
     Interrupted,
+}
+
+impl From<ProviderError> for CliError {
+    fn from(error: ProviderError) -> Self {
+        Self::Worker(LiveError::from(error).into())
+    }
 }
 
 impl CliError {

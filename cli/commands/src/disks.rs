@@ -4,7 +4,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use tresor_storage::vault::naming::{check_disk_name, check_item_name};
-use tresor_worker::source::SourceError;
+use tresor_worker::source::{SourceError, is_nbd, parse_address};
 
 use crate::error::CliError;
 
@@ -19,7 +19,12 @@ fn parse_disk(text: &str) -> Result<NamedDisk, CliError> {
     let (name, path) = match text.split_once('=') {
         Some((name, path)) if !name.contains('/') => (name.to_owned(), path),
         _ => {
-            let stem = Path::new(text).file_stem().and_then(|stem| stem.to_str());
+            let place = text
+                .split('?')
+                .next()
+                .filter(|_| is_nbd(Path::new(text)))
+                .map_or(text, |url| url.splitn(4, '/').nth(3).unwrap_or_default());
+            let stem = Path::new(place).file_stem().and_then(|stem| stem.to_str());
             let stem = stem
                 .ok_or_else(|| CliError::usage_hint(format!("{text:?} has no name for the disk"), "write NAME=PATH"))?;
             (stem.to_owned(), text)
@@ -28,10 +33,12 @@ fn parse_disk(text: &str) -> Result<NamedDisk, CliError> {
     if path.is_empty() {
         return Err(CliError::usage(format!("{text:?} has no path")));
     }
-    if path.contains("://") {
+    if is_nbd(Path::new(path)) {
+        parse_address(Path::new(path)).map_err(|error| CliError::usage(error.to_string()))?;
+    } else if path.contains("://") {
         return Err(CliError::usage_hint(
-            format!("{path:?} is a URL, but a disk is a file or a block device"),
-            "attach it as a device, for instance with nbd-client, and name the device",
+            format!("{path:?} is a URL, but a disk is a file, a block device or an NBD export"),
+            "write nbd://HOST[:PORT]/EXPORT or nbd+unix:///EXPORT?socket=/PATH",
         ));
     }
     check_disk_name(&name).map_err(|error| CliError::usage_hint(error.to_string(), "write NAME=PATH"))?;
@@ -62,6 +69,7 @@ pub(crate) fn parse_disks(texts: &[String]) -> Result<Vec<NamedDisk>, CliError> 
 pub fn why_no_disk(path: &Path) -> Option<SourceError> {
     let path = path.to_owned();
     match std::fs::metadata(&path) {
+        _ if is_nbd(&path) => None,
         Ok(found) if found.is_file() && found.len() == 0 => Some(SourceError::Empty(path)),
         Ok(found) if found.is_file() || found.file_type().is_block_device() => None,
         Ok(_) => Some(SourceError::NotADisk(path)),
@@ -117,7 +125,9 @@ mod tests {
             &["=/vm/a.img"],
             &["a/x.img", "b/x.qcow2"],
             &["a\nb=/x"],
-            &["vda=nbd://kvm-7/web"],
+            &["vda=iscsi://kvm-7/web"],
+            &["nbd://me:secret@kvm-7/web"],
+            &["nbd://kvm-7/web?tls=on"],
         ] {
             assert!(parse(texts).is_err(), "{texts:?}");
         }

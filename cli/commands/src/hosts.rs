@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::error::{CliError, ResultContext as _};
 
 /// The worker that runs on this host.
-pub(crate) async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
+pub async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
     let workers = cluster
         .workers(ListWorkersRequest::default(), None)
         .await

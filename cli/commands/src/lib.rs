@@ -20,6 +20,7 @@ pub mod notify;
 pub mod output;
 pub mod point;
 pub mod policy;
+pub mod provider;
 pub mod recovery;
 pub mod reference;
 pub mod report;

@@ -14,7 +14,7 @@ mod worker;
 
 use tresor_cli_commands::{
     audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit, login,
-    machine, man, notify, output, point, policy, recovery, reference, report, restore, serve,
+    machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
 };
 
 use std::time::Instant;
@@ -104,6 +104,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Cluster(verb) => Box::pin(cluster::run(app, verb)).await,
         Verb::Coordinator(verb) => Box::pin(coordinator::run(app, verb)).await,
         Verb::Worker(verb) => Box::pin(worker::run(app, verb)).await,
+        Verb::Provider(verb) => Box::pin(provider::run(app, verb)).await,
         Verb::Limit(verb) => Box::pin(limit::run(app, verb)).await,
         Verb::Notify(verb) => Box::pin(notify::run(app, verb)).await,
         Verb::Node(NodeVerb::Start(args)) => Box::pin(process::node::run(app, args)).await,

@@ -213,6 +213,7 @@ played! {
     cancel_job(CancelJobRequest) -> Job;
     retry_job(RetryJobRequest) -> Job;
     list_workers(ListWorkersRequest) -> ListWorkersResponse;
+    list_providers(ListProvidersRequest) -> ListProvidersResponse;
     get_worker(GetWorkerRequest) -> Worker;
     drain_worker(DrainWorkerRequest) -> Worker;
     remove_worker(RemoveWorkerRequest) -> Empty;

@@ -389,8 +389,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         due: due(&item.next_due, &ask),
         disks: disks(&spec),
         machine: match &spec.machine {
-            Some(machine) if machine.uuid.is_empty() => machine.qmp.clone(),
-            Some(machine) => machine.uuid.clone(),
+            Some(machine) if machine.offered => String::from("offered by its platform"),
+            Some(machine) => [&*machine.uuid, &machine.qmp, &machine.provider].concat(),
             None => String::new(),
         },
         change_url: url("/items/policy", &[("item", &item.id)]),

@@ -89,9 +89,18 @@ async fn machines(ask: &RequestContext) -> Result<Vec<v1::Machine>, PageError> {
     Ok(found)
 }
 
+/// The UUID of a libvirt VM, or `PROVIDER:MACHINE`.
+fn locator(machine: &v1::Machine) -> &str {
+    if machine.provider.is_empty() {
+        &machine.uuid
+    } else {
+        &machine.provider
+    }
+}
+
 /// Encodes a VM's UUID and name as a query string. So the form is complete even if no worker sees the VM when it is submitted.
 fn value(machine: &v1::Machine) -> String {
-    url("", &[("uuid", &machine.uuid), ("name", &machine.name)])
+    url("", &[("uuid", locator(machine)), ("name", &machine.name)])
 }
 
 fn ticked(ask: &RequestContext, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
@@ -110,7 +119,10 @@ async fn wanted(ask: &RequestContext) -> Result<Vec<(String, String)>, PageError
     }
     let found = machines(ask).await?;
     check_seen(ask, found.iter().map(|machine| machine.uuid.as_str()))?;
-    Ok(found.into_iter().map(|machine| (machine.uuid, machine.name)).collect())
+    Ok(found
+        .into_iter()
+        .map(|machine| (locator(&machine).to_owned(), machine.name))
+        .collect())
 }
 
 fn disks(ask: &RequestContext) -> Result<Vec<v1::ItemSpec>, PageError> {
@@ -228,8 +240,13 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
 }
 
 pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
-    let of_machine = |(uuid, name)| v1::ItemSpec {
+    let of_machine = |(uuid, name): (String, String)| v1::ItemSpec {
         machine: Some(v1::MachineSpec {
+            provider: if uuid.contains(':') {
+                uuid.clone()
+            } else {
+                String::new()
+            },
             uuid,
             ..v1::MachineSpec::default()
         }),

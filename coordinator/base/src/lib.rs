@@ -7,6 +7,7 @@ pub mod channels;
 pub mod error;
 pub mod key_slots;
 pub mod limits;
+pub mod machines;
 pub mod reply;
 pub mod sweeps;
 pub mod table;

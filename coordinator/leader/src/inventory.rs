@@ -8,12 +8,16 @@ use std::sync::Arc;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
+use crate::state::machines::{MachineSpec, VmLocator};
+
 /// How long a new leader waits before it treats an unreported VM as gone, in milliseconds: twice the workers' report interval.
 pub const SETTLED_MS: u64 = 60_000;
 
 /// A VM's power state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PowerState {
+    /// A storage provider cannot tell.
+    Unknown,
     Off,
     Paused,
     Running,
@@ -24,6 +28,7 @@ impl PowerState {
 
     pub fn word(self) -> &'static str {
         match self {
+            Self::Unknown => "",
             Self::Off => "off",
             Self::Paused => "paused",
             Self::Running => "running",
@@ -54,8 +59,13 @@ struct VmReport {
     report: u64,
 }
 
+/// A provider's VMs, each with its default settings.
+pub type Listing = BTreeMap<MachineId, (MachineSpec, ReportedVm)>;
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct VmInventory {
+    /// Each provider's last listing, and the worker that made it.
+    pub listings: BTreeMap<String, (WorkerId, Arc<Listing>)>,
     of: BTreeMap<MachineId, BTreeMap<WorkerId, VmReport>>,
     by: BTreeMap<WorkerId, BTreeSet<MachineId>>,
     reports: u64,
@@ -123,8 +133,25 @@ impl VmInventory {
         }
     }
 
+    fn listed(&self, machine: MachineId) -> Option<(WorkerId, &(MachineSpec, ReportedVm))> {
+        self.listings
+            .values()
+            .find_map(|(worker, listing)| Some((*worker, listing.get(&machine)?)))
+    }
+
+    /// The default settings of a reported VM.
+    pub fn spec(&self, machine: MachineId) -> MachineSpec {
+        self.listed(machine).map_or_else(
+            || MachineSpec::new(VmLocator::Libvirt(machine)),
+            |(_, (spec, _))| spec.clone(),
+        )
+    }
+
     /// The worker that hosts a VM now, with its report of the VM.
     pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &ReportedVm)> {
+        if let Some((worker, (_, seen))) = self.listed(machine) {
+            return Some((worker, seen));
+        }
         let places = self.of.get(&machine)?.iter();
         let (worker, sighting) = places.max_by_key(|(worker, at)| (at.seen.doing, at.report, **worker))?;
         Some((*worker, &*sighting.seen))
@@ -138,7 +165,8 @@ impl VmInventory {
 
     /// Each VM once, with the worker that hosts it now.
     pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &ReportedVm)> {
-        self.of.keys().filter_map(|machine| {
+        let listed = self.listings.values().flat_map(|(_, listing)| listing.keys());
+        self.of.keys().chain(listed).filter_map(|machine| {
             let (worker, seen) = self.place(*machine)?;
             Some((*machine, worker, seen))
         })

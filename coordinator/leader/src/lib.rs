@@ -23,6 +23,7 @@
 //! - `capacity`: how full stores are;
 //! - `unfinished`: disks left by interrupted in-place restores;
 //! - `inventory`: which VMs workers see;
+//! - `providers`: which workers have a provider, and which one lists its VMs;
 //! - `rules`: which VMs are protected automatically;
 //! - `group_barrier`: synchronises the jobs of a consistency group;
 //! - [`timing`]: the leader's timeouts and intervals;
@@ -53,6 +54,7 @@ pub mod pass;
 pub mod placement;
 pub mod plans;
 pub mod presence;
+pub mod providers;
 pub mod relays;
 pub mod retries;
 pub mod rules;

@@ -134,6 +134,7 @@ pub fn due_groups(state: &State, presence: &Presence, plans: &Plans, now: Time, 
 fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerId> {
     match &state.machines().get(&item)?.spec.at {
         VmLocator::Libvirt(machine) => presence.machines().place(*machine).map(|(worker, _)| worker),
+        VmLocator::Provider(_) | VmLocator::Offered => None,
         VmLocator::Qmp(_) => {
             let host = &state.items().get(&item)?.spec.host;
             let mut workers = state.workers().iter().filter(|(_, row)| !row.removed && row.facts.jobs);

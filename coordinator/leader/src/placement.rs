@@ -53,6 +53,8 @@ pub enum Unfit {
     Host(String),
     #[error("does not have the VM now")]
     Machine,
+    #[error("does not have the provider {0}")]
+    Provider(String),
     /// It lacks a label: `key=value`.
     #[error("has no label {0}")]
     Label(String),
@@ -261,11 +263,18 @@ pub(crate) fn lacks_label(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
 
 /// The UUID of an item that is a libvirt VM.
 pub fn machine_of(state: &State, item: ItemId) -> Option<MachineId> {
-    state.machines().get(&item)?.spec.at.id()
+    Some(&state.machines().get(&item)?.spec.at)
+        .filter(|at| at.is_qemu())?
+        .id()
 }
 
 fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, item: ItemId) -> Option<Unfit> {
     let spec = &state.items().get(&item)?.spec;
+    if let Some((provider, _)) = state.machines().get(&item).and_then(|row| row.spec.at.provider())
+        && !presence.has_provider(id, provider)
+    {
+        return Some(Unfit::Provider(provider.to_owned()));
+    }
     let site = state.sites().get(&spec.vault);
     match machine_of(state, item) {
         // ◆ That host may have an old copy, whose disks must not become the newest point.
@@ -300,10 +309,10 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
         return Some(Unfit::Old);
     }
     unreached_for(state, worker, job).or_else(|| match (job.spec.work.items().first(), job.spec.work.host()) {
-        // In a group the first VM decides. The VMs share a host, or the job continues where the others are.
-        (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
         // Match only the worker's name: a restore must write its files on exactly the named worker.
         (_, Some(host)) if host != worker.name => Some(Unfit::Host(host.to_owned())),
+        // In a group the first VM decides. The VMs share a host, or the job continues where the others are.
+        (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
         _ => None,
     })
 }
@@ -317,6 +326,23 @@ fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, 
         () if state.running_on(id).permits >= u64::from(worker.facts.permits) => Some(Unfit::Busy),
         () => None,
     }
+}
+
+/// The least busy worker that can restore from a vault through a provider.
+pub fn provider_worker(
+    state: &State,
+    presence: &Presence,
+    (vault, provider): (VaultId, &str),
+    now_ms: u64,
+) -> Option<WorkerId> {
+    let able = state.workers().iter().filter(|(id, row)| {
+        !row.removed
+            && presence.has_provider(**id, provider)
+            && unreached_store(state, row, vault).is_none()
+            && (presence.is_of_home()
+                || unfit_now(state, presence, **id, row, now_ms).is_none_or(|unfit| unfit == Unfit::Busy))
+    });
+    able.map(|(id, _)| *id).min_by_key(|id| state.running_on(*id).permits)
 }
 
 /// Whether some worker could take a job, now or when it has a free permit.

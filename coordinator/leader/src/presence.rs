@@ -14,8 +14,9 @@ use super::capabilities::Capabilities;
 use super::capacity::StoreCapacities;
 use super::group_barrier::GroupBarriers;
 use super::index_warmup::IndexWarmup;
-use super::inventory::{ReportedVm, VmInventory};
+use super::inventory::{Listing, ReportedVm, VmInventory};
 use super::limits::{is_host_of, running};
+use super::providers::Providers;
 use super::shares::{ReportedShare, ShareGrant, SharedLimit, Shares};
 use super::timing::Timing;
 use super::unfinished::Unfinished;
@@ -109,6 +110,7 @@ pub struct Presence {
     timing: Timing,
     /// In an `Arc`, because the whole struct is cloned for every pass.
     machines: Arc<VmInventory>,
+    pub providers: Arc<Providers>,
     /// Barriers of consistency groups in progress.
     pub moments: GroupBarriers,
     /// Free space in stores.
@@ -306,6 +308,39 @@ impl Presence {
         let known = Arc::make_mut(&mut self.machines);
         known.keep(is_there);
         known.note(worker, machines);
+    }
+
+    /// Replaces a worker's providers, and drops the listings of providers that no worker has.
+    pub fn note_providers(&mut self, worker: WorkerId, reported: BTreeMap<String, String>) {
+        Arc::make_mut(&mut self.providers).note(worker, reported);
+        if self
+            .machines
+            .listings
+            .keys()
+            .any(|name| !self.providers.0.contains_key(name))
+        {
+            Arc::make_mut(&mut self.machines)
+                .listings
+                .retain(|name, _| self.providers.0.contains_key(name));
+        }
+    }
+
+    /// Records a provider's VMs. After an error the last listing stays.
+    pub fn note_listing(&mut self, worker: WorkerId, name: &str, listing: Listing, error: String) {
+        let Some(provider) = Arc::make_mut(&mut self.providers).0.get_mut(name) else {
+            return;
+        };
+        if error.is_empty() {
+            Arc::make_mut(&mut self.machines)
+                .listings
+                .insert(name.to_owned(), (worker, Arc::new(listing)));
+        }
+        provider.listed = Some((worker, error));
+    }
+
+    /// Always true in standalone mode, where the worker may not start before there is work.
+    pub fn has_provider(&self, worker: WorkerId, name: &str) -> bool {
+        self.is_of_home || self.providers.has(worker, name)
     }
 
     pub fn machines(&self) -> &VmInventory {

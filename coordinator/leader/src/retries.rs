@@ -64,6 +64,10 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     if matches!(row.spec.work, Work::Keys(_)) {
         return None;
     }
+    // An offer ends with its command.
+    if matches!(row.spec.work, Work::Offered(_)) {
+        return None;
+    }
     // A drill is bound to its worker. The schedule queues a new one, which may go elsewhere.
     if matches!(row.spec.work, Work::Drill(_)) {
         return None;

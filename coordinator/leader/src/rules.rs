@@ -9,7 +9,8 @@ use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
 use super::inventory::ReportedVm;
 use super::presence::Presence;
-use crate::state::command::{Command, ItemSpec, MachineSpec, RuleSpec, VmLocator};
+use super::providers::PROVIDER_KEY;
+use crate::state::command::{Command, ItemSpec, RuleSpec};
 use crate::state::entry::Time;
 use crate::state::rows::Worker;
 use crate::state::rules::Rule;
@@ -38,7 +39,7 @@ impl ProtectionStatus {
         let mut is_left = state.declined().contains(&machine);
         for id in state
             .items_named(&seen.name)
-            .filter(|id| !state.machines().contains(id))
+            .filter(|id| !state.machines().contains(id) && !seen.metadata.contains_key(PROVIDER_KEY))
         {
             let Some(item) = state.items().get(&id).filter(|item| is_host(&item.spec.host, worker)) else {
                 continue;
@@ -82,6 +83,8 @@ pub fn matching<'r>(
     let matches = |rule: &RuleSpec| {
         let mut wanted = rule.metadata.iter();
         is_host(&rule.host, worker)
+// A rule for libvirt must not begin to snapshot a platform when a worker gets its provider.
+&& rule.metadata.get(PROVIDER_KEY) == seen.metadata.get(PROVIDER_KEY)
             && wanted.all(|(key, value)| seen.metadata.get(key) == Some(value))
             && fits(&rule.pattern, &seen.name)
     };
@@ -143,7 +146,7 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
                 allow_live: false,
                 allow_backing: false,
             },
-            machine: MachineSpec::new(VmLocator::Libvirt(machine)),
+            machine: presence.machines().spec(machine),
             also: true,
         })
     });

@@ -18,6 +18,7 @@ use super::hosts::HOSTS_FORM;
 use super::key_slots::{KEYS_FORM, KeyChange};
 use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
+use super::machines::PROVIDERS_FORM;
 use super::sign_ins::VISITS_FORM;
 use super::site::{SITES_FORM, SiteChange, StepSlot};
 
@@ -509,6 +510,9 @@ impl Command {
         ];
         match self {
             Self::Complete(completion) => completion.outcome.form(),
+            Self::ProtectMachine { machine, .. } | Self::SetMachine { machine, .. } if !machine.at.is_qemu() => {
+                PROVIDERS_FORM
+            }
             Self::Enqueue(job) => job.work.profile().log_version,
             Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
             Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,

@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{Epoch, ItemId, PointId, VaultId};
 use super::State;
 use super::audit::{NOTED, STOPPED, TURNED};
 use super::clock::{WRITTEN, settles};
-use super::command::{Command, Work};
+use super::command::Command;
 use super::entry::Time;
 use super::indexes::Change;
 use super::reply::{Refusal, Reply};
@@ -101,12 +101,15 @@ impl State {
     /// An item's points in commit order, as far as the job history reaches. A group job does not name its points, so their notes give the lease.
     /// Scans every job, and is called only after the log's clock went back.
     pub(super) fn made_of(&self, item: ItemId) -> Vec<PointId> {
-        let made = self.jobs.values().filter_map(|job| match (&job.spec.work, job.state) {
-            (Work::Backup(BackupJob { item: of, .. }), JobState::Done { point }) if *of == item => {
-                Some((job.attempts.last()?.epoch, point?))
-            }
-            _ => None,
-        });
+        let made = self
+            .jobs
+            .values()
+            .filter_map(|job| match (job.spec.work.backup(), job.state) {
+                (Some(BackupJob { item: of, .. }), JobState::Done { point }) if *of == item => {
+                    Some((job.attempts.last()?.epoch, point?))
+                }
+                _ => None,
+            });
         let with_others = self.points_of(item).filter_map(|point| {
             let lease = self.notes.get(&point)?.lease;
             (lease != Epoch::default()).then_some((lease, point))

@@ -16,7 +16,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::Item;
 use super::texts::{cleaned, cleaned_lines};
 use super::{POINTS_MAX, State};
-use crate::work::{BackupJob, GroupBackupJob};
+use crate::work::GroupBackupJob;
 
 /// The most VMs per job. All of them are quiesced while their backups start.
 pub const TOGETHER_MAX: usize = 64;
@@ -89,7 +89,7 @@ impl State {
     /// The policy whose consistency group an item belongs to, if any.
     pub fn group_of(&self, id: ItemId, item: &Item) -> Option<PolicyId> {
         let policy = item.spec.policy.filter(|policy| self.together.contains(policy))?;
-        self.machines.contains(&id).then_some(policy)
+        self.machines.get(&id)?.spec.at.is_qemu().then_some(policy)
     }
 
     /// Creates or replaces a policy, and sets whether its VMs form a consistency group.
@@ -171,10 +171,7 @@ impl State {
         is_short: bool,
     ) {
         let now = self.clock.now;
-        let keep_until = match work {
-            Work::Backup(BackupJob { keep_until, .. }) => *keep_until,
-            _ => None,
-        };
+        let keep_until = work.backup().and_then(|job| job.keep_until);
         for made in &done.made {
             self.commit_point(made.item, keep_until, started, &made.point);
             if self

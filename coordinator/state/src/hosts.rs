@@ -13,7 +13,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState};
 use super::texts::{check_batch, check_label};
 use super::{ENDED_JOBS_MAX, State};
-use crate::work::{BackupJob, GroupBackupJob};
+use crate::work::GroupBackupJob;
 
 /// The log version that introduced these records.
 pub(super) const HOSTS_FORM: u16 = 10;
@@ -37,7 +37,9 @@ impl State {
             return Vec::new();
         };
         match &job.spec.work {
-            Work::Backup(BackupJob { item, .. }) if matches!(job.state, JobState::Done { .. }) => vec![(*item, last)],
+            work if work.backup().is_some() && matches!(job.state, JobState::Done { .. }) => {
+                vec![(work.items()[0], last)]
+            }
             Work::Together(GroupBackupJob { made, .. }) => {
                 let is_only = job.attempts.iter().all(|attempt| attempt.worker == last);
                 let worker = |item| match is_only {

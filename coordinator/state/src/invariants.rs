@@ -29,7 +29,6 @@ use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::channels::{CHANNELS_MAX, WAITING_MAX};
-use super::command::Work;
 use super::indexes::SecondaryIndexes;
 use super::limits::LIMITS_MAX;
 use super::rows::{JobState, Vault, VaultState};
@@ -78,7 +77,7 @@ impl State {
                 return Err(format!("job {id} is {state:?} and ended at {:?}", job.ended));
             }
             if let JobState::Done { point } = state {
-                let backs_up = matches!(job.spec.work, Work::Backup(_));
+                let backs_up = job.spec.work.backup().is_some();
                 if backs_up != point.is_some() || point.is_some_and(|point| !made.insert(point)) {
                     return Err(format!("job {id} is done and made {point:?}"));
                 }

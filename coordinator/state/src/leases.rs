@@ -281,7 +281,9 @@ impl State {
         let (outcome, ..) = completion.outcome.parts();
         let made = match (outcome, &job.spec.work) {
             (Outcome::Backup(made), _) => Some(made.point),
-            (Outcome::Machines(done), Work::Backup(_)) => done.made.first().map(|made| made.point.point),
+            (Outcome::Machines(done), Work::Backup(_) | Work::Offered(_)) => {
+                done.made.first().map(|made| made.point.point)
+            }
             _ => None,
         };
         attempt.epoch == completion.epoch

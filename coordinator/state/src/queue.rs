@@ -38,6 +38,8 @@ pub struct JobClass {
     pub is_scheduled: bool,
     /// Labels that the worker must have.
     pub labels: BTreeMap<String, String>,
+    /// The provider that the worker must have.
+    pub provider: Option<String>,
     /// Whether the job is detached, and so needs no permit (`Work::is_detached`).
     pub is_detached: bool,
     /// ◆ A store that no worker can reach blocks only its own jobs.
@@ -81,18 +83,24 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         policy: None,
         is_scheduled: job.spec.occurrence.is_some(),
         labels: BTreeMap::new(),
+        provider: None,
         is_detached: job.spec.work.is_detached(),
         reach: job.spec.work.reach(),
         is_key_job: matches!(job.spec.work, Work::Keys(_)),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.
-        (Some(item), _) => match needs.items.get(item).map(|row| (&row.spec, needs.machines.get(item))) {
+        (Some(item), host) => match needs.items.get(item).map(|row| (&row.spec, needs.machines.get(item))) {
             Some((spec, machine)) => {
                 kind.policy = spec.policy;
                 kind.labels.clone_from(&spec.worker_labels);
-                match machine.map(|machine| &machine.spec.at) {
-                    Some(VmLocator::Libvirt(uuid)) => JobLocation::Machine(*uuid),
+                let at = machine.map(|machine| &machine.spec.at);
+                kind.provider = at
+                    .and_then(VmLocator::provider)
+                    .map(|(provider, _)| provider.to_owned());
+                match (host, at) {
+                    (Some(host), _) => JobLocation::Worker(host.to_owned()),
+                    (_, Some(VmLocator::Libvirt(uuid))) => JobLocation::Machine(*uuid),
                     _ if spec.host.is_empty() => JobLocation::Anywhere,
                     _ => JobLocation::Host(spec.host.clone()),
                 }

@@ -171,6 +171,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         zone: zone_of(state, Some(id)),
         // Callers that have the workers' VM inventory fill this in.
         machine_at: String::new(),
+        changes_since: String::new(),
         key_access: String::new(),
         distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),
         // The item search fills these in on request.
@@ -277,6 +278,7 @@ pub fn job_state_text(state: JobState) -> &'static str {
 pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
     match &job.spec.work {
         Work::Backup(BackupJob { item, .. }) => Some(*item),
+        Work::Offered(job) => Some(job.backup.item),
         work => Some(state.points().get(&work.point()?)?.item),
     }
 }

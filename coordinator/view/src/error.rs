@@ -66,6 +66,7 @@ impl RequestError {
         match self {
             Self::Held { hint, .. } => hint,
             Self::Ambiguous { what: "item", .. } => "name the vault, or the item by its id",
+            Self::Ambiguous { what: "VM", .. } => "name it by its id",
             Self::Ambiguous { what: "machine", .. } => "name the host, too: HOST:NAME",
             Self::Ambiguous { .. } => "use more digits of its id",
             Self::Missing { what, .. } => list_hint(what),
@@ -88,6 +89,7 @@ pub fn list_hint(what: &str) -> &'static str {
         "point" => "`tresor point list` shows the points",
         "job" => "`tresor job list` shows the jobs",
         "worker" => "`tresor worker list` shows the workers",
+        "provider" => "`tresor provider list` shows the providers of the workers",
         "machine" => "`tresor item discover` shows the VMs that workers see",
         "rule" => "`tresor item rule list` shows the rules",
         "coordinator" => "`tresor coordinator list` shows the coordinators",

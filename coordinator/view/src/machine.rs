@@ -1,13 +1,17 @@
 //! Converts VMs and protection rules from and to messages.
 
+use std::collections::BTreeSet;
+
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
+use tresor_vocabulary::ids::{ItemId, MachineId, VaultId, WorkerId, is_name};
+use tresor_vocabulary::provider::{machine_id, split};
 
 use super::error::{RequestError, shown};
 use super::fields::{path, span, span_text};
 use super::{convert, resolve};
 use crate::lead::inventory::ReportedVm;
 use crate::lead::presence::Presence;
+use crate::lead::providers::PROVIDER_KEY;
 use crate::lead::rules::{ProtectionStatus, matching};
 use crate::state::State;
 use crate::state::command::{Hook, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
@@ -27,21 +31,21 @@ pub(crate) fn group_text(moment: u64) -> String {
 
 pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
     let hook = spec.hook.as_ref();
-    let (uuid, qmp) = match &spec.at {
-        VmLocator::Libvirt(machine) => (machine.to_string(), String::new()),
-        VmLocator::Qmp(socket) => (String::new(), socket.clone()),
-    };
+    let mut located = v1::MachineSpec::default();
+    match &spec.at {
+        VmLocator::Libvirt(machine) => located.uuid = machine.to_string(),
+        VmLocator::Qmp(socket) => located.qmp.clone_from(socket),
+        VmLocator::Provider(text) => located.provider.clone_from(text),
+        VmLocator::Offered => located.offered = true,
+    }
     v1::MachineSpec {
-        uuid,
-        name: String::new(),
-        host: String::new(),
-        qmp,
         freeze: spec.hold.word().to_owned(),
         mounts: spec.mounts.clone(),
         hook: hook.map(|hook| hook.name.clone()).unwrap_or_default(),
         hook_limit: hook.map(|hook| span_text(hook.limit_ms.into())).unwrap_or_default(),
         hook_may_fail: hook.is_some_and(|hook| hook.may_fail),
         read_all_every: spec.read_all_every,
+        ..located
     }
 }
 
@@ -60,26 +64,36 @@ pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Re
         may_fail: message.hook_may_fail,
         limit_ms: u32::try_from(limit).unwrap_or(u32::MAX),
     });
+    let at = found(state, presence, message)?;
+    let usual = at.id().map_or(READ_ALL_EVERY, |machine| {
+        presence.machines().spec(machine).read_all_every
+    });
     Ok(MachineSpec {
-        at: found(state, presence, message)?,
+        at,
         hold,
         mounts: message.mounts.clone(),
         hook,
         read_all_every: match message.read_all_every {
-            0 => READ_ALL_EVERY,
+            0 => usual,
             every => every,
         },
     })
 }
 
 fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<VmLocator, RequestError> {
+    if message.offered {
+        return Ok(VmLocator::Offered);
+    }
+    if !message.provider.is_empty() {
+        return provided(state, presence, &message.provider);
+    }
     if !message.qmp.is_empty() {
         return path("spec.machine.qmp", &message.qmp).map(VmLocator::Qmp);
     }
     if !message.uuid.is_empty() {
         let machine = message.uuid.parse::<MachineId>();
         let machine = machine.map_err(|error| RequestError::invalid("spec.machine.uuid", error.to_string()))?;
-        return Ok(VmLocator::Libvirt(machine));
+        return Ok(presence.machines().spec(machine).at);
     }
     if message.name.is_empty() {
         return Err(RequestError::invalid("spec.machine", "must name a VM"));
@@ -87,7 +101,9 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
     let named = presence.machines().all().filter(|(_, worker, seen)| {
         let worker = state.workers().get(worker);
         let is_here = |host: &str| worker.is_some_and(|worker| worker.name == host || worker.facts.host == host);
-        seen.name == message.name && (message.host.is_empty() || is_here(&message.host))
+        seen.name == message.name
+            && !seen.metadata.contains_key(PROVIDER_KEY)
+            && (message.host.is_empty() || is_here(&message.host))
     });
     let named: Vec<_> = named.map(|(machine, worker, _)| (machine, worker)).collect();
     match named.as_slice() {
@@ -107,6 +123,78 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
     }
 }
 
+/// Resolves a listed name to its id. Ids may be joined by commas. Without a listing, any text counts as an id.
+fn provided(state: &State, presence: &Presence, text: &str) -> Result<VmLocator, RequestError> {
+    let (provider, name) = split(text).map_err(|rule| RequestError::invalid("spec.machine.provider", rule))?;
+    let literal = VmLocator::Provider(text.to_owned());
+    if presence.is_of_home() || state.items_of_machine(machine_id(text)).next().is_some() {
+        return Ok(literal);
+    }
+    if !presence.providers.0.contains_key(provider) {
+        return Err(RequestError::missing("provider", provider));
+    }
+    let listed = presence
+        .machines()
+        .listings
+        .get(provider)
+        .into_iter()
+        .flat_map(|(_, listing)| listing.values());
+    let ids: BTreeSet<&str> = listed
+        .clone()
+        .filter_map(|(spec, _)| spec.at.provider())
+        .flat_map(|(_, id)| id.split(','))
+        .collect();
+    match &listed
+        .filter(|(_, seen)| seen.name == name)
+        .map(|(spec, _)| spec)
+        .collect::<Vec<_>>()[..]
+    {
+        [] if ids.is_empty() || name.split(',').all(|id| ids.contains(id)) => Ok(literal),
+        [] => Err(RequestError::missing("machine", text)),
+        [spec] => Ok(spec.at.clone()),
+        several => Err(RequestError::Ambiguous {
+            what: "VM",
+            name: shown(name),
+            found: several
+                .iter()
+                .take(8)
+                .map(|spec| spec_message(spec).provider)
+                .collect::<Vec<_>>()
+                .join(", "),
+        }),
+    }
+}
+
+/// The providers of the workers that are online.
+pub fn providers(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Provider> {
+    let is_present = |worker: &WorkerId| presence.is_present(state, *worker, now_ms);
+    let messages = presence.providers.0.iter().map(|(name, provider)| {
+        let errors = provider
+            .workers
+            .iter()
+            .chain(provider.listed.iter().map(|(worker, error)| (worker, error)));
+        v1::Provider {
+            name: name.clone(),
+            workers: provider
+                .usable()
+                .filter(is_present)
+                .map(|worker| convert::worker_name(state, worker))
+                .collect(),
+            machines: presence
+                .machines()
+                .listings
+                .get(name)
+                .map(|(_, listing)| listing.len() as u32),
+            errors: errors
+                .filter(|(worker, error)| !error.is_empty() && is_present(worker))
+                .take(8)
+                .map(|(worker, error)| format!("{}: {error}", convert::worker_name(state, *worker)))
+                .collect(),
+        }
+    });
+    messages.collect()
+}
+
 pub fn target(message: v1::MachineTarget) -> MachineTarget {
     MachineTarget {
         name: message.name,
@@ -118,11 +206,13 @@ pub fn target(message: v1::MachineTarget) -> MachineTarget {
 
 pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
     let policy = state.policies().get(&rule.spec.policy);
+    let mut metadata = rule.spec.metadata.clone();
     v1::Rule {
         name: name.to_owned(),
         pattern: rule.spec.pattern.clone(),
         host: rule.spec.host.clone(),
-        metadata: rule.spec.metadata.clone(),
+        provider: metadata.remove(PROVIDER_KEY).unwrap_or_default(),
+        metadata,
         policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
         vault: convert::vault_name(state, rule.spec.vault),
     }
@@ -130,10 +220,20 @@ pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
 
 /// Parses a rule that creates items in `vault`.
 pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<RuleSpec, RequestError> {
+    let mut metadata = message.metadata.clone();
+    if !message.provider.is_empty() {
+        if !is_name(&message.provider) || !message.host.is_empty() {
+            return Err(RequestError::invalid(
+                "rule.provider",
+                "must be a provider's name, without a host",
+            ));
+        }
+        metadata.insert(PROVIDER_KEY.to_owned(), message.provider.clone());
+    }
     Ok(RuleSpec {
         pattern: message.pattern.clone(),
         host: message.host.clone(),
-        metadata: message.metadata.clone(),
+        metadata,
         policy: resolve::policy(state, &message.policy)?,
         vault,
     })
@@ -165,6 +265,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
         v1::Machine {
             worker: convert::worker_name(state, at),
             state: seen.doing.word().to_owned(),
+            provider: spec_message(&presence.machines().spec(machine)).provider,
             rule: rule.map(|(name, _)| name.to_owned()).unwrap_or_default(),
             ..message(state, machine, Some(seen), word, item)
         }
@@ -180,6 +281,11 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             .filter(|machine| presence.machines().place(*machine).is_none())?;
         // List a VM only once, even if several vaults have it.
         let is_protected = state.protected_machine(machine) == Some(*item);
+        let is_told = row
+            .spec
+            .at
+            .provider()
+            .map_or(is_told, |(name, _)| presence.machines().listings.contains_key(name));
         (is_told && is_protected).then(|| message(state, machine, None, "gone", Some(*item)))
     });
     machines.extend(gone);

@@ -37,6 +37,7 @@ mod observe;
 mod partition;
 mod parts;
 mod paused_leader;
+mod providers;
 mod replaced;
 mod rest;
 mod reupload;

@@ -439,6 +439,13 @@ impl<C: Channels> Coordinator for Client<C> {
         wire::machine::forget(one_try!(self, CALL, report_machines(message))?)
     }
 
+    async fn report_providers(
+        &self,
+        request: v1::ReportProvidersRequest,
+    ) -> Result<v1::ReportProvidersResponse, CallError> {
+        one_try!(self, CALL, report_providers(request))
+    }
+
     async fn gather(
         &self,
         life: Life,

@@ -3,11 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use super::job_error::JobError;
-use crate::source::{DiskFormat, SourceSpec};
+use crate::source::{DiskFormat, SourceSpec, is_nbd};
 
 pub fn source_spec(path: &str, format: &str, allow_live: bool, allow_backing: bool) -> Result<SourceSpec, JobError> {
     Ok(SourceSpec {
-        path: host_path(path)?,
+        path: if is_nbd(Path::new(path)) {
+            path.into()
+        } else {
+            host_path(path)?
+        },
         format: disk_format(format)?,
         allow_live,
         allow_backing,

@@ -607,6 +607,12 @@ pub trait Coordinator: Send + Sync + 'static {
         drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError>;
 
+    /// Reports the worker's providers, and perhaps the VMs of one.
+    async fn report_providers(
+        &self,
+        request: v1::ReportProvidersRequest,
+    ) -> Result<v1::ReportProvidersResponse, CallError>;
+
     /// Waits at the consistency group's barrier. None: other members have not arrived yet, and the caller must repeat the call.
     ///
     /// Every error but [`CallError::Unanswered`] means [`BarrierCommand::Alone`]. The call is fenced if the lease has ended.

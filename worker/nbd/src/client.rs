@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::{join_all, try_join_all};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Semaphore;
 
 use super::NbdError;
@@ -34,6 +34,8 @@ pub struct NbdOptions {
     pub handshake_timeout: Duration,
     /// Promises to honour the server's block sizes. Without this promise, a server must accept any offset and length.
     pub block_sizes: bool,
+    /// Asks for `base:allocation`. Without any context, the server also reads holes instead of trusting its allocation map.
+    pub allocation: bool,
     /// Names of metadata contexts that are asked for besides `base:allocation`, such as `qemu:dirty-bitmap:NAME`.
     pub contexts: Vec<String>,
 }
@@ -46,6 +48,7 @@ impl Default for NbdOptions {
             timeout: Duration::from_secs(60),
             handshake_timeout: Duration::from_secs(30),
             block_sizes: true,
+            allocation: true,
             contexts: Vec::new(),
         }
     }
@@ -83,6 +86,20 @@ impl NbdClient {
         Self::over(streams, options).await
     }
 
+    /// Connects to `HOST:PORT`, without TLS.
+    pub async fn connect_tcp(address: &str, options: &NbdOptions) -> Result<Self, NbdError> {
+        let connected = tokio::time::timeout(options.handshake_timeout, TcpStream::connect(address)).await;
+        let stream = connected
+            .unwrap_or_else(|late| Err(late.into()))
+            .map_err(|error| NbdError::Connect {
+                socket: address.into(),
+                why: error.to_string(),
+            })?;
+        stream.set_nodelay(true)?;
+        let (reader, writer) = stream.into_split();
+        Self::over(vec![NbdStream::new(reader, writer)], options).await
+    }
+
     /// Uses connected streams, at least one. Extra streams are closed if the server does not permit several connections.
     pub async fn over(streams: Vec<NbdStream>, options: &NbdOptions) -> Result<Self, NbdError> {
         let mut agreed: Option<Export> = None;
@@ -104,6 +121,10 @@ impl NbdClient {
             next: AtomicUsize::new(0),
             permits: Arc::new(Semaphore::new(options.in_flight.max(1))),
         })
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.export.flags.is_read_only()
     }
 
     pub fn size(&self) -> u64 {
@@ -341,6 +362,7 @@ impl NbdClient {
 
 async fn agree(mut stream: NbdStream, options: &NbdOptions) -> Result<(NbdStream, Export), NbdError> {
     let contexts: Vec<&str> = std::iter::once(wire::BASE_ALLOCATION)
+        .filter(|_| options.allocation)
         .chain(options.contexts.iter().map(String::as_str))
         .collect();
     let wanted = HandshakeOptions {
@@ -349,7 +371,12 @@ async fn agree(mut stream: NbdStream, options: &NbdOptions) -> Result<(NbdStream
         block_sizes: options.block_sizes,
     };
     match tokio::time::timeout(options.handshake_timeout, handshake(&mut stream, wanted)).await {
-        Ok(export) => export.map(|export| (stream, export)),
+        Ok(export) => export.map(|mut export| {
+            if !options.allocation {
+                export.contexts.insert(0, None);
+            }
+            (stream, export)
+        }),
         Err(_) => Err(NbdError::TimedOut {
             what: "the handshake",
             after: options.handshake_timeout,

@@ -39,9 +39,9 @@ pub(super) async fn handshake(stream: &mut NbdStream, wanted: HandshakeOptions<'
     let answer = u32::from(wire::FIXED_NEWSTYLE | (flags & wire::NO_ZEROES));
     send(stream, &answer.to_be_bytes()).await?;
 
-    let is_structured = structured_replies(stream).await?;
+    let is_structured = !wanted.contexts.is_empty() && structured_replies(stream).await?;
     let mut contexts = vec![None; wanted.contexts.len()];
-    if is_structured && !wanted.contexts.is_empty() {
+    if is_structured {
         set_contexts(stream, wanted, &mut contexts).await?;
     }
     let (size, flags, blocks) = match go(stream, wanted).await? {

@@ -4,6 +4,7 @@
 //!   The user should learn that at once.
 //! - The target of a restore, for a dry run.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::paths::source_spec;
 use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
 use super::vaults::Vaults;
 use super::wire;
-use super::work::{place_of, refuse_saved};
+use super::work::{ProviderRestore, place_of, refuse_saved};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
 use crate::live::encryption::Passphrase;
@@ -102,14 +103,45 @@ impl HostProber {
         // No job has id 0, so only the store's limits apply.
         let opened = self.vaults.open_for(JobId(0), vault).await?;
         let manifest = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
-        let (to, format) = place_of(work)?;
+
         let names: Vec<String> = Some(work.disk.clone())
             .filter(|name| !name.is_empty())
             .into_iter()
             .collect();
-        let mut placed = place_disks(choose_disks(&manifest, &names)?, &to, format);
+        let (reader, disks) = (opened.reader(None), choose_disks(&manifest, &names)?);
+        if let Some(restore) = Box::pin(ProviderRestore::of(
+            self.machines.as_ref(),
+            work,
+            (&reader, &manifest),
+            &disks,
+        ))
+        .await?
+        {
+            let mut plan = outlook(
+                &reader,
+                &manifest,
+                &restore.placed,
+                Path::new("/"),
+                Existing::Refuse,
+                merge_gap(&opened.url),
+            )
+            .await?;
+            // What this host's file systems say does not apply.
+            plan.disks.iter_mut().for_each(|disk| disk.bytes_free = None);
+            let warnings = vec![String::from(
+                "the new name and the free space are checked only when the restore runs",
+            )];
+            return Ok(v1::RestorePlan {
+                disks: plan.disks,
+                seconds: plan.seconds,
+                warnings,
+                ..Default::default()
+            });
+        }
+        let (to, format) = place_of(work)?;
+        let mut placed = place_disks(disks, &to, format);
         let existing = Existing::of(work.overwrite, work.in_place);
-        let reader = opened.reader(None);
+
         let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
         let passphrase = match (&work.machine, &config) {
             (None, _) => Passphrase::Original(self.machines.as_ref().map(|host| &host.secrets)),

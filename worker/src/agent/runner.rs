@@ -40,6 +40,7 @@ use crate::helpers::PermitPool;
 use crate::limits::{Limits, PENDING_PAUSE};
 use crate::live::discover;
 use crate::processes::{JobsToStop, Processes};
+use crate::provider::discovery::Discovery;
 use crate::slots::Slots;
 use crate::slots::watch::follow;
 
@@ -92,7 +93,7 @@ pub(super) struct Agent {
     /// Watches the limits for the current incarnation, unless `slots` does that.
     watching: Option<AbortOnDropHandle<()>>,
     /// Reports this host's VMs for the current incarnation.
-    seeing: Option<AbortOnDropHandle<()>>,
+    seeing: Vec<AbortOnDropHandle<()>>,
     desk: PermitPool,
     /// The detached processes of jobs on this host, including those without a lease.
     processes: Arc<Processes>,
@@ -141,7 +142,7 @@ impl Agent {
             slots,
             limits,
             watching: None,
-            seeing: None,
+            seeing: Vec::new(),
             desk,
             processes,
             open_points,
@@ -353,6 +354,7 @@ impl Agent {
                 self.due.beat = now;
                 self.due.poll = now;
                 self.terms = Some(terms);
+                self.seeing.clear();
                 let machines = self.config.machines.as_ref().filter(|_| self.config.jobs);
                 if let Some(hypervisor) = machines.and_then(|machines| machines.clone().libvirt().ok()) {
                     let coordinator = Arc::clone(&self.coordinator);
@@ -363,7 +365,15 @@ impl Agent {
                         discover::report(hypervisor, coordinator, self.life, memory, changed, move |states| {
                             metrics.machines.seen.set(states.into_iter());
                         });
-                    self.seeing = Some(AbortOnDropHandle::new(tokio::spawn(reporting)));
+                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(reporting)));
+                }
+                if let Some(host) = machines.cloned() {
+                    let discovery = Discovery {
+                        host,
+                        coordinator: Arc::clone(&self.coordinator),
+                        life: self.life,
+                    };
+                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(discovery.run())));
                 }
                 match &self.slots {
                     Some(slots) => slots.begin(self.life),
@@ -393,7 +403,7 @@ impl Agent {
             slots.end();
         }
         self.watching = None;
-        self.seeing = None;
+        self.seeing.clear();
         self.config.metrics.note_registered(None);
         self.life = Life::random();
         self.terms = None;

@@ -16,7 +16,7 @@ use super::limit::OwnLimitArgs;
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// A disk: PATH, or NAME=PATH to give it a name (default: the file's name without its extension). In a cluster
-    /// HOST:PATH or NAME=HOST:PATH, or PATH with --worker
+    /// HOST:PATH or NAME=HOST:PATH, or PATH with --worker. PATH may be an NBD address
     #[arg(required_unless_present_any = ["item", "machine"], value_name = "DISK")]
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub disks: Vec<String>,
@@ -25,6 +25,9 @@ pub struct BackupArgs {
     /// gets the VM's name
     #[arg(long, value_name = "MACHINE", conflicts_with = "disks")]
     pub machine: Option<String>,
+    /// Back up the disks that a platform offers on this host under this name. The job ends with the command
+    #[arg(long, value_name = "NAME", requires = "item", conflicts_with_all = ["disks", "machine", "detach"])]
+    pub offer: Option<String>,
 
     /// The item that the disks belong to [default: the name of the first disk; in standalone mode, the command then
     /// refuses another file of that name]

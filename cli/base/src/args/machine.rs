@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::parse_label;
+use super::provider::parse_provided;
 
 /// Options that apply only to disks given as files. The worker finds a VM's disks by itself.
 const OF_FILES: [&str; 6] = [
@@ -25,6 +26,13 @@ pub struct MachineArgs {
     /// be connected to the socket
     #[arg(long, value_name = "SOCKET", conflicts_with = "machine", conflicts_with_all = OF_FILES)]
     pub qmp: Option<String>,
+    /// Back up this machine of a provider, on any worker that has the provider
+    #[arg(long, value_name = "PROVIDER:MACHINE", value_parser = parse_provided)]
+    #[arg(conflicts_with_all = ["machine", "qmp", "disks", "worker", "formats", "allow_backing"])]
+    pub provider: Option<String>,
+    /// The VM's platform starts each backup, with `tresor backup --offer`
+    #[arg(long, conflicts_with_all = ["machine", "qmp", "provider"], conflicts_with_all = OF_FILES)]
+    pub offered: bool,
 
     /// How to quiesce the VM while its backup begins. agent: the guest agent freezes the file systems; suspend: the VM
     /// is paused; none: the VM keeps running [default: agent]
@@ -54,13 +62,18 @@ pub struct MachineArgs {
 
 impl MachineArgs {
     pub fn names_one(&self) -> bool {
-        self.machine.is_some() || self.qmp.is_some()
+        self.machine.is_some() || self.qmp.is_some() || self.provider.is_some() || self.offered
     }
 }
 
 /// The machine that a restore makes of a point.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("vm").args(["machine", "provider"]).multiple(true))]
 pub struct NewMachineArgs {
+    /// Let a provider create this machine, such as new RBD images. With --machine, the libvirt VM uses these images
+    #[arg(long, value_name = "PROVIDER:NAME", value_parser = parse_provided)]
+    #[arg(conflicts_with_all = ["to", "format", "overwrite", "in_place", "allow_damage", "start_now", "all_of"])]
+    pub provider: Option<String>,
     /// Also define this VM in libvirt, with the restored disks in the directory PATH: NAME or HOST:NAME. It gets a new
     /// UUID and new MAC addresses, and is not started. Without --to, the disks go into /var/lib/libvirt/images/NAME.
     /// For several points: HOST, and each VM gets the name of its item
@@ -69,7 +82,7 @@ pub struct NewMachineArgs {
 
     /// Connect a network interface that was in network OLD to the host's network NEW; may be repeated. All other
     /// interfaces come up disconnected
-    #[arg(long = "network", value_name = "OLD=NEW", value_parser = parse_label, requires = "machine")]
+    #[arg(long = "network", value_name = "OLD=NEW", value_parser = parse_label, requires = "vm")]
     pub networks: Vec<(String, String)>,
 
     /// Keep the UUID and the MAC addresses, because the old VM is gone. With --overwrite this replaces a VM that is
@@ -78,7 +91,7 @@ pub struct NewMachineArgs {
     pub same_identity: bool,
 
     /// Start the VM
-    #[arg(long, requires = "machine")]
+    #[arg(long, requires = "vm")]
     pub start: bool,
 
     /// Instant recovery: start the VM immediately. It reads blocks that are not restored yet from the recovery point.
@@ -121,6 +134,9 @@ pub struct RuleAddArgs {
     /// Only VMs on this host
     #[arg(long, value_name = "HOST", default_value = "")]
     pub host: String,
+    /// Only the machines of this provider [default: the VMs of libvirt]
+    #[arg(long, value_name = "NAME", conflicts_with = "host")]
+    pub provider: Option<String>,
 
     /// Only VMs whose definition has this in its metadata; may be repeated
     #[arg(long = "metadata", value_name = "KEY=VALUE", value_parser = parse_label)]

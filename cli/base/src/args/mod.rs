@@ -24,6 +24,7 @@ mod notify;
 mod point;
 mod policy;
 mod process;
+mod provider;
 mod recovery;
 mod report;
 mod restore;
@@ -56,6 +57,7 @@ pub use notify::*;
 pub use point::*;
 pub use policy::*;
 pub use process::*;
+pub use provider::*;
 pub use recovery::*;
 pub use report::*;
 pub use restore::*;
@@ -224,6 +226,9 @@ pub enum Verb {
     /// Workers: the processes that read, store and restore disks
     #[command(subcommand, arg_required_else_help = true)]
     Worker(WorkerVerb),
+    /// Providers: programs that add platforms such as Ceph and Hyper-V
+    #[command(subcommand, arg_required_else_help = true)]
+    Provider(ProviderVerb),
     /// Limits: bandwidth, request rate and concurrent jobs
     #[command(subcommand, arg_required_else_help = true)]
     Limit(LimitVerb),
@@ -325,7 +330,7 @@ impl Verb {
             Self::Report(verb) => verb.needs(),
             Self::SupportBundle(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
             Self::Audit(_) => Needs::STATE,
-            Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
+            Self::Provider(_) | Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
             Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,
         }
     }

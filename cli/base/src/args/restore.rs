@@ -32,7 +32,7 @@ pub struct RestoreArgs {
 
     /// The target: a file or block device for one disk, a directory for several. In a cluster HOST:PATH, or PATH with
     /// --worker
-    #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath, required_unless_present = "machine")]
+    #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath, required_unless_present = "vm")]
     pub to: Option<PathBuf>,
 
     /// Write this format, for Azure vhd-fixed [default: by PATH's extension, else raw]

@@ -11,6 +11,7 @@ use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::live::secrets::{self, SecretFolders};
 use tresor_worker::live::virsh::Virsh;
 use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
+use tresor_worker::provider::config::{OFFERS, PROVIDERS};
 
 use super::{Picker, Setting, SettingRow};
 
@@ -50,6 +51,10 @@ pub struct MachinesTable {
     bitmaps: Option<String>,
     /// The hook directory.
     hooks: Option<PathBuf>,
+    /// The directory with the settings of providers.
+    providers: Option<PathBuf>,
+    /// The directory in which platforms place their offers.
+    offers: Option<PathBuf>,
     /// The directory with the values of private libvirt secrets.
     secrets: Option<PathBuf>,
     /// The directory for the overlays of drills.
@@ -67,6 +72,8 @@ pub struct Machines {
     freeze_max: Setting<Option<Duration>>,
     bitmaps: Setting<Bitmaps>,
     hooks: Setting<PathBuf>,
+    providers: Setting<PathBuf>,
+    offers: Setting<PathBuf>,
     secrets: Setting<PathBuf>,
     drills: Setting<PathBuf>,
     drill_memory: Setting<u64>,
@@ -141,16 +148,17 @@ impl Machines {
         let longest = file.job_max.as_deref().and_then(|text| parse_job_max(text).ok());
         let freeze = file.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).ok());
         let bitmaps = file.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).ok());
-        let folder = file.hooks.map(|path| home.join(path));
-        let folder = picker.pick_path(None, "TRESOR_MACHINES_HOOKS", folder);
-        let given_secrets = picker.pick_path(
-            None,
-            "TRESOR_MACHINES_SECRETS",
-            file.secrets.map(|path| home.join(path)),
-        );
-        let drills = picker.pick_path(None, "TRESOR_MACHINES_DRILLS", file.drills.map(|path| home.join(path)));
+        let mut directory = |variable, given: Option<PathBuf>, default: &str| {
+            let picked = picker.pick_path(None, variable, given.map(|path| home.join(path)));
+            Setting::new(picked.value.unwrap_or_else(|| default.into()), picked.origin)
+        };
         let memory = file.drill_memory.as_deref().and_then(|text| parse_percent(text).ok());
         Self {
+            hooks: directory("TRESOR_MACHINES_HOOKS", file.hooks, hooks::FOLDER),
+            secrets: directory("TRESOR_MACHINES_SECRETS", file.secrets, secrets::FOLDER),
+            drills: directory("TRESOR_MACHINES_DRILLS", file.drills, DRILLS),
+            providers: directory("TRESOR_MACHINES_PROVIDERS", file.providers, PROVIDERS),
+            offers: directory("TRESOR_MACHINES_OFFERS", file.offers, OFFERS),
             uri: picker.pick(None, "TRESOR_MACHINES_URI", given, file.uri.map(Some), || None),
             scratch: picker.pick_path(
                 None,
@@ -165,19 +173,13 @@ impl Machines {
             bitmaps: picker.pick(None, "TRESOR_MACHINES_BITMAPS", parse_bitmaps, bitmaps, || {
                 Bitmaps::Auto
             }),
-            hooks: Setting::new(folder.value.unwrap_or_else(|| hooks::FOLDER.into()), folder.origin),
-            secrets: Setting::new(
-                given_secrets.value.unwrap_or_else(|| secrets::FOLDER.into()),
-                given_secrets.origin,
-            ),
-            drills: Setting::new(drills.value.unwrap_or_else(|| DRILLS.into()), drills.origin),
             drill_memory: picker.pick(None, "TRESOR_MACHINES_DRILL_MEMORY", parse_percent, memory, || {
                 DRILL_MEMORY
             }),
         }
     }
 
-    pub(super) fn shown(&self) -> [SettingRow; 10] {
+    pub(super) fn shown(&self) -> [SettingRow; 12] {
         let path = |path: &PathBuf| path.display().to_string();
         [
             self.uri.shown("machines.uri", Clone::clone),
@@ -195,6 +197,9 @@ impl Machines {
                 known.map(|(_, word)| (*word).to_owned())
             }),
             self.hooks.shown("machines.hooks", |hooks| Some(path(hooks))),
+            self.providers
+                .shown("machines.providers", |providers| Some(path(providers))),
+            self.offers.shown("machines.offers", |offers| Some(path(offers))),
             self.secrets.shown("machines.secrets", |secrets| Some(path(secrets))),
             self.drills.shown("machines.drills", |drills| Some(path(drills))),
             self.drill_memory
@@ -258,6 +263,8 @@ impl Machines {
                 given: self.secrets.value.clone(),
                 own: home.join("machine-secrets"),
             },
+            providers: self.providers.value.clone(),
+            offers: std::path::absolute(&self.offers.value).unwrap_or_default(),
             shared: std::path::absolute(&self.drills.value).unwrap_or_default(),
         }
     }

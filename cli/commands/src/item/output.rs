@@ -29,9 +29,11 @@ pub(super) struct ItemOutput {
     worker_labels: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
     disks: Vec<DiskOutput>,
-    /// The VM's UUID or QMP socket path. `machine_at` is the worker that sees the VM.
+    /// The VM's UUID, its QMP socket path, `PROVIDER:MACHINE`, or `offered`. `machine_at` is the worker that sees the VM.
     machine: Option<String>,
     machine_at: Option<String>,
+    /// The parent of the VM's next backup, unless that backup reads all disks in full.
+    changes_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_access: Option<String>,
     /// How the guest is quiesced at the start of a backup. `mounts` and `hook` belong to this setting.
@@ -78,8 +80,12 @@ impl From<v1::Item> for ItemOutput {
             worker_labels: spec.worker_labels,
             labels: spec.labels,
             disks: spec.disks.into_iter().map(disk).collect(),
-            machine: some(machine.uuid).or(some(machine.qmp)),
+            machine: some(machine.uuid)
+                .or(some(machine.qmp))
+                .or(some(machine.provider))
+                .or(machine.offered.then(|| String::from("offered"))),
             machine_at: some(item.machine_at),
+            changes_since: some(item.changes_since),
             key_access: some(item.key_access),
             freeze: some(machine.freeze),
             mounts: machine.mounts,
@@ -129,8 +135,9 @@ impl ItemOutput {
         };
         let machine = match (&self.machine, &self.machine_at) {
             (None, _) => String::new(),
+            (Some(other), _) if other.contains(['/', ':']) || other == "offered" => other.clone(),
             (Some(uuid), Some(worker)) => format!("{uuid} on {worker}"),
-            (Some(socket), None) if socket.starts_with('/') => socket.clone(),
+
             (Some(uuid), None) => format!("{uuid}; no worker sees it"),
         };
         let mut held = text(&self.freeze);

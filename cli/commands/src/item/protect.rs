@@ -99,7 +99,7 @@ async fn ask(cluster: &Cluster, spec: ItemSpec, also: bool) -> Result<Item, CliE
 async fn is_there(cluster: &Cluster, asked: &ItemSpec, refusal: Box<Refusal>) -> ClusterError {
     if asked.machine.is_some() {
         // The refusal already names the conflicting item: it has this VM, or this name for another VM.
-        let hint = "give each VM an item of its own; --also protects one in another vault, too";
+        let hint = "give each VM an item of its own, or unprotect the other item first; --also protects one in another vault, too";
         return ClusterError::from(Box::new(Refusal {
             hint: hint.to_owned(),
             ..*refusal
@@ -211,7 +211,8 @@ async fn of_machine(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Resu
     let mut machine = machine.unwrap_or_default();
     // The host of the item's former disk files need not be the host of its VM.
     spec.host.clear();
-    spec.worker_labels.clear();
+    spec.worker_labels = args.worker_labels.into_iter().collect();
+    spec.allow_live |= args.allow_live;
     if !machine.qmp.is_empty() {
         let (host, path) = settle_path(cluster, parse_place(&machine.qmp)?).await?;
         (spec.host, machine.qmp) = (host, path.to_string_lossy().into_owned());

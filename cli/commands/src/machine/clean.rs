@@ -10,6 +10,7 @@ use tresor_worker::live::bitmap_cleanup::{BitmapSelector, Cleanup};
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::{Hypervisor, VmRunState};
 use tresor_worker::live::{Bitmaps, LiveError};
+use tresor_worker::provider::session::Session;
 
 use crate::app::App;
 use crate::args::WorkerCleanArgs;
@@ -90,6 +91,23 @@ pub async fn after_unprotect(app: &App, item: &Item) {
     ) else {
         return;
     };
+    if let Some((provider, machine)) = spec.provider.split_once(':') {
+        let forgotten = async {
+            Session::start(&app.host(), provider)
+                .await?
+                .forget_item(machine, id, None)
+                .await
+        };
+        for why in forgotten
+            .await
+            .unwrap_or_else(|error| vec![format!("the machine may keep a snapshot: {}", error.message)])
+        {
+            app.screen.say(&format!("warning: {}", human::plain(&why)));
+        }
+    }
+    if spec.offered || !spec.provider.is_empty() {
+        return;
+    }
     let (machines, bare) = (app.settings.machines.of_home(), BareQemu::new(Path::new(&spec.qmp)));
     let libvirt = machines.hypervisor();
     let (hypervisor, machine): (&dyn Hypervisor, _) = match (&libvirt, spec.uuid.parse()) {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tresor_proto::v1::{self, ListMachinesRequest};
+use tresor_vocabulary::provider::machine_id;
 use tresor_worker::live::hypervisor::Hypervisor as _;
 
 use crate::app::App;
@@ -23,6 +24,9 @@ const LOOK: Duration = Duration::from_millis(100);
 struct MachineOutput {
     machine: String,
     uuid: String,
+    /// `PROVIDER:MACHINE`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<String>,
     worker: Option<String>,
     state: Option<String>,
     bytes: u64,
@@ -44,6 +48,7 @@ impl From<v1::Machine> for MachineOutput {
         Self {
             machine: machine.name,
             uuid: machine.uuid,
+            provider: some(machine.provider),
             worker: some(machine.worker),
             state: some(machine.state),
             bytes: machine.bytes,
@@ -59,17 +64,24 @@ impl From<v1::Machine> for MachineOutput {
 
 pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> {
     let request = ListMachinesRequest {
-        standing: args.standing.unwrap_or_default(),
+        standing: args.standing.clone().unwrap_or_default(),
         ..Default::default()
     };
-    let listed = match app.cluster_to_list("item discover")? {
+    let cluster = app.cluster_to_list("item discover")?;
+    let listed = match &cluster {
         Some(cluster) => {
-            wait_for_own(app, &cluster).await;
+            wait_for_own(app, cluster).await;
             cluster.machines(request, None).await
         }
         None => Ok(ListedRows::new()),
     };
-    let listed = listed.doing(|| String::from("could not list the VMs"))?;
+    let mut listed = listed.doing(|| String::from("could not list the VMs"))?;
+    if cluster.as_ref().is_none_or(Cluster::is_of_home) && listed.rows.iter().all(|row| row.provider.is_empty()) {
+        let provided = provided_here(app, cluster.as_ref()).await?.into_iter();
+        listed
+            .rows
+            .extend(provided.filter(|row| args.standing.as_ref().is_none_or(|wanted| *wanted == row.standing)));
+    }
     let shown = Machines {
         machines: listed.rows.into_iter().map(MachineOutput::from).collect(),
     };
@@ -77,6 +89,46 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
         false => table(&shown.machines),
         true => String::from("no such VMs; workers see those of libvirt if `uri` in [machines] of config.toml is set"),
     }))
+}
+
+/// The machines of this host's providers. A node that runs for one command does not list them.
+async fn provided_here(app: &App, node: Option<&Cluster>) -> Result<Vec<v1::Machine>, CliError> {
+    let items = match node {
+        Some(node) => node.items(Default::default(), None).await?.rows,
+        None => Vec::new(),
+    };
+    let items: BTreeMap<&str, _> = items
+        .iter()
+        .filter_map(|item| {
+            let spec = item.spec.as_ref()?;
+            Some((spec.machine.as_ref()?.provider.as_str(), item.protected.then_some(spec)))
+        })
+        .collect();
+    let mut rows = Vec::new();
+    for (name, listed) in crate::provider::list_here(app, &Vec::from_iter(items.keys().copied())).await {
+        let listed = listed.inspect_err(|error| app.screen.say(&format!("warning: {}", human::plain(&error.message))));
+        rows.extend(listed.into_iter().flatten().map(|machine| {
+            let provider = format!("{name}:{}", machine.id);
+            let (standing, item, vault) = match items.get(provider.as_str()) {
+                Some(Some(spec)) => ("protected", spec.name.clone(), spec.vault.clone()),
+                known => (known.map_or("new", |_| "unprotected"), String::new(), String::new()),
+            };
+            v1::Machine {
+                uuid: machine_id(&provider).to_string(),
+                name: machine.name,
+                state: machine.state,
+                bytes: machine.bytes,
+                disks: machine.disks,
+                metadata: machine.metadata,
+                standing: standing.to_owned(),
+                item,
+                vault,
+                provider,
+                ..Default::default()
+            }
+        }));
+    }
+    Ok(rows)
 }
 
 /// Waits until the newly started standalone worker has reported the local VMs.
@@ -102,7 +154,12 @@ async fn wait_for_own(app: &App, cluster: &Cluster) {
 }
 
 fn table(machines: &[MachineOutput]) -> String {
-    let mut table = Table::new(&["machine", "worker", "state", ">disks", ">size", "standing", "item"]);
+    let place = if machines.iter().any(|machine| machine.provider.is_some()) {
+        "where"
+    } else {
+        "worker"
+    };
+    let mut table = Table::new(&["machine", place, "state", ">disks", ">size", "standing", "item"]);
     for machine in machines {
         let standing = match &machine.rule {
             Some(rule) => format!("{}; rule {rule} protects it soon", machine.standing),
@@ -110,7 +167,7 @@ fn table(machines: &[MachineOutput]) -> String {
         };
         table.row([
             machine.machine.clone(),
-            machine.worker.clone().unwrap_or_default(),
+            machine.provider.clone().or(machine.worker.clone()).unwrap_or_default(),
             machine.state.clone().unwrap_or_default(),
             human::count(machine.disks.into()),
             human::size(machine.bytes),
@@ -122,7 +179,12 @@ fn table(machines: &[MachineOutput]) -> String {
     let forgotten = machines
         .iter()
         .filter(|machine| machine.standing == "new" && machine.rule.is_none());
-    let add = "`tresor item rule add all --policy POLICY` protects";
+    let provider = if forgotten.clone().any(|machine| machine.provider.is_some()) {
+        " [--provider NAME]"
+    } else {
+        ""
+    };
+    let add = format!("`tresor item rule add all --policy POLICY{provider}` protects");
     match forgotten.count() {
         0 => {}
         1 => text.push_str(&format!("\n\n1 new VM is not protected; {add} it")),

@@ -10,6 +10,7 @@ use tresor_worker::WorkerError;
 use tresor_worker::live::LiveError;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::Hypervisor;
+use tresor_worker::provider::session::Session;
 
 use crate::app::App;
 use crate::args::MachineArgs;
@@ -49,6 +50,19 @@ pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSp
     })
 }
 
+/// Resolves `PROVIDER:MACHINE`. A standalone node may have no listing, so this asks the provider.
+async fn provided(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSpec, CliError> {
+    let mut spec = MachineSpec {
+        provider: text.to_owned(),
+        ..Default::default()
+    };
+    if let Some((provider, machine)) = text.split_once(':').filter(|_| cluster.is_of_home()) {
+        let found = Session::start(&app.host(), provider).await?.find(machine).await?;
+        (spec.provider, spec.read_all_every) = (format!("{provider}:{}", found.id), found.read_all_every);
+    }
+    Ok(spec)
+}
+
 /// Finds a local VM by name or UUID.
 async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliError> {
     let machine = find(hypervisor, text).await;
@@ -70,7 +84,9 @@ pub async fn item_of(cluster: &Cluster, spec: &MachineSpec, vault: &str) -> Resu
             .await?
             .rows
             .into_iter();
-        let seen = seen.filter(|seen| seen.name == spec.name && (spec.host.is_empty() || seen.worker == spec.host));
+        let seen = seen.filter(|seen| {
+            seen.name == spec.name && seen.provider.is_empty() && (spec.host.is_empty() || seen.worker == spec.host)
+        });
         uuids = seen.map(|seen| seen.uuid).collect();
     }
     let [uuid] = &uuids[..] else { return Ok(None) };
@@ -105,6 +121,8 @@ pub async fn changed(
     let MachineArgs {
         machine,
         qmp,
+        provider,
+        offered,
         freeze,
         mounts,
         hook,
@@ -118,23 +136,27 @@ pub async fn changed(
         || hook_limit.is_some()
         || *hook_may_fail
         || read_all_every.is_some();
-    let known = match (machine, qmp) {
-        (None, None) => known,
-        (None, Some(socket)) => Some(MachineSpec {
-            uuid: String::new(),
-            qmp: socket.clone(),
-            ..known.unwrap_or_default()
+    let located = match (machine, provider) {
+        (Some(text), _) => named(app, cluster, text).await?,
+        (_, Some(text)) => provided(app, cluster, text).await?,
+        _ => MachineSpec {
+            qmp: qmp.clone().unwrap_or_default(),
+            offered: *offered,
+            ..Default::default()
+        },
+    };
+    let known = match known {
+        known if !args.names_one() => known,
+        None => Some(located),
+        Some(known) => Some(MachineSpec {
+            uuid: located.uuid,
+            name: located.name,
+            host: located.host,
+            qmp: located.qmp,
+            provider: located.provider,
+            offered: located.offered,
+            ..known
         }),
-        (Some(text), _) => {
-            let named = named(app, cluster, text).await?;
-            Some(MachineSpec {
-                uuid: named.uuid,
-                name: named.name,
-                host: named.host,
-                qmp: String::new(),
-                ..known.unwrap_or_default()
-            })
-        }
     };
     let Some(mut spec) = known else {
         return match says_more {

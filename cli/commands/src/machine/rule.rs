@@ -18,6 +18,8 @@ struct RuleOutput {
     rule: String,
     pattern: String,
     host: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<String>,
     metadata: BTreeMap<String, String>,
     policy: String,
     vault: String,
@@ -34,6 +36,7 @@ impl From<v1::Rule> for RuleOutput {
             rule: rule.name,
             pattern: rule.pattern,
             host: some(rule.host),
+            provider: some(rule.provider),
             metadata: rule.metadata,
             policy: rule.policy,
             vault: rule.vault,
@@ -59,10 +62,24 @@ pub async fn run(app: &App, verb: RuleVerb) -> Result<Answer, CliError> {
 
 async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
     let name = human::plain(&args.name);
+    if let Some(provider) = &args.provider {
+        let cluster = app.need_cluster("item rule add")?;
+        // An older leader fails this call. It would ignore the provider, and protect all VMs of libvirt.
+        let known = cluster.list_providers(Default::default()).await?.providers;
+        if cluster.is_of_home() {
+            tresor_worker::provider::config::Config::load(&app.host().providers, provider)?;
+        } else if known.iter().all(|known| known.name != *provider) {
+            return Err(CliError::usage_hint(
+                format!("no worker has the provider {provider}"),
+                "run `tresor provider list`",
+            ));
+        }
+    }
     let rule = v1::Rule {
         name: args.name,
         pattern: args.pattern,
         host: args.host,
+        provider: args.provider.unwrap_or_default(),
         metadata: args.metadata.into_iter().collect(),
         policy: args.policy,
         vault: app.cluster_vault(None),
@@ -98,7 +115,11 @@ async fn list(app: &App) -> Result<Answer, CliError> {
                 table.row([
                     rule.rule.clone(),
                     rule.pattern.clone(),
-                    rule.host.clone().unwrap_or_default(),
+                    rule.provider
+                        .as_ref()
+                        .map(|name| format!("provider {name}"))
+                        .or(rule.host.clone())
+                        .unwrap_or_default(),
                     labels(&rule.metadata),
                     rule.policy.clone(),
                     rule.vault.clone(),

@@ -269,8 +269,8 @@ fn identity(item: &Item) -> Vec<&str> {
     let Some(spec) = &item.spec else { return Vec::new() };
     match &spec.machine {
         Some(machine) if !machine.uuid.is_empty() => vec!["uuid", &machine.uuid],
-        Some(machine) => vec!["qmp", &machine.qmp],
-        None => {
+        Some(machine) if !machine.offered => vec!["vm", &machine.qmp, &machine.provider],
+        _ => {
             let mut disks: Vec<&str> = spec.disks.iter().map(|disk| disk.path.as_str()).collect();
             disks.sort_unstable();
             [&["disks", spec.name.as_str()], disks.as_slice()].concat()

@@ -48,8 +48,12 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point:
         return preview(app, cluster, request).await;
     }
     let doing = || format!("could not restore {}", human::plain(point));
-    let (host, path) = (request.host.clone(), request.path.clone());
-    let machine = request.machine.as_ref().map(|machine| machine.name.clone());
+    let (host, path) = request
+        .provider
+        .split_once(':')
+        .unwrap_or((&request.host, &request.path));
+    let (host, path) = (host.to_owned(), path.to_owned());
+    let machine = request.machine.as_ref().and_then(|machine| some(machine.name.clone()));
     let job = cluster.start_restore(request).await.doing(doing)?;
     let finished = Box::pin(finish(app, cluster, job, args.detach.detach)).await;
     let job = match finished.doing(doing)? {
@@ -108,13 +112,21 @@ async fn request(
     });
     let of_machine = machine.as_ref().and_then(|(host, _)| host.clone());
     let folder = machine.as_ref().map(|(_, name)| machine_folder(name));
-    let (host, path) = place(cluster, args, of_machine, folder).await?;
+    let provider = args.machine.provider.clone().unwrap_or_default();
+    let (host, path) = match (provider.is_empty(), &machine) {
+        (true, _) => place(cluster, args, of_machine, folder).await?,
+        (false, Some(_)) => (place(cluster, args, of_machine, folder).await?.0, String::new()),
+        (false, None) => (args.worker.clone().unwrap_or_default(), String::new()),
+    };
+    // A machine without a name is the provider's own.
+    let machine = machine.or((args.machine.start || !args.machine.networks.is_empty()).then_some((None, "")));
     let common = common(app, args)?;
     Ok(StartRestoreRequest {
         point: named_point(app, cluster, point).await?,
         disk,
         host,
         path,
+        provider,
         machine: machine.map(|(_, name)| machine_target(args, name)),
         ..common
     })

@@ -63,6 +63,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let begun = Instant::now();
     app.refuse(args.detach.detach, "--detach")?;
     app.refuse(args.worker.is_some(), "--worker")?;
+    app.refuse(args.machine.provider.is_some(), "--provider")?;
     app.refuse(args.machine.machine.is_some(), "--machine")?;
     let to = args
         .to
@@ -78,7 +79,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let disks = restore::choose_disks(manifest, &args.disks)?;
     let mut work = restore::place_disks(disks, to, args.format);
     let existing = Existing::of(args.overwrite, args.in_place);
-    let secrets = app.settings.machines.live(&app.settings.home.value).secrets;
+    let secrets = app.host().secrets;
     Box::pin(Passphrase::Original(Some(&secrets)).unless(args.decrypt).apply(
         &vault.reader,
         manifest,

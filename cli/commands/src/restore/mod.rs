@@ -18,7 +18,9 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
         return several::run(app, args).await;
     };
     // A job has no fields for these options. Adding them needs a log version, and this path must exist anyway for restores without a node.
-    let is_read_here = args.machine.machine.is_none() && (args.dry_run || args.allow_damage || args.disks.len() > 1);
+    let is_read_here = args.machine.machine.is_none()
+        && args.machine.provider.is_none()
+        && (args.dry_run || args.allow_damage || args.disks.len() > 1);
     if app.node_of_home().is_some() && is_read_here {
         return Box::pin(home::run(app, args, point)).await;
     }

@@ -65,6 +65,9 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
             hint,
         ));
     };
+    if args.machine.provider.is_some() {
+        return Err(CliError::usage("--provider goes with one point"));
+    }
     if !args.disks.is_empty() {
         return Err(CliError::usage("--disk goes with one point"));
     }

@@ -1,17 +1,19 @@
 //! `tresor backup` starts a job and waits for it.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1::{
-    AdminDisk, DiskReport, Item, ItemSpec, Job, ListJobsRequest, Point, ProtectItemRequest, StartBackupRequest, Store,
-    UpdateItemRequest, Vault,
+    AdminDisk, DiskReport, Item, ItemSpec, Job, ListJobsRequest, MachineSpec, Point, ProtectItemRequest,
+    StartBackupRequest, Store, UpdateItemRequest, Vault,
 };
 use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{MachineId, hex};
+use tresor_worker::provider::backup::hold_offer;
+use tresor_worker::provider::protocol::ProviderError;
 
 use super::disk_identity::{DiskPaths, refuse_others};
 use super::home::keep_until;
@@ -25,8 +27,8 @@ use crate::metrics::{self, BackupRun};
 use crate::screen::Answer;
 use crate::verb::disk_location::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::disks::item_name;
-use crate::verb::hosts::settle_disks;
-use crate::verb::job::{Finished, finish, wait};
+use crate::verb::hosts::{settle_disks, this_host};
+use crate::verb::job::{Finished, finish, wait, wait_until};
 use crate::verb::limit::own_rule;
 use crate::verb::machine;
 use crate::verb::output::{how_read, some};
@@ -34,6 +36,8 @@ use crate::verb::vault::{has_other_main, make_ready};
 
 /// How many of an item's jobs to search for a leftover of an earlier command.
 const LEFT_MAX: usize = 100;
+/// How long an offer waits for its worker. The platform's snapshot grows meanwhile.
+const OFFER_WAIT: Duration = Duration::from_secs(600);
 
 #[derive(Serialize)]
 struct DiskOutput {
@@ -118,6 +122,11 @@ fn requests_of(error: &CliError) -> Requests {
 
 /// Makes the backup. The counts are none if the command did not wait for the job.
 async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer, Option<Counts>), CliError> {
+    let _offer = args
+        .offer
+        .as_ref()
+        .map(|name| hold_offer(&app.host(), name))
+        .transpose()?;
     let request = request(app, cluster, args).await?;
     let name = human::plain(&request.item);
     let doing = || format!("could not back up {name}");
@@ -164,7 +173,14 @@ async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer
 /// A backup that waits for the vault's key in a running node runs first.
 async fn start(app: &App, cluster: &Cluster, request: StartBackupRequest) -> Result<Job, CliError> {
     let lends_key = app.seat().is_some_and(|seat| !seat.lent().is_empty());
-    if app.is_node() || lends_key {
+    // A job whose host has died would block all later offers of its VM.
+    let replaces = !request.offer.is_empty()
+        && cluster
+            .find_item(&request.item, &request.vault)
+            .await?
+            .and_then(|item| item.spec?.machine)
+            .is_some_and(|machine| machine.offered);
+    if app.is_node() || lends_key || replaces {
         for state in ["queued", "running"] {
             let asked = ListJobsRequest {
                 item: request.item.clone(),
@@ -180,14 +196,33 @@ async fn start(app: &App, cluster: &Cluster, request: StartBackupRequest) -> Res
             let Some(job) = listed.rows.into_iter().find(|job| job.kind == "backup") else {
                 continue;
             };
-            if app.is_left_over(job.id) {
+            if app.is_left_over(job.id) || replaces {
                 end(app, cluster, job).await?;
             } else if lends_key {
                 Box::pin(wait(app, cluster, job)).await?;
             }
         }
     }
-    Ok(cluster.start_backup(request).await?)
+    let is_offer = !request.offer.is_empty();
+    let job = cluster.start_backup(request).await?;
+    if !is_offer {
+        return Ok(job);
+    }
+    let id = job.id;
+    match tokio::time::timeout(
+        OFFER_WAIT,
+        Box::pin(wait_until(app, cluster, job, |job| job.state != "queued")),
+    )
+    .await
+    {
+        Ok(job) => job,
+        Err(_) => {
+            cluster.end_job(id).await?;
+            Err(ProviderError::retry("the worker did not take the offer in time")
+                .with_hint("run `tresor worker list`")
+                .into())
+        }
+    }
 }
 
 /// Cancels a job of an earlier process, and waits for its end. The job ends when the worker of this process has registered.
@@ -211,7 +246,11 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         ..Default::default()
     };
     if args.disks.is_empty() {
-        if args.worker.is_some() || !args.formats.is_empty() || args.allow_live || args.allow_backing {
+        if args.worker.is_some() && args.offer.is_none()
+            || !args.formats.is_empty()
+            || args.allow_live
+            || args.allow_backing
+        {
             return Err(CliError::usage_hint(
                 "these options need a DISK; without one, the item's saved settings apply",
                 "to change the saved settings, run `tresor item protect ITEM` with the same options",
@@ -226,6 +265,20 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         }
         request.item = args.item.as_deref().or(name).unwrap_or_default().to_owned();
         check_item_name(&request.item).map_err(|error| CliError::usage(error.to_string()))?;
+        if let Some(offer) = &args.offer {
+            request.offer.clone_from(offer);
+            request.host = match &args.worker {
+                Some(worker) => worker.clone(),
+                None => this_host(cluster).await?,
+            };
+            request.spec = Some(ItemSpec {
+                machine: Some(MachineSpec {
+                    offered: true,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            });
+        }
         if let Some(text) = &args.machine {
             let named = machine::named(app, cluster, text).await?;
             if args.item.is_none()

@@ -25,7 +25,8 @@ fn is_one_file(one: &str, other: &str) -> bool {
 
 /// Whether a path definitely does not exist. Any other error, such as denied access, gives false.
 fn is_gone(path: &str) -> bool {
-    std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+    !path.contains("://")
+        && std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
 /// Rejects a disk if the item's disk of that name is another file. Callers use this only if the user did not name the item.

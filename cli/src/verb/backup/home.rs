@@ -37,7 +37,7 @@ pub(crate) fn check(app: &App, args: &BackupArgs, has_node: bool) -> Result<(), 
     // The node runs only as long as this command, so nobody would finish the job.
     app.refuse(args.detach.detach, "--detach")?;
     app.refuse(args.worker.is_some(), "--worker")?;
-    if args.disks.is_empty() && args.machine.is_none() {
+    if args.disks.is_empty() && args.machine.is_none() && args.offer.is_none() {
         return Err(CliError::usage_hint(
             "give at least one disk: this home does not know where the item's disks are",
             "run `tresor backup DISK… --item NAME`",

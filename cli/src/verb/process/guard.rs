@@ -1,4 +1,4 @@
-//! `tresor worker guard`: supervises one VM during its backup. Its standard input is a socket to the requesting worker.
+//! `tresor worker guard`: supervises one VM during its backup, or one provider. Its standard input is a socket to the requesting worker.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_worker::live::guard::process;
 use tresor_worker::live::hypervisor::Hypervisor;
+use tresor_worker::provider::guard;
 
 use super::socket_of_worker;
 use crate::app::App;
@@ -30,7 +31,11 @@ pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
             asked.cancel();
         }
     }));
-    let guarding = process::run(stream, libvirt, machines.hooks().to_owned(), stop);
-    guarding.await.map_err(CliError::file("read", "the worker's orders"))?;
+    if guard::is_requested(&stream).await {
+        guard::run(stream, &app.host().providers, machines.hooks(), stop).await;
+    } else {
+        let guarding = process::run(stream, libvirt, machines.hooks().to_owned(), stop);
+        guarding.await.map_err(CliError::file("read", "the worker's orders"))?;
+    }
     Ok(app.screen.answer(&json!({"guarded": true}), String::new))
 }

@@ -167,7 +167,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         reaches: args.reaches,
         effort: app.settings.effort(),
         metrics: Arc::clone(&metrics),
-        machines: Some(app.settings.machines.live(&app.settings.home.value)),
+        machines: Some(app.host()),
         drills: app.settings.machines.drills(&app.settings.home.value),
         apart: Some(servers(&app.settings.home.value)),
         ..AgentConfig::new(&data)

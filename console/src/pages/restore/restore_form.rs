@@ -50,7 +50,10 @@ pub(in crate::pages) struct RestoreForm {
 }
 
 pub(in crate::pages) fn is_machine(item: &v1::Item) -> bool {
-    item.spec.as_ref().is_some_and(|spec| spec.machine.is_some())
+    item.spec
+        .as_ref()
+        .and_then(|spec| spec.machine.as_ref())
+        .is_some_and(|machine| machine.provider.is_empty() && !machine.offered)
 }
 
 pub(in crate::pages) fn usual_way(item: &v1::Item) -> RestoreMode {

@@ -270,3 +270,43 @@ fn a_machine_is_not_where_a_removed_worker_saw_it() {
     world.sees(other, [10]);
     assert_eq!(world.choose(other, 0), Some(job));
 }
+
+#[test]
+fn only_workers_with_the_provider_take_its_jobs_and_a_running_job_keeps_its_mark() {
+    let mut world = World::new();
+    let [one, other] = ["w1", "w2"].map(|name| world.ready_worker(name));
+    let item = ItemId([10; 16]);
+    let machine = MachineSpec::new(VmLocator::Provider(String::from("ceph:vms/db")));
+    world.done(Command::ProtectMachine {
+        item,
+        spec: ItemSpec {
+            host: String::new(),
+            ..item_spec("db", VAULT, None)
+        },
+        machine,
+        also: false,
+    });
+    let job = world.backup(item, VAULT);
+    for (worker, error) in [(one, ""), (other, "invalid settings")] {
+        world
+            .presence
+            .note_providers(worker, [(String::from("ceph"), error.to_owned())].into());
+    }
+    let file = world.item(11, VAULT, None);
+    let later = world.backup(file, VAULT);
+    assert_eq!((world.choose(one, 0), world.choose(other, 0)), (Some(job), Some(later)));
+
+    let is_obsolete = |world: &World, item| {
+        crate::providers::is_obsolete(&world.state, &tresor_vocabulary::provider::mark(item, PointId([1; 16])))
+    };
+    assert!(!is_obsolete(&world, item), "another cluster may have made it");
+    let epoch = world.lease(job, one);
+    world.done(Command::ExpireLease {
+        job,
+        epoch,
+        retry_at: Some(world.now),
+    });
+    assert!(is_obsolete(&world, item) && !is_obsolete(&world, ItemId([99; 16])));
+    world.lease(job, one);
+    assert!(!is_obsolete(&world, item));
+}

@@ -247,17 +247,19 @@ fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v
 fn machine(row: &Machine, together: Option<GroupQuiesce>, moment: u64) -> v1::MachineWork {
     let spec = &row.spec;
     let hook = spec.hook.as_ref();
-    let (uuid, qmp) = match &spec.at {
-        VmLocator::Libvirt(machine) => (machine.0.to_vec(), String::new()),
-        VmLocator::Qmp(socket) => (Vec::new(), socket.clone()),
-    };
+    let mut located = v1::MachineWork::default();
+    match &spec.at {
+        VmLocator::Libvirt(machine) => located.uuid = machine.0.to_vec().into(),
+        VmLocator::Qmp(socket) => located.qmp.clone_from(socket),
+        VmLocator::Provider(text) => located.provider.clone_from(text),
+        VmLocator::Offered => located.offer = Some(String::new()),
+    }
     let read_all = match row.distrusted {
         Some(_) => "distrusted",
         None if row.is_check_due() => "due",
         None => "",
     };
     v1::MachineWork {
-        uuid: uuid.into(),
         freeze: together
             .map_or(spec.hold, |together| together.hold(spec.hold))
             .word()
@@ -268,7 +270,7 @@ fn machine(row: &Machine, together: Option<GroupQuiesce>, moment: u64) -> v1::Ma
         hook_limit_ms: hook.map_or(0, |hook| hook.limit_ms),
         read_all: read_all.to_owned(),
         moment,
-        qmp,
+        ..located
     }
 }
 

@@ -8,6 +8,7 @@ mod drill;
 mod files;
 mod keys;
 mod kind;
+mod offer;
 mod restore;
 mod serve;
 mod site;
@@ -26,6 +27,7 @@ pub use files::FilesJob;
 pub use keys::KeysJob;
 pub(crate) use kind::{AttemptEnding, Completed};
 pub use kind::{Grant, JobKind, JobProfile, JobSubjectNames, LeaseError, Mode, Notice, StoreRequirement};
+pub use offer::OfferJob;
 pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
 pub use serve::ServeJob;
 pub use site::SiteJob;
@@ -111,6 +113,7 @@ pub enum Work {
     StartMachine(InstantRestoreJob),
     Drill(DrillJob),
     Site(SiteJob),
+    Offered(OfferJob),
 }
 
 impl Work {
@@ -132,6 +135,7 @@ impl Work {
             Self::StartMachine(job) => job,
             Self::Drill(job) => job,
             Self::Site(job) => job,
+            Self::Offered(job) => job,
         }
     }
 
@@ -183,10 +187,19 @@ impl Work {
         }
     }
 
+    /// The backup of a single item.
+    pub fn backup(&self) -> Option<&BackupJob> {
+        match self {
+            Self::Backup(backup) | Self::Offered(OfferJob { backup, .. }) => Some(backup),
+            _ => None,
+        }
+    }
+
     /// The items that the job backs up; empty for other kinds.
     pub fn items(&self) -> &[ItemId] {
         match self {
             Self::Backup(BackupJob { item, .. }) => std::slice::from_ref(item),
+            Self::Offered(job) => std::slice::from_ref(&job.backup.item),
             Self::Together(GroupBackupJob { items, .. }) => items,
             _ => &[],
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::provider::TARGET;
 
 use super::kind::pinned;
 use super::{
@@ -14,6 +15,7 @@ use super::{
 use crate::State;
 use crate::audit::point_name;
 use crate::key_slots::KEYS_FORM;
+use crate::machines::PROVIDERS_FORM;
 use crate::reply::Refusal;
 use crate::texts::{check_label, check_labels, check_line, check_path};
 
@@ -97,6 +99,9 @@ impl JobKind for MachineRestoreJob {
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
         let Self { point, host, .. } = self;
         let (item, path, machine) = (&names.item, &self.target.path, (names.shorten)(&self.machine.name));
+        if machine.is_empty() {
+            return format!("restores point {point} of {item} to {host}:{path}");
+        }
         format!("restores point {point} of {item} to {host}:{path}, and defines machine {machine} there")
     }
 
@@ -210,6 +215,8 @@ impl RestoreTarget {
     fn log_version(&self, otherwise: u16) -> u16 {
         if self.format.ends_with(Self::DECRYPT) {
             KEYS_FORM
+        } else if self.path.starts_with(TARGET) {
+            PROVIDERS_FORM
         } else {
             otherwise
         }
@@ -259,7 +266,10 @@ impl State {
 }
 
 fn check_machine_target(target: &RestoreTarget, machine: &MachineTarget) -> Result<(), Refusal> {
-    check_label("machine.name", &machine.name)?;
+    // Without a name, the provider creates the VM.
+    if !machine.name.is_empty() || !target.path.starts_with(TARGET) {
+        check_label("machine.name", &machine.name)?;
+    }
     check_labels("machine.networks", &machine.networks)?;
     if !target.disk.is_empty() {
         return Err(Refusal::invalid(

@@ -125,6 +125,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
         Unfit::Store(url) => (4, format!("do not reach {url}")),
         Unfit::Label(wanted) => (5, format!("have no label {wanted}")),
         Unfit::Host(wanted) => (6, format!("do not run on {wanted}, where the disks are")),
+        Unfit::Provider(name) => (6, format!("do not have the provider {name}")),
         Unfit::Machine => (6, String::from("do not have the VM now")),
     };
     let mut counts = std::collections::BTreeMap::new();

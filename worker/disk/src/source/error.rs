@@ -19,6 +19,8 @@ pub enum SourceError {
     NotADisk(PathBuf),
     #[error("{} is empty", .0.display())]
     Empty(PathBuf),
+    #[error("cannot use the NBD address {}: {why}", path.display())]
+    Address { path: PathBuf, why: &'static str },
     /// Larger than a recipe can describe.
     #[error("{} has {size} bytes, but the largest possible disk has {max}", path.display())]
     TooLarge { path: PathBuf, size: u64, max: u64 },
@@ -96,6 +98,7 @@ impl SourceError {
             Self::Missing { .. } => Kind::Missing,
             Self::Denied { .. } => Kind::Denied,
             Self::NotADisk { .. }
+            | Self::Address { .. }
             | Self::Empty { .. }
             | Self::TooLarge { .. }
             | Self::Reference { .. }

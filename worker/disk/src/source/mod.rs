@@ -15,6 +15,7 @@ mod header;
 mod hyperv;
 mod image;
 pub mod in_use;
+mod nbd;
 mod raw;
 
 use std::fs::File;
@@ -37,6 +38,8 @@ pub use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
 pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
 pub use image::{Chain, examine, examine_encrypted};
+pub use nbd::{NbdSource, is_nbd, parse_address};
+pub use raw::check_size;
 
 /// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -308,6 +311,7 @@ pub async fn open_encrypted(
 ) -> Result<Arc<dyn DiskSource>, SourceError> {
     let (asked, is_plain) = (spec.clone(), secrets.iter().all(Option::is_none));
     match spec.format() {
+        _ if is_nbd(&spec.path) => Ok(Arc::new(Box::pin(NbdSource::open(spec)).await?)),
         DiskFormat::Raw if is_plain => blocking(move || raw::open(&asked)).await,
         DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => blocking(move || hyperv::open(&asked)).await,
         _ => Ok(Arc::new(ImageSource::open(spec, secrets).await?)),

@@ -75,7 +75,7 @@ pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<FormatHint>> {
 }
 
 /// Refuses empty disks, and disks too large for a recipe.
-pub(super) fn check_size(path: &Path, size: u64) -> Result<(), SourceError> {
+pub fn check_size(path: &Path, size: u64) -> Result<(), SourceError> {
     if size == 0 {
         return Err(SourceError::Empty(path.to_owned()));
     }

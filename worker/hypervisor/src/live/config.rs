@@ -35,6 +35,10 @@ pub struct LiveConfig {
     pub secrets: SecretFolders,
     /// A directory that the worker can write and QEMU can enter. It takes encrypted scratch files if the usual one is read-only.
     pub shared: PathBuf,
+    /// The directory with the settings of providers.
+    pub providers: PathBuf,
+    /// The directory in which platforms place their offers.
+    pub offers: PathBuf,
 }
 
 /// The host's settings, with the hypervisor of one VM.

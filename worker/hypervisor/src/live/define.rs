@@ -14,7 +14,7 @@ use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use super::definition::{RestoredVmSpec, as_it_ran, renew};
+use super::definition::{RestoredVmSpec, as_it_ran, renew, target};
 use super::domain::{Domain, DomainError};
 use super::encryption::NewSecrets;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
@@ -48,6 +48,8 @@ pub struct VmRestore {
     notes: Vec<String>,
     stored: VmSecrets,
     secrets: NewSecrets,
+    /// The `<source>` of each restored disk that is on a server, by target.
+    pub network: BTreeMap<String, Element>,
 }
 
 /// Reads the VM's definition from a point, with the disks that it ran with. Also returns how its persistent and live definitions differ.
@@ -209,6 +211,7 @@ impl VmRestore {
             notes,
             stored,
             secrets,
+            network: BTreeMap::new(),
         })
     }
 
@@ -246,6 +249,15 @@ impl VmRestore {
                 exists: |path| Path::new(path).exists(),
             },
         );
+        for disk in definition
+            .children_mut("devices")
+            .flat_map(|devices| devices.children_mut("disk"))
+        {
+            if let Some((source, file)) = self.network.remove(target(disk)).zip(disk.child_mut("source")) {
+                *file = source;
+                disk.set("type", "network");
+            }
+        }
         if let Some(now) = now {
             now.stand(&mut definition);
         }

@@ -120,7 +120,7 @@ fn unplaced(device: &Element) -> Element {
     device
 }
 
-fn target(disk: &Element) -> &str {
+pub(super) fn target(disk: &Element) -> &str {
     let target = disk.child("target").and_then(|target| target.attribute("dev"));
     target.unwrap_or_default()
 }

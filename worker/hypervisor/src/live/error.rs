@@ -36,6 +36,9 @@ pub enum LiveError {
     /// The guard did not start, refused its orders, or exited.
     #[error("{0}")]
     Guard(String),
+    /// An error of a provider or an offer.
+    #[error("{message}")]
+    Provider { kind: Kind, message: String, hint: String },
     /// The hook failed, and the item requires it.
     #[error("the hook failed: {0}")]
     Hook(String),
@@ -134,7 +137,8 @@ impl LiveError {
             | Self::Undefined { .. }
             | Self::NotStarted { .. } => Kind::Invalid,
             Self::File(error) => error.kind(),
-            Self::Room(_) => Kind::Full,
+            Self::Provider { kind, .. } => *kind,
+Self::Room(_) => Kind::Full,
             Self::Scratch { source, .. } | Self::Secret(source) => crate::source::io_kind(source),
             // The machine was started a moment ago.
             Self::Export {
@@ -166,6 +170,7 @@ impl LiveError {
                     "drop the memory with `virsh managedsave-remove {name}`, or start the VM and shut it down"
                 ));
             }
+            Self::Provider { hint, .. } => Some(hint.as_str()).filter(|hint| !hint.is_empty()),
             Self::Off => Some("set `uri` in [machines] of this worker's configuration"),
             Self::Hypervisor(error) => error.hint(),
             Self::File(error) => error.hint(),

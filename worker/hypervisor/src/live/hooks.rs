@@ -11,7 +11,6 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{ChildStderr, Command};
-use tresor_vocabulary::ids::MachineId;
 
 use crate::qemu::tool::Output;
 
@@ -24,7 +23,13 @@ const COMPLAINT_MAX: usize = 16 << 10;
 const LAST_WORDS_MAX: Duration = Duration::from_millis(500);
 
 /// Runs a hook with the arguments `before` or `after` and the VM's UUID. The error is a message for the operator.
-pub async fn run(folder: &Path, name: &str, phase: &str, machine: MachineId, limit: Duration) -> Result<(), String> {
+pub async fn run(
+    folder: &Path,
+    name: &str,
+    phase: &str,
+    machine: impl ToString,
+    limit: Duration,
+) -> Result<(), String> {
     let mut command = command(&program(folder, name)?);
     command.args([phase, &machine.to_string()]);
     match finish(command, limit).await {
@@ -104,6 +109,7 @@ mod tests {
 
     use super::*;
     use crate::qemu::tool::install;
+    use tresor_vocabulary::ids::MachineId;
 
     const LIMIT: Duration = Duration::from_secs(20);
 

@@ -31,7 +31,7 @@ use super::hypervisor::{Job, VmRunState};
 use super::nodes::Nodes;
 use super::plan::{DiskPlan, DiskReadMode, FullReadReason, LeftOut, Plan, plan};
 use super::scratch_space::{BackupJobLimits, EarlyEndReason, check_before};
-use super::source::LiveSource;
+use super::snapshot::Snapshot;
 use super::vm_inspection::{Parent, look};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, bitmaps, janitor, libvirt_xml, name};
@@ -39,7 +39,7 @@ use crate::blocking::blocking;
 use crate::extent::Extent;
 use crate::files;
 use crate::port::machine::{MachineWork, VmLookupKey};
-use crate::source::DiskSource;
+use crate::source::{DiskSource, NbdSource};
 
 /// Timeout of the query for free scratch space.
 const ROOM_MAX: Duration = Duration::from_secs(20);
@@ -137,7 +137,7 @@ impl PreparedVmBackup {
                 hold: match work.at {
                     VmLookupKey::Libvirt(_) => work.hold,
                     // Without libvirt, only a pause gives all disks one point in time.
-                    VmLookupKey::Qmp(_) => QuiescePolicy::Suspend,
+                    _ => QuiescePolicy::Suspend,
                 },
                 hook_may_fail: hook.map(|hook| hook.may_fail),
                 at_begin: look.state,
@@ -153,8 +153,8 @@ impl PreparedVmBackup {
             socket: socket.to_string_lossy().into_owned(),
             scratch,
             qmp: match &work.at {
-                VmLookupKey::Libvirt(_) => None,
                 VmLookupKey::Qmp(socket) => Some(socket.clone()),
+                _ => None,
             },
         };
         let guard = Guard::begin(config, &orders).await.map_err(LiveError::Guard)?;
@@ -272,7 +272,9 @@ impl PreparedVmBackup {
         };
         tokio::spawn(attend(self.guard, job, Arc::clone(&attended)).in_current_span());
         Ok(LiveJob {
-            about: self.about,
+            about: Some(self.about),
+            snapshots: Vec::new(),
+            is_live: false,
             is_off: false,
             disks,
             attached,
@@ -317,18 +319,18 @@ impl PreparedVmBackup {
         tokio::time::timeout(limit, released).await.unwrap_or(Ok(()))
     }
 
-    async fn open_disks(&self) -> Result<Vec<(LiveDisk, Arc<LiveSource>)>, LiveError> {
-        let mut opened: Vec<(LiveDisk, Arc<LiveSource>)> = Vec::with_capacity(self.plan.disks.len());
+    async fn open_disks(&self) -> Result<Vec<(LiveDisk, Arc<NbdSource>)>, LiveError> {
+        let mut opened: Vec<(LiveDisk, Arc<NbdSource>)> = Vec::with_capacity(self.plan.disks.len());
         let records = self.records().await?;
         for (disk, record) in self.plan.disks.iter().zip(records) {
             let defined = self.domain.disk(&disk.target);
             let image = defined.and_then(|disk| disk.image.clone());
             let image = image.unwrap_or_else(|| disk.target.clone());
-            let source = LiveSource::open(Path::new(&self.socket), &disk.target, &image).await;
+            let source = super::source::open(Path::new(&self.socket), &disk.target, &image).await;
             let source = match source {
                 Ok(source) => Arc::new(source),
                 Err(source) => {
-                    let sources: Vec<Arc<LiveSource>> = opened.into_iter().map(|(_, source)| source).collect();
+                    let sources: Vec<Arc<NbdSource>> = opened.into_iter().map(|(_, source)| source).collect();
                     hang_up(&sources).await;
                     return Err(LiveError::Export {
                         disk: disk.target.clone(),
@@ -405,11 +407,11 @@ impl PreparedVmBackup {
 }
 
 /// Closes all connections to a job concurrently, because its guard waits only a few seconds.
-async fn hang_up(sources: &[Arc<LiveSource>]) {
+async fn hang_up(sources: &[Arc<NbdSource>]) {
     let mut each: Vec<BoxFuture<'static, ()>> = Vec::with_capacity(sources.len());
     for source in sources {
         let source = Arc::clone(source);
-        each.push(Box::pin(async move { source.hang_up().await }));
+        each.push(Box::pin(async move { super::source::hang_up(&source).await }));
     }
     join_all(each).await;
 }
@@ -485,6 +487,10 @@ impl VmBackupContext {
 pub enum TrackedChanges {
     /// The dirty extents of a bitmap.
     Bitmap(Vec<Extent>),
+    /// The exact differences between two snapshots.
+    Diff(Vec<Extent>),
+    /// ◆ Only these extents can be read, so nothing else is checked or sampled.
+    OnlyReadable(Vec<Extent>),
     /// None of the image's files was modified.
     Untouched,
 }
@@ -503,7 +509,11 @@ pub struct LiveDisk {
 
 /// A VM backup that has begun, with the guest released. Dropping it ends the job.
 pub struct LiveJob {
-    pub(super) about: VmBackupContext,
+    /// `None` unless the worker controls the VM's QEMU.
+    pub(super) about: Option<VmBackupContext>,
+    pub snapshots: Vec<Arc<dyn Snapshot>>,
+    /// The disks are not from one instant.
+    pub is_live: bool,
     pub is_off: bool,
     pub disks: Vec<LiveDisk>,
     pub attached: VmAttachments,
@@ -532,18 +542,18 @@ impl LiveJob {
     /// ◆ Do not call this if the commit's outcome is unknown. Both bitmaps then stay, and the next lease names the committed point.
     pub fn tidy(&self, counts: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            for snapshot in &self.snapshots {
+                snapshot.release(counts).await;
+            }
+            let Some(about) = &self.about else { return };
             if self.is_off {
-                if counts && !self.about.config.host.bitmaps.stay_in_images() {
-                    self.about.forget(self.about.marked).await;
+                if counts && !about.config.host.bitmaps.stay_in_images() {
+                    about.forget(about.marked).await;
                 }
                 return;
             }
-            let useless = if counts {
-                self.about.marked
-            } else {
-                Some(self.about.point)
-            };
-            self.about.forget(useless).await;
+            let useless = if counts { about.marked } else { Some(about.point) };
+            about.forget(useless).await;
         })
     }
 }
@@ -593,7 +603,7 @@ impl JobSupervision {
 struct JobConnections {
     about: VmBackupContext,
     socket: String,
-    sources: Vec<Arc<LiveSource>>,
+    sources: Vec<Arc<NbdSource>>,
 }
 
 impl JobConnections {

@@ -23,6 +23,7 @@
 //! look, discover    inspect one VM, and list all VMs
 //! bitmaps, traces   add and read bitmaps, and remove them
 //! job, off, source  back up a running VM or one that is off, and read a disk's export
+//! snapshot          the ports for disks that providers supply
 //! guard, janitor    supervise the guest in a separate process, and end unsupervised jobs
 //! hooks             run programs that quiesce applications
 //! attached, saved   the files of a point, and the check for saved memory
@@ -66,6 +67,7 @@ mod pull;
 pub mod saved;
 pub mod scratch_space;
 pub mod secrets;
+pub mod snapshot;
 pub mod source;
 pub mod streams;
 pub mod trust;

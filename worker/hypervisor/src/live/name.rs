@@ -5,7 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use tresor_vocabulary::ids::{ItemId, MachineId, PointId, hex};
+use tresor_vocabulary::ids::{MachineId, hex};
+pub use tresor_vocabulary::provider::{mark as bitmap, parse_mark as parse_bitmap};
 
 const PREFIX: &str = "tresor-";
 const SCRATCH: &str = ".scratch";
@@ -13,17 +14,6 @@ const SCRATCH: &str = ".scratch";
 const SOCKET_MAX: usize = 107;
 /// Minimum length of a job's socket name. It equals libvirt's own `monitor.sock`, so our socket fits in the directory of every running VM.
 const SOCKET_NAME_MIN: usize = "monitor.sock".len();
-
-/// The name of the bitmap that starts at a point, on all its disks. The next lease names the parent point, so no list of bitmaps can go stale.
-pub fn bitmap(item: ItemId, point: PointId) -> String {
-    format!("{PREFIX}{item}-{point}")
-}
-
-/// The item and point of a bitmap or checkpoint; none if it is not ours.
-pub fn parse_bitmap(name: &str) -> Option<(ItemId, PointId)> {
-    let (item, point) = name.strip_prefix(PREFIX)?.split_once('-')?;
-    Some((item.parse().ok()?, point.parse().ok()?))
-}
 
 /// The NBD metadata context that exposes a bitmap.
 pub fn context(bitmap: &str) -> String {
@@ -67,6 +57,7 @@ pub fn is_scratch_of(machine: MachineId, file: &str) -> bool {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
     use super::*;
+    use tresor_vocabulary::ids::{ItemId, PointId};
 
     #[test]
     fn a_bitmap_names_its_item_and_point_and_nothing_is_counted() {

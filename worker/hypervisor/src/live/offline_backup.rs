@@ -7,17 +7,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::consistency::Consistency;
+
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{STAMPS, VmAttachments};
 use super::bitmap_cleanup::{self, Cleanup};
 use super::domain::{Domain, DomainDisk};
-use super::job::{JobSupervision, LiveDisk, LiveJob, TrackedChanges, VmBackupContext, VmBackupSpec};
+use super::hypervisor::VmRunState;
+use super::job::{LiveDisk, LiveJob, TrackedChanges, VmBackupContext, VmBackupSpec};
 use super::plan::{CurrentVmState, DiskReadMode, FullReadReason, left_out, plan};
+use super::snapshot::NetworkDisks;
 use super::vm_inspection::Parent;
 use super::{LiveError, MachineConfig, name, saved};
 use crate::blocking::blocking;
@@ -34,7 +35,11 @@ pub struct OfflineDisk {
     pub stamp: Option<String>,
 }
 
-pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<LiveJob, LiveError> {
+pub async fn open(
+    config: &MachineConfig,
+    wanted: VmBackupSpec<'_>,
+    network: &dyn NetworkDisks,
+) -> Result<LiveJob, LiveError> {
     let (hypervisor, machine) = (config.hypervisor.as_ref(), wanted.machine);
     let mut cleanup = Cleanup::default();
     cleanup.checkpoints(hypervisor, machine).await?;
@@ -52,8 +57,32 @@ pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Li
     };
     let mut opened = BTreeMap::new();
     let mut records = BTreeMap::new();
-    for disk in &now.domain.disks {
+    let mut snapshots = Vec::new();
+    let elements: Vec<_> = definition
+        .children("devices")
+        .flat_map(|devices| devices.children("disk"))
+        .collect();
+    for (disk, element) in now.domain.disks.iter().zip(elements) {
         if left_out(disk).is_some() {
+            continue;
+        }
+        let is_plain =
+            matches!(&*disk.format, "" | "raw") && disk.below.is_empty() && !disk.is_encrypted && !disk.is_sliced;
+        if is_plain && let Some(mut remote) = network.open(element).await? {
+            snapshots.append(&mut remote.snapshots);
+            let (source, path) = (
+                remote.disks.remove(0).source,
+                disk.image.clone().unwrap_or_default().into(),
+            );
+            opened.insert(
+                disk.target.clone(),
+                OfflineDisk {
+                    source,
+                    path,
+                    below: Vec::new(),
+                    stamp: None,
+                },
+            );
             continue;
         }
         // ◆ Open the disk before reading its changes. The source reports any write after the open, so no change escapes both.
@@ -64,6 +93,10 @@ pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Li
             records.extend(record.map(|record| (disk.target.clone(), record)));
         }
         opened.insert(disk.target.clone(), one);
+    }
+    // ◆ The snapshots share one instant only if the VM has stayed off.
+    if !snapshots.is_empty() && hypervisor.state(machine).await? != VmRunState::Off {
+        return Err(LiveError::Started);
     }
     let before = wanted
         .parent
@@ -95,25 +128,16 @@ pub async fn open(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Li
     }
     let mut attached = VmAttachments::read(config, &now.domain, &definition, &plan.left_out).await;
     attached.add(STAMPS, stamps);
-    let attended = JobSupervision::by_nobody();
+    let less = match is_saved {
+        true => "the VM was saved, and the point does not have its memory",
+        false => "the VM was off, and nothing tells how it had ended",
+    };
     Ok(LiveJob {
-        about: VmBackupContext::of(config, &wanted),
+        about: Some(VmBackupContext::of(config, &wanted)),
+        snapshots,
         is_off: true,
-        disks,
-        attached,
-        time: crate::home::now(),
-        consistency: Consistency::Crash,
-        less: String::from(match is_saved {
-            true => "the VM was saved, and the point does not have its memory",
-            false => "the VM was off, and nothing tells how it had ended",
-        }),
-        is_still: true,
-        hold: "",
-        held_for: Duration::ZERO,
         left_out: plan.left_out,
-        warnings: Vec::new(),
-        _end: attended.guard(),
-        attended: Arc::new(attended),
+        ..LiveJob::without_job(disks, attached, less)
     })
 }
 
@@ -267,6 +291,9 @@ fn spec(disk: &DomainDisk, path: PathBuf) -> Result<SourceSpec, LiveError> {
         name => name.parse(),
     };
     let why = match format {
+        _ if path.to_string_lossy().starts_with("rbd:") => {
+            "it is no plain raw image, or no provider of this worker names its Ceph monitors"
+        }
         _ if !path.is_absolute() => "it is on a server",
         _ if disk.is_encrypted && disk.secrets.iter().all(Option::is_none) => {
             "it is encrypted, and only QEMU has its secret"

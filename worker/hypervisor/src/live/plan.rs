@@ -87,7 +87,7 @@ pub struct Plan {
 /// `read` has each disk that was read, with the reason for a full read.
 pub fn notes(read: &[(String, Option<FullReadReason>)], left_out: &[(String, LeftOut)]) -> Vec<String> {
     let full = read.iter().filter_map(|(disk, why)| Some((disk, (*why)?)));
-    let full = full.filter(|(_, why)| *why != FullReadReason::First);
+    let full = full.filter(|(_, why)| !matches!(why, FullReadReason::First | FullReadReason::Untracked));
     let missing = left_out.iter().map(|(disk, why)| (disk, *why));
     let missing = missing.filter(|(_, why)| *why != LeftOut::Removable);
     let mut notes = sentences(full, ["was read in full", "were read in full"]);

@@ -1,10 +1,8 @@
 //! A disk of a running machine as it was when the backup job began, read over the job's export.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::BytesMut;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::chunk::Fingerprinter;
 use tresor_storage::recipe::{Child, Tree};
@@ -16,50 +14,32 @@ use super::trust::{UntrustedRanges, last_clean, windows};
 use crate::blocking::blocking;
 use crate::extent::{self, Extent};
 use crate::nbd::{NbdClient, NbdError, NbdOptions};
-use crate::qemu::QemuError;
-use crate::source::{
-    DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind, buffer, check_range,
-};
+
+use crate::source::{DiskSource, NbdSource, SourceError, buffer};
 
 /// NBD request timeout. The guest competes for the same disk.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of a clean NBD disconnect. Then the connections are cut, because the guard does not wait long either.
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(GOODBYE_MAX.as_millis() < HANG_UP_MAX.as_millis());
 
-#[derive(Debug)]
-pub struct LiveSource {
-    client: NbdClient,
-    description: SourceDescription,
+/// Connects to the export of a disk, which is named after its target.
+pub async fn open(socket: &Path, target: &str, image: &str) -> Result<NbdSource, SourceError> {
+    let options = NbdOptions {
+        export: target.to_owned(),
+        timeout: REQUEST_TIMEOUT,
+        // ◆ QEMU takes the holes of RBD images from Ceph's fast-diff, which can be wrong.
+        allocation: !image.starts_with("rbd:"),
+        ..NbdOptions::default()
+    };
+    NbdSource::snapshot(socket, &options, Path::new(image)).await
 }
 
-impl LiveSource {
-    /// Connects to the export of a disk, which is named after its target. `image` is for messages.
-    pub async fn open(socket: &Path, target: &str, image: &str) -> Result<Self, SourceError> {
-        let options = NbdOptions {
-            export: target.to_owned(),
-            timeout: REQUEST_TIMEOUT,
-            ..NbdOptions::default()
-        };
-        let description = SourceDescription {
-            kind: SourceKind::Nbd,
-            // The export shows what the guest sees, whatever the image's format.
-            format: DiskFormat::Raw,
-            path: PathBuf::from(image),
-            looks_like: None,
-        };
-        match NbdClient::connect(socket, &options).await {
-            Ok(client) => Ok(Self { client, description }),
-            Err(error) => Err(failed(&description, error)),
-        }
-    }
-
-    /// Closes all connections, and waits until the server has done so, too.
-    ///
-    /// ◆ The job must not end earlier. QEMU has crashed when its NBD server was stopped with a client connected.
-    pub async fn hang_up(&self) {
-        self.client.disconnect_within(GOODBYE_MAX).await;
-    }
+/// Closes all connections, and waits until the server has done so, too.
+///
+/// ◆ The job must not end earlier. QEMU has crashed when its NBD server was stopped with a client connected.
+pub async fn hang_up(source: &NbdSource) {
+    source.client.disconnect_within(GOODBYE_MAX).await;
 }
 
 /// Reads a bitmap's dirty extents from its own export.
@@ -120,6 +100,25 @@ pub async fn changes(
     Ok(Some(IncrementalRanges { extents, parents }))
 }
 
+/// Takes a snapshot's exact differences as they are. `None` if the parent's recipe cannot be read.
+pub async fn exact_changes(extents: &[Extent], parent: &Tree) -> Option<IncrementalRanges> {
+    let mut parents = Vec::new();
+    for (_, segments) in windows(parent.root().size) {
+        parents.extend(
+            parent
+                .present(segments)
+                .await
+                .ok()?
+                .into_iter()
+                .map(|(segment, _)| segment),
+        );
+    }
+    Some(IncrementalRanges {
+        extents: extents.to_vec(),
+        parents,
+    })
+}
+
 /// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
 pub async fn differs(
     disk: &dyn DiskSource,
@@ -133,38 +132,4 @@ pub async fn differs(
     let data = disk.read(segment * SEGMENT, buffer(SEGMENT as usize)).await?;
     let prints = prints.clone();
     Ok(blocking(move || prints.of(&data) != print).await)
-}
-
-fn failed(disk: &SourceDescription, source: NbdError) -> SourceError {
-    SourceError::Qemu {
-        path: disk.path.clone(),
-        source: QemuError::Nbd { source },
-    }
-}
-
-#[async_trait]
-impl DiskSource for LiveSource {
-    fn size(&self) -> u64 {
-        self.client.size()
-    }
-
-    fn description(&self) -> &SourceDescription {
-        &self.description
-    }
-
-    async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
-        let allocated = self.client.allocated_then(within).await;
-        allocated.map_err(|error| failed(&self.description, error))
-    }
-
-    async fn read(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, SourceError> {
-        check_range(offset, buffer.len() as u64, self.size())?;
-        let read = self.client.read(offset, buffer).await;
-        read.map_err(|error| failed(&self.description, error))
-    }
-
-    /// The export is a point-in-time view while the job lives. The job, not the disk, checks that after the last read.
-    async fn finish(&self) -> Result<ReadStability, SourceError> {
-        Ok(ReadStability::Steady)
-    }
 }

@@ -11,8 +11,16 @@ const LINE_MAX: u64 = 1 << 20;
 
 /// Reads the next value; none: the peer has closed the connection. Not cancel safe: dropping the future loses the bytes read so far.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<T>> {
+    read_within(from, LINE_MAX).await
+}
+
+/// As [`read`], for lines of at most `max` bytes.
+pub async fn read_within<T: DeserializeOwned>(
+    from: &mut (impl AsyncBufRead + Unpin),
+    max: u64,
+) -> io::Result<Option<T>> {
     let mut line = Vec::new();
-    from.take(LINE_MAX).read_until(b'\n', &mut line).await?;
+    from.take(max).read_until(b'\n', &mut line).await?;
     match line.pop() {
         None => Ok(None),
         Some(b'\n') => Ok(Some(serde_json::from_slice(&line)?)),

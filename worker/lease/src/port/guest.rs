@@ -59,10 +59,15 @@ pub enum FullReadReason {
     ParentUnread,
     /// A sample differs from the parent point, although the bitmap marks it as clean.
     SampleDiffers,
+    /// The offer does not mention changes.
+    Untracked,
+    /// The provider has no changes since the parent point, or its answer is invalid.
+    ChangesUnknown,
+    Resized,
 }
 
 impl FullReadReason {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::First,
         Self::NewDisk,
         Self::NoBitmaps,
@@ -74,6 +79,9 @@ impl FullReadReason {
         Self::Unread,
         Self::ParentUnread,
         Self::SampleDiffers,
+        Self::Untracked,
+        Self::ChangesUnknown,
+        Self::Resized,
     ];
 
     /// The label value in metrics.
@@ -90,6 +98,9 @@ impl FullReadReason {
             Self::Unread => "unread",
             Self::ParentUnread => "parent_unread",
             Self::SampleDiffers => "sample_differs",
+            Self::Untracked => "untracked",
+            Self::ChangesUnknown => "changes_unknown",
+            Self::Resized => "resized",
         }
     }
 }
@@ -108,6 +119,9 @@ impl fmt::Display for FullReadReason {
             Self::Unread => "the dirty bitmap cannot be read",
             Self::ParentUnread => "the recipe of the last point cannot be read",
             Self::SampleDiffers => "a sample shows a change that the dirty bitmap lacks",
+            Self::Untracked => "its platform does not track its changes",
+            Self::ChangesUnknown => "its platform gave no valid changes since the last point",
+            Self::Resized => "its size has changed",
         })
     }
 }

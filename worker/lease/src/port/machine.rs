@@ -18,10 +18,14 @@ pub enum VmLookupKey {
     Libvirt(MachineId),
     /// By the QMP socket of its QEMU.
     Qmp(PathBuf),
+    /// As `PROVIDER:MACHINE`.
+    Provider(String),
+    /// By the name of an offer; empty if the job has none.
+    Offer(String),
 }
 
 /// A program on the worker's host that notifies applications before the guest is quiesced and after it is released.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Hook {
     pub name: String,
     /// The backup continues if the hook fails.

@@ -17,9 +17,11 @@ use crate::port::{CallError, LeaseId, Life};
 
 pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String> {
     Ok(MachineWork {
-        at: match work.qmp.is_empty() {
-            true => VmLookupKey::Libvirt(MachineId(array("VM's UUID", &work.uuid)?)),
-            false => VmLookupKey::Qmp(PathBuf::from(work.qmp)),
+        at: match work.offer {
+            Some(offer) => VmLookupKey::Offer(offer),
+            None if !work.provider.is_empty() => VmLookupKey::Provider(work.provider),
+            None if !work.qmp.is_empty() => VmLookupKey::Qmp(PathBuf::from(work.qmp)),
+            None => VmLookupKey::Libvirt(MachineId(array("VM's UUID", &work.uuid)?)),
         },
         hold: match work.freeze.as_str() {
             "agent" => QuiescePolicy::Freeze,

@@ -125,7 +125,8 @@ pub struct BackupDisk {
 #[async_trait]
 pub trait WhenRead: Send + Sync + 'static {
     /// Releases the resources behind the sources. Fails if the data may not be from one instant; then no point is made.
-    async fn all_read(&self) -> Result<(), WorkerError>;
+    /// Returns more files for the point.
+    async fn all_read(&self) -> Result<Vec<(String, Bytes)>, WorkerError>;
 }
 
 #[derive(Clone)]

@@ -63,7 +63,7 @@ pub(super) fn parents_disk<'a>(
 
 async fn make(
     engine: &Engine,
-    request: BackupRequest,
+    mut request: BackupRequest,
     steering: &Steering,
     session: Session,
     uploads: &Arc<Uploads>,
@@ -129,7 +129,7 @@ async fn make(
         live |= line.check_steady(&lane.context).await?;
     }
     if let Some(when_read) = &request.when_read {
-        when_read.all_read().await?;
+        request.files.extend(when_read.all_read().await?);
     }
     let new_disks: Vec<NewDisk> = lanes
         .iter()

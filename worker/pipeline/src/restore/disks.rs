@@ -58,7 +58,16 @@ pub async fn run_disks<E: From<WorkerError>>(
     request: &DisksRequest<'_>,
     judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
-    let mut sinks = Vec::with_capacity(request.disks.len());
+    run_disks_into(reader, request, Vec::new(), judge).await
+}
+
+/// As [`run_disks`]. If `sinks` is not empty, it has a new, open target for each disk.
+pub async fn run_disks_into<E: From<WorkerError>>(
+    reader: &Arc<VaultReader>,
+    request: &DisksRequest<'_>,
+    mut sinks: Vec<Arc<dyn DiskSink>>,
+    judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
+) -> Result<Vec<RestoreOutcome>, E> {
     let restored = tokio::select! {
         restored = restore(reader, request, &mut sinks, &judge) => restored,
         () = request.cancel.cancelled() => Err(WorkerError::Interrupted.into()),
@@ -94,7 +103,8 @@ async fn restore<E: From<WorkerError>>(
     let sizes = request.disks.iter().map(|placed| placed.disk.root.size);
     request.progress.set_total(sizes.sum());
     let mut opened = Vec::new();
-    for placed in request.disks {
+    let files = &request.disks[sinks.len()..];
+    for placed in files {
         let target = match request.existing {
             Existing::InPlace => {
                 let found = in_place::open(
@@ -122,7 +132,7 @@ async fn restore<E: From<WorkerError>>(
         let target = target.map(|sink| sinks.push(paced_sink(sink, request.pace.clone())));
         judge(&placed.disk.name, target.map(|()| RestoreOutcome::default()))?;
     }
-    if let Some((disk, source)) = Box::pin(space_check::lacking(reader, request.disks, request.existing)).await {
+    if let Some((disk, source)) = Box::pin(space_check::lacking(reader, files, request.existing)).await {
         judge(&disk.clone(), Err(WorkerError::Sink { disk, source }))?;
     }
     let cores = Arc::new(Cores::new(request.cores)?);

@@ -27,7 +27,7 @@ use tresor_storage::recipe::Root;
 use crate::progress::Progress;
 use crate::sink::DiskSink;
 
-pub use disks::{DisksRequest, run_disks};
+pub use disks::{DisksRequest, run_disks, run_disks_into};
 pub use pipeline::{preview, run};
 pub use place::spec_of;
 pub use place::{

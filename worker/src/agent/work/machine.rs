@@ -5,16 +5,16 @@
 //! ```
 //! If one VM fails, the others continue. The job retries the failed VM later.
 
+mod barrier;
+
+use bytes::Bytes;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tresor_vocabulary::lineage::Lineage;
 
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinHandle;
-use tracing::Instrument as _;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
@@ -27,14 +27,13 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
 
 use super::{AttemptSuccess, backup as of_files};
-use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::failure::Failure;
 use crate::agent::group_backup::{BitmapCheck, GroupCommit, MachineControl, how_read};
 use crate::agent::hints::failure_of;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::BackupWork;
-use crate::agent::port::machine::{BarrierArrival, BarrierCommand, MachineWork, VmLookupKey};
+use crate::agent::port::machine::{MachineWork, VmLookupKey};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 use crate::backup::{self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments};
@@ -46,26 +45,27 @@ use crate::live::attached::{ADDRESSES, PAST, STAMPS};
 use crate::live::bare_qemu::BareQemu;
 use crate::live::carried_changes::CarriedChanges;
 use crate::live::domain::Domain;
-use crate::live::guard::steps::HOLD_MAX;
 use crate::live::hypervisor::VmRunState;
 use crate::live::job::{JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec};
 use crate::live::plan::FullReadReason;
+use crate::live::snapshot::Snapshot;
 use crate::live::source::IncrementalRanges;
 use crate::live::vm_inspection::{Parent, definition, past};
 use crate::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
 use crate::metrics::CHANGES;
+use crate::provider::backup::BackupSpec;
+use crate::provider::libvirt::RbdDisks;
+use crate::provider::trust::{RECORD, Record};
 use crate::slots::Routed;
 use crate::source::DiskSource;
-
-/// How long to wait for the group's other VMs while no guest is quiesced. The leader times out earlier.
-const MEET_MAX: Duration = Duration::from_secs(600);
 
 /// The state of one VM's backup.
 struct Machine {
     work: BackupWork,
     how: MachineWork,
-    id: MachineId,
-    config: MachineConfig,
+    host: LiveConfig,
+    /// `None` if a provider or an offer has the disks.
+    qemu: Option<(MachineId, MachineConfig)>,
     /// The id of the new point.
     point: PointId,
     parent: Option<Manifest>,
@@ -104,17 +104,12 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
             );
         }
         let mut paused = Vec::new();
-        for machine in &machines {
-            paused.push(
-                job.processes
-                    .streams
-                    .pause(machine.config.hypervisor.as_ref(), machine.id)
-                    .await,
-            );
+        for (id, config) in machines.iter().flat_map(Machine::qemu) {
+            paused.push(job.processes.streams.pause(config.hypervisor.as_ref(), *id).await);
         }
         job.enter(Stage::Reading);
         // ◆ If this future is dropped, the guards release the guests and end the backup jobs.
-        let begun = async move { Ok::<_, JobError>(begin(job, machines).await) };
+        let begun = async move { Ok::<_, JobError>(barrier::begin(job, machines).await) };
         let (live, lost) = job.unless_stopped(begun).await?;
         let mut first_error = None;
         let mut failed = Vec::new();
@@ -164,10 +159,11 @@ impl Machine {
             let Some(how) = &work.machine else {
                 return Err(JobError::Lease(format!("item {} is not a VM", work.item_name)));
             };
-            let config = job.machines.clone().ok_or(LiveError::Off)?;
-            let (id, config) = match &how.at {
-                VmLookupKey::Libvirt(id) => (*id, config.libvirt()?),
-                VmLookupKey::Qmp(socket) => bare(socket, config),
+            let host = job.machines.clone().ok_or(LiveError::Off)?;
+            let qemu = match &how.at {
+                VmLookupKey::Libvirt(id) => Some((*id, host.clone().libvirt()?)),
+                VmLookupKey::Qmp(socket) => Some(bare(socket, host.clone())),
+                VmLookupKey::Provider(_) | VmLookupKey::Offer(_) => None,
             };
             let (parent, harmed) = of_files::parent(work, vault).await?;
             let routed = job.routed(vault, claim).await?;
@@ -195,8 +191,8 @@ impl Machine {
             Ok(Self {
                 work: work.clone(),
                 how: how.clone(),
-                id,
-                config,
+                host,
+                qemu,
                 point: PointId::random(),
                 parent,
                 before,
@@ -211,19 +207,59 @@ impl Machine {
         })
     }
 
-    fn wanted(&self) -> VmBackupSpec<'_> {
+    fn qemu(&self) -> Option<&(MachineId, MachineConfig)> {
+        self.qemu.as_ref()
+    }
+
+    fn parent(&self) -> Option<Parent<'_>> {
+        self.parent.as_ref().map(|manifest| Parent {
+            manifest,
+            domain: self.before.as_ref(),
+            past: self.past.as_ref(),
+            stamps: &self.stamps,
+        })
+    }
+
+    fn wanted(&self, machine: MachineId) -> VmBackupSpec<'_> {
         VmBackupSpec {
-            machine: self.id,
+            machine,
             work: &self.how,
             item: self.work.item,
             point: self.point,
-            parent: self.parent.as_ref().map(|manifest| Parent {
-                manifest,
-                domain: self.before.as_ref(),
-                past: self.past.as_ref(),
-                stamps: &self.stamps,
-            }),
+            parent: self.parent(),
         }
+    }
+
+    /// Whether this worker has to quiesce the guest.
+    async fn runs_here(&self) -> bool {
+        let Some((id, config)) = &self.qemu else { return false };
+        !matches!(config.hypervisor.state(*id).await, Ok(VmRunState::Off))
+    }
+
+    async fn prepare(&self) -> Result<PreparedVmBackup, LiveError> {
+        let (id, config) = self.qemu().ok_or(LiveError::Off)?;
+        PreparedVmBackup::new(config, self.wanted(*id)).await
+    }
+
+    /// Opens the disks of a VM that does not run here.
+    async fn open(&self) -> Result<LiveJob, LiveError> {
+        let (host, item, point) = (&self.host, self.work.item, self.point);
+        if let Some((id, config)) = &self.qemu {
+            return offline_backup::open(config, self.wanted(*id), &RbdDisks { host, item, point }).await;
+        }
+        let mut spec = BackupSpec {
+            work: self.how.clone(),
+            item,
+            point,
+            parent: None,
+            allow_live: self.work.allow_live,
+            is_temporary: false,
+        };
+        if let Some(parent) = &self.parent {
+            let file = attachments::read(&self.reader, parent, RECORD).await.ok().flatten();
+            spec.parent = Some((parent.point, Record::parse(&file.unwrap_or_default())));
+        }
+        crate::provider::backup::begin(host, spec).await
     }
 
     fn failure(&self, job: &Job, error: &JobError) -> Failure {
@@ -258,182 +294,6 @@ fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
     (bare.machine(), MachineConfig { hypervisor, host })
 }
 
-/// An operation on one VM.
-type Step<T> = BoxFuture<'static, (Machine, T)>;
-
-/// The VMs whose backups have begun, and those that have failed.
-type BegunBackups = (Vec<(Machine, LiveJob)>, Vec<(Machine, LiveError)>);
-
-/// Begins the backups of all VMs, at one instant if they form a consistency group.
-fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, BegunBackups> {
-    Box::pin(async move {
-        // All VMs of a lease have the same value.
-        let moment = machines.first().and_then(|machine| machine.how.moment);
-        let mut states: Vec<Step<bool>> = Vec::with_capacity(machines.len());
-        for machine in machines {
-            states.push(Box::pin(async move {
-                let state = machine.config.hypervisor.state(machine.id).await;
-                (machine, matches!(state, Ok(VmRunState::Off)))
-            }));
-        }
-        let (mut running, mut resting, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-        for (machine, is_off) in join_all(states).await {
-            if !is_off {
-                running.push(machine);
-                continue;
-            }
-            // ◆ Open stopped VMs before the others are quiesced. From then on any write to an image is detected, so this VM shares their instant.
-            let opened = offline_backup::open(&machine.config, machine.wanted()).await;
-            match opened {
-                Ok(opened) => resting.push((machine, opened)),
-                Err(error) => failed.push((machine, error)),
-            }
-        }
-        let (mut live, lost) = BarrierParticipant::meet(job, running, resting, moment).await;
-        failed.extend(lost);
-        // Read running VMs first, because their scratch files grow.
-        live.sort_by_key(|(_, live)| live.is_off);
-        (live, failed)
-    })
-}
-
-/// Takes the VMs of a lease through the group barrier.
-struct BarrierParticipant<'a> {
-    job: &'a Job,
-    /// This job waits for no other job.
-    is_alone: bool,
-    ready: Vec<(Machine, PreparedVmBackup)>,
-    /// Stopped VMs, which need no quiescing.
-    resting: Vec<(Machine, LiveJob)>,
-    /// Failed VMs, each with its cleanup task.
-    lost: Vec<(Machine, LiveError, Option<JoinHandle<()>>)>,
-}
-
-impl<'a> BarrierParticipant<'a> {
-    fn meet(
-        job: &'a Job,
-        machines: Vec<Machine>,
-        resting: Vec<(Machine, LiveJob)>,
-        moment: Option<u64>,
-    ) -> BoxFuture<'a, BegunBackups> {
-        Box::pin(async move {
-            let mut party = Self {
-                job,
-                is_alone: moment.is_none(),
-                ready: Vec::new(),
-                resting,
-                lost: Vec::new(),
-            };
-            let mut prepared: Vec<Step<Result<PreparedVmBackup, LiveError>>> = Vec::with_capacity(machines.len());
-            for machine in machines {
-                prepared.push(Box::pin(async move {
-                    let prepared = PreparedVmBackup::new(&machine.config, machine.wanted()).await;
-                    (machine, prepared)
-                }));
-            }
-            for (machine, prepared) in join_all(prepared).await {
-                match prepared {
-                    Ok(prepared) => party.ready.push((machine, prepared)),
-                    Err(error) => party.lost.push((machine, error, None)),
-                }
-            }
-            party.wait(BarrierArrival::Ready, MEET_MAX).await;
-            party.step(BarrierArrival::Held).await;
-            party.wait(BarrierArrival::Held, HOLD_MAX).await;
-            party.step(BarrierArrival::Begun).await;
-            party.wait(BarrierArrival::Begun, HOLD_MAX).await;
-            let mut released: Vec<Step<Result<LiveJob, LiveError>>> = Vec::with_capacity(party.ready.len());
-            for (machine, prepared) in std::mem::take(&mut party.ready) {
-                released.push(Box::pin(async move { (machine, prepared.release().await) }));
-            }
-            let mut live = std::mem::take(&mut party.resting);
-            for (machine, released) in join_all(released).await {
-                match released {
-                    Ok(begun) => live.push((machine, begun)),
-                    Err(error) => party.lost.push((machine, error, None)),
-                }
-            }
-            let are_still = !live.is_empty() && live.iter().all(|(_, live)| live.is_still);
-            let reached = if are_still {
-                BarrierArrival::Released
-            } else {
-                BarrierArrival::Loose
-            };
-            party.ask(reached, MEET_MAX).await;
-            if !party.is_alone {
-                live.iter_mut().for_each(|(machine, _)| machine.moment = moment);
-            }
-            let mut lost = Vec::new();
-            for (machine, error, ended) in party.lost {
-                if let Some(ended) = ended {
-                    // The cleanup task reports its own errors.
-                    let _ = ended.await;
-                }
-                lost.push((machine, error));
-            }
-            (live, lost)
-        })
-    }
-
-    /// Quiesces all guests, or begins all backups.
-    async fn step(&mut self, to: BarrierArrival) {
-        let mut steps: Vec<Step<(PreparedVmBackup, Result<(), LiveError>)>> = Vec::with_capacity(self.ready.len());
-        for (machine, mut prepared) in std::mem::take(&mut self.ready) {
-            steps.push(Box::pin(async move {
-                let done = match to {
-                    BarrierArrival::Begun => prepared.begin().await,
-                    _ => prepared.hold().await,
-                };
-                (machine, (prepared, done))
-            }));
-        }
-        for (machine, (prepared, done)) in join_all(steps).await {
-            match done {
-                Ok(()) => self.ready.push((machine, prepared)),
-                Err(error) => {
-                    // Clean up in the background, because other guests are quiesced meanwhile.
-                    let ended = tokio::spawn(prepared.give_up().in_current_span());
-                    self.lost.push((machine, error, Some(ended)));
-                }
-            }
-        }
-    }
-
-    async fn wait(&mut self, reached: BarrierArrival, limit: Duration) {
-        // If no VM is left, the group need not wait for this job.
-        let is_empty = self.ready.is_empty() && self.resting.is_empty();
-        let reached = if is_empty { BarrierArrival::Loose } else { reached };
-        self.ask(reached, limit).await;
-    }
-
-    /// Waits until all jobs of the group reach this step. After a timeout or an error, these VMs continue alone.
-    async fn ask(&mut self, reached: BarrierArrival, limit: Duration) {
-        if !self.is_alone {
-            let next = tokio::time::timeout(limit, next(self.job, reached)).await;
-            self.is_alone = next.unwrap_or(BarrierCommand::Alone) == BarrierCommand::Alone;
-            if self.is_alone {
-                tracing::warn!("the VMs of the consistency group do not share one instant this time");
-            }
-        }
-    }
-}
-
-/// Reports the step that this job has reached, waits for the group's other jobs, and returns the next step.
-async fn next(job: &Job, reached: BarrierArrival) -> BarrierCommand {
-    loop {
-        let call = || job.coordinator.gather(job.life, job.lease.id, reached);
-        let answer = repeat("meet the group", CallRetryPolicy::WORKING, &job.stop.token(), call).await;
-        match answer.result {
-            Ok(None) => {}
-            Ok(Some(next)) => return next,
-            Err(error) => {
-                tracing::warn!(%error, "could not ask for the other VMs of the group");
-                return BarrierCommand::Alone;
-            }
-        }
-    }
-}
-
 /// The context that the backups of a lease share.
 struct GroupBackupContext<'a> {
     job: &'a Job,
@@ -447,17 +307,22 @@ struct GroupBackupContext<'a> {
 /// Ends a VM's backup job once its disks are read, and lets the next VM begin.
 struct ReadCompletion {
     attended: Arc<JobSupervision>,
+    snapshots: Vec<Arc<dyn Snapshot>>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 #[async_trait]
 impl WhenRead for ReadCompletion {
-    async fn all_read(&self) -> Result<(), WorkerError> {
+    async fn all_read(&self) -> Result<Vec<(String, Bytes)>, WorkerError> {
         drop(lock(&self.permit).take());
         self.attended.end().await;
+        let mut files = Vec::new();
+        for snapshot in &self.snapshots {
+            files.extend(snapshot.confirm().await?);
+        }
         match self.attended.early() {
             Some(end) if end.is_sudden() => Err(LiveError::Ended(end.clone()).into()),
-            _ => Ok(()),
+            _ => Ok(files),
         }
     }
 }
@@ -511,10 +376,7 @@ impl GroupBackupContext<'_> {
             let (job, work) = (self.job, &machine.work);
             let pace = job.vaults.limits.disks();
             let (mut disks, mut read, mut checked) = (Vec::new(), Vec::new(), Vec::new());
-            let mut past = machine
-                .wanted()
-                .parent
-                .map(|parent| CarriedChanges::new(parent.marked()));
+            let mut past = machine.parent().map(|parent| CarriedChanges::new(parent.marked()));
             let mut bytes_sampled = 0;
             for disk in &live.disks {
                 let source = paced_source(Arc::clone(&disk.source), pace.clone());
@@ -524,6 +386,7 @@ impl GroupBackupContext<'_> {
                             past.add(&disk.name, &changed.extents, source.size());
                         }
                         let why = match machine.how.read_all {
+                            _ if matches!(disk.record, Ok(TrackedChanges::OnlyReadable(_))) => None,
                             Some(_) => Some(FullReadReason::Due),
                             None => {
                                 self.sample(machine, source.as_ref(), (&changed, &parent), &mut bytes_sampled)
@@ -609,6 +472,7 @@ impl GroupBackupContext<'_> {
                 },
                 when_read: Some(Arc::new(ReadCompletion {
                     attended: Arc::clone(&live.attended),
+                    snapshots: live.snapshots.clone(),
                     permit: Mutex::new(permit),
                 })),
                 item: work.item,
@@ -619,7 +483,7 @@ impl GroupBackupContext<'_> {
                 keep_until: work.keep_until.clone(),
                 consistency: live.consistency,
                 consistency_reason: live.less.clone(),
-                allow_live: false,
+                allow_live: live.is_live,
                 effort: job.effort,
             };
             let steering = Steering {
@@ -642,6 +506,17 @@ impl GroupBackupContext<'_> {
                 // If the bitmap is older than the parent point, add the changes that the parent point recorded.
                 let past = machine.past.as_ref().and_then(|past| past.changed.get(&disk.name));
                 extent::union(recorded, past.map_or(&[][..], Vec::as_slice))
+            }
+            TrackedChanges::Diff(extents) | TrackedChanges::OnlyReadable(extents) => {
+                let parent = machine
+                    .parents_disk(&disk.name, self.vault)
+                    .ok_or(FullReadReason::NewDisk)?;
+                return Ok((
+                    source::exact_changes(extents, &parent)
+                        .await
+                        .ok_or(FullReadReason::ParentUnread)?,
+                    parent,
+                ));
             }
             TrackedChanges::Untouched => Vec::new(),
         };

@@ -12,6 +12,7 @@ mod key_slots;
 mod keyless_verify;
 mod keys;
 mod machine;
+mod provider_restore;
 mod restore;
 mod serve;
 mod site;
@@ -32,6 +33,7 @@ use super::job_error::JobError;
 use super::port::{Outcome, Work};
 
 pub(super) use claim::{vault_error, withdraw_claim};
+pub(super) use provider_restore::ProviderRestore;
 pub(super) use restore::{place_of, refuse_saved};
 pub use verify::verify_report;
 

@@ -14,12 +14,13 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
 
-use super::{AttemptSuccess, JobProfile, Mode};
+use super::{AttemptSuccess, JobProfile, Mode, ProviderRestore};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
+use crate::agent::vaults::JobVault;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::live::define::VmRestore;
@@ -29,6 +30,7 @@ use crate::restore::{
     self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
     place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
+use crate::sink::DiskSink;
 use crate::source::DiskFormat;
 
 /// Damaged ranges that a failure names.
@@ -62,7 +64,6 @@ pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::NeedsLea
 
 /// Restores all disks or none, because the partial restore of a damaged point would block the next attempt.
 pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess, JobError> {
-    let (to, format) = place_of(work)?;
     let existing = Existing::of(work.overwrite, work.in_place);
     let vault = job.open_vault().await?;
     // Send these requests concurrently, because the store may have high latency.
@@ -83,11 +84,21 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
         .into_iter()
         .collect();
     let disks = choose_disks(&manifest, &names)?;
+    // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
+    let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
+    let provided = Box::pin(ProviderRestore::of(
+        job.machines.as_ref(),
+        work,
+        (&reader, &manifest),
+        &disks,
+    ));
+    if let Some(restore) = job.unless_stopped(provided).await? {
+        return Box::pin(restore.run(job, &vault, &reader, &manifest)).await;
+    }
+    let (to, format) = place_of(work)?;
     let mut placed = place_disks(disks, &to, format);
     refuse_wrong_targets(&placed, existing)?;
     refuse_saved(job.machines.as_ref(), &placed).await?;
-    // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
-    let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
     let secrets = job.machines.as_ref().map(|host| &host.secrets);
     let passphrase = secrets
         .filter(|_| work.machine.is_some())
@@ -111,11 +122,51 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;
     job.unless_stopped(refuse_wrong_names(&reader, &placed)).await?;
 
+    let mut written = Box::pin(write(job, (&vault, &reader, &manifest), &placed, existing, Vec::new())).await?;
+    warnings.append(&mut written.report.warnings);
+    if let Some(mut anew) = anew {
+        placed
+            .iter()
+            .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));
+        let disk = |placed: &PlacedDisk<'_>| {
+            let Target { path, format } = &placed.target;
+            (placed.disk.name.clone(), (path.clone(), format.qemu_name()))
+        };
+        let disks: BTreeMap<_, _> = placed.iter().map(disk).collect();
+        warnings.extend(job.unless_stopped(Box::pin(anew.define(disks, None))).await?);
+    }
+    written.report.warnings = warnings;
+    Ok(written.into())
+}
+
+pub(super) struct WrittenDisks {
+    counts: Counts,
+    pub report: v1::Report,
+}
+
+impl From<WrittenDisks> for AttemptSuccess {
+    fn from(WrittenDisks { counts, report }: WrittenDisks) -> Self {
+        Self::Report {
+            outcome: Outcome::Nothing,
+            counts,
+            report: Some(report),
+        }
+    }
+}
+
+/// Writes the disks to their paths, or to `sinks` if there are any.
+pub(super) async fn write(
+    job: &Job,
+    (vault, reader, manifest): (&JobVault, &Arc<VaultReader>, &Manifest),
+    placed: &[PlacedDisk<'_>],
+    existing: Existing,
+    sinks: Vec<Arc<dyn DiskSink>>,
+) -> Result<WrittenDisks, JobError> {
     job.enter(Stage::Writing);
     let unfinished = job.vaults.unfinished();
     let request = DisksRequest {
-        point: &manifest,
-        disks: &placed,
+        point: manifest,
+        disks: placed,
         unfinished: &unfinished,
         existing,
         allow_damage: false,
@@ -125,11 +176,11 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
         progress: job.activity.count(),
         cancel: job.stop.token(),
     };
-    let restored = restore::run_disks(&reader, &request, |disk, restored| {
-        undamaged(&manifest, disk, restored?)
+    let restored = restore::run_disks_into(reader, &request, sinks, |disk, restored| {
+        undamaged(manifest, disk, restored?)
     });
     let outcomes = Box::pin(restored).await?;
-    let mut counts = Counts::default();
+    let (mut counts, mut warnings) = (Counts::default(), Vec::new());
     let mut disks = Vec::with_capacity(placed.len());
     for (placed, outcome) in placed.iter().zip(outcomes) {
         warnings.extend(outcome.warnings);
@@ -148,26 +199,14 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
             read: String::new(),
         });
     }
-    if let Some(mut anew) = anew {
-        placed
-            .iter()
-            .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));
-        let disk = |placed: &PlacedDisk<'_>| {
-            let Target { path, format } = &placed.target;
-            (placed.disk.name.clone(), (path.clone(), format.qemu_name()))
-        };
-        let disks: BTreeMap<_, _> = placed.iter().map(disk).collect();
-        warnings.extend(job.unless_stopped(Box::pin(anew.define(disks, None))).await?);
-    }
     counts.requests = vault.meter().requests();
-    Ok(AttemptSuccess::Report {
-        outcome: Outcome::Nothing,
+    Ok(WrittenDisks {
         counts,
-        report: Some(v1::Report {
+        report: v1::Report {
             disks,
             warnings,
             ..v1::Report::default()
-        }),
+        },
     })
 }
 

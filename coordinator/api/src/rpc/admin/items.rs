@@ -117,6 +117,10 @@ impl Services {
             let board = ComplianceEvaluator::new(state, plans, self.now(state));
             Some(v1::Item {
                 key_access: crate::view::keys::item_access(state, &presence, id).unwrap_or_default(),
+                changes_since: state
+                    .changes_since(id)
+                    .map(|point| point.to_string())
+                    .unwrap_or_default(),
                 machine_at: machine_at(state, &presence, id),
                 ..convert::item(state, &board, id, state.items().get(&id)?)
             })

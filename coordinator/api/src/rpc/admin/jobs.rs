@@ -1,14 +1,16 @@
 //! Starts, shows, cancels and retries jobs.
 
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::provider;
 
 use super::items::vault_for;
 use super::machines::ProtectMachineArgs;
 use super::points::point_named;
 use super::search::TEXT_MAX;
 use crate::lead::detached::who_ends;
+use crate::lead::placement::provider_worker;
 use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
@@ -20,7 +22,7 @@ use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, ItemSpec, RestoreTarget, Work};
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::rows::{Attempt, Job, JobState};
-use crate::state::work::{BackupJob, InstantRestoreJob, MachineRestoreJob, RestoreJob, VerifyJob};
+use crate::state::work::{BackupJob, InstantRestoreJob, MachineRestoreJob, OfferJob, RestoreJob, VerifyJob};
 use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::status::has_word;
@@ -61,11 +63,47 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
     }
     Ok(RestoreTarget {
         disk: message.disk.clone(),
-        path: fields::path("path", &message.path)?,
+        path: if message.provider.is_empty() {
+            fields::path("path", &message.path)?
+        } else {
+            provider_path(message)?
+        },
         format: fields::format("format", &message.format)? + if message.decrypt { RestoreTarget::DECRYPT } else { "" },
         overwrite: message.overwrite,
         in_place: message.in_place,
     })
+}
+
+fn provider_path(message: &v1::StartRestoreRequest) -> Answer<String> {
+    provider::split(&message.provider).map_err(|rule| Refused::invalid("provider", rule))?;
+    if message.overwrite
+        || message.in_place
+        || message.start_now
+        || !message.path.is_empty()
+        || !message.format.is_empty()
+    {
+        return Err(Refused::invalid(
+            "provider",
+            "does not go together with path, format, overwrite, in_place and start_now",
+        ));
+    }
+    Ok(format!("{}{}", provider::TARGET, message.provider))
+}
+
+/// The worker of a restore: the named one, or else any that has the provider.
+pub(super) fn restore_worker(
+    state: &State,
+    (presence, now_ms): &(Presence, u64),
+    message: &v1::StartRestoreRequest,
+    point: PointId,
+) -> Answer<WorkerId> {
+    match provider::split(&message.provider) {
+        Ok((name, _)) if message.host.is_empty() => {
+            provider_worker(state, presence, (vault_of_point(state, point)?, name), *now_ms)
+                .ok_or_else(|| Refused::held(format!("no worker can use provider {name} now"), "tresor provider list"))
+        }
+        _ => Ok(resolve::worker(state, &message.host)?),
+    }
 }
 
 /// The open job that does exactly this restore.
@@ -108,7 +146,15 @@ impl Services {
                 let item = resolve::protected_item(state, name, vault_name)?;
                 let vault = vault_of_item(state, item)?;
                 let keep_until = fields::future("keep_until", &message.keep_until, self.now(state))?;
-                Ok((vault, Work::Backup(BackupJob { item, keep_until })))
+                let backup = BackupJob { item, keep_until };
+                if message.offer.is_empty() {
+                    return Ok((vault, Work::Backup(backup)));
+                }
+                let (host, offer) = (
+                    convert::worker_name(state, resolve::worker(state, &message.host)?),
+                    message.offer.clone(),
+                );
+                Ok((vault, Work::Offered(OfferJob { backup, host, offer })))
             })
             .await?;
         self.job_of(made, "backup")
@@ -159,9 +205,10 @@ impl Services {
         };
         if let Some(machine) = spec.machine.clone() {
             let asked = ProtectMachineArgs {
+                // Two Proxmox clusters have the same VM ids, in different vaults.
+                also: machine.offered,
                 spec,
                 machine,
-                also: false,
                 no_policy: true,
             };
             return self.protect_machine(caller, key, asked).await.map(drop);
@@ -184,9 +231,10 @@ impl Services {
         let key = fields::key(&message.idempotency_key)?;
         let target = restore_target(&message)?;
         let machine = message.machine.clone().map(machine::target);
+        let seen = (self.presence(), self.clock.monotonic_ms());
         let work = |state: &State| {
             let point = point_named(state, &message.point)?;
-            let worker = resolve::worker(state, &message.host)?;
+            let worker = restore_worker(state, &seen, &message, point)?;
             let host = convert::worker_name(state, worker);
             let target = target.clone();
             let work = match machine.clone() {

@@ -128,6 +128,20 @@ impl Services {
         .await
     }
 
+    pub(crate) async fn list_providers(
+        &self,
+        _: &Caller,
+        _: v1::ListProvidersRequest,
+    ) -> Answer<v1::ListProvidersResponse> {
+        let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        self.look(|state| {
+            Ok(v1::ListProvidersResponse {
+                providers: machine::providers(state, &presence, now_ms),
+            })
+        })
+        .await
+    }
+
     /// Adds a rule that protects new VMs.
     pub(crate) async fn add_rule(&self, caller: &Caller, message: v1::AddRuleRequest) -> Answer<v1::Rule> {
         let rule = message.rule.ok_or_else(|| Refused::invalid("rule", "is missing"))?;
@@ -176,7 +190,8 @@ fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &VmLocator) ->
     }
     // The old worker labels selected workers that read the files. They say nothing about where the VM runs.
     spec.worker_labels = asked.worker_labels;
-    if matches!(at, VmLocator::Libvirt(_)) || !asked.host.is_empty() {
+    spec.allow_live |= asked.allow_live;
+    if !matches!(at, VmLocator::Qmp(_)) || !asked.host.is_empty() {
         spec.host = asked.host;
     }
     Ok(spec)

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use tresor_proto::v1;
 
-use super::jobs::{restore_target, vault_of_point};
+use super::jobs::{restore_target, restore_worker, vault_of_point};
 use super::points::point_named;
 use crate::rpc::agent::lease;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::host_probe::PLAN_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
+use crate::view::convert;
 use crate::view::error::{found, shown};
-use crate::view::{convert, resolve};
 
 /// How long to retry, because a new leader learns its workers' capabilities only when they poll for work.
 const NEW_LEADER: Duration = Duration::from_secs(4);
@@ -23,11 +23,12 @@ impl Services {
     /// Asks the worker that would run the restore for its plan.
     pub(crate) async fn plan_restore(&self, _: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
         let target = restore_target(&message)?;
-        let machine = message.machine;
+        let machine = message.machine.clone();
+        let seen = (self.presence(), self.clock.monotonic_ms());
         let (worker, host, mut look, wrapped, vault) = self
             .look(|state| {
                 let point = point_named(state, &message.point)?;
-                let worker = resolve::worker(state, &message.host)?;
+                let worker = restore_worker(state, &seen, &message, point)?;
                 let id = vault_of_point(state, point)?;
                 self.check_unlocked(state, id)?;
                 let vault = found(state.vaults().get(&id), "vault", id)?;

@@ -129,7 +129,9 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
         Work::Verify(VerifyJob { point: None, .. }) if is_unread => (main, None),
         Work::Sweep(_) if is_loss => (main, None),
         // With several stores, copy jobs find the affected one.
-        Work::Backup(_) if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => (main, None),
+        Work::Backup(_) | Work::Offered(_) if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => {
+            (main, None)
+        }
         work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
         _ => return None,
     };

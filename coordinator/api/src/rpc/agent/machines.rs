@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(25);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Parses a reported VM. Oversized values are truncated, so that one odd VM does not fail the whole report.
-fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)> {
+pub(super) fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)> {
     let machine = MachineId(report_parsing::fixed("machines.uuid", &message.uuid)?);
     let name = match report_parsing::cut(&message.name) {
         name if name.is_empty() => machine.to_string(),

@@ -9,6 +9,7 @@
 //! - `detached`: which detached processes may continue, and the audit of file reads;
 //! - `contents`: streams of points and catalogue contents;
 //! - `machines`: the VM inventory, and the barrier for consistency groups;
+//! - `providers`: the providers of workers, and their VMs;
 //! - `watch`: the slot map and the index's vaults;
 //! - `slot_map`: the slot map message;
 //! - `stores`: replication of multi-store vaults;
@@ -20,6 +21,7 @@ mod contents;
 mod detached;
 pub mod lease;
 mod machines;
+mod providers;
 mod regrant;
 mod report_parsing;
 mod reports;
@@ -176,6 +178,7 @@ calls! {
     renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
     lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;
     report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
+    report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;
     gather(GatherRequest) -> v1::GatherResponse;
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
     report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;

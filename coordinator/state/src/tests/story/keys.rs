@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::key_slots::{KeyChange, ListedSlot, SlotListing, SlotSecret};
-use crate::work::KeysJob;
+use crate::work::{KeysJob, OfferJob};
 
 const SAFE: VaultId = VaultId([16; 16]);
 
@@ -81,7 +81,36 @@ pub(in super::super) fn keys() -> (Vec<Entry>, Bench) {
         secret,
     };
     bench.does(Command::Keys { vault, change });
+    providers(&mut bench, worker);
     (bench.log.take().unwrap(), bench)
+}
+
+/// Providers and offers came in the same log version.
+fn providers(bench: &mut Bench, worker: WorkerId) {
+    let vault = VaultId([18; 16]);
+    bench.vault(vault, "platforms", worker);
+    for (number, at) in [
+        (71, VmLocator::Provider(String::from("ceph:vms/db"))),
+        (72, VmLocator::Offered),
+    ] {
+        let spec = crate::testing::item_spec(&format!("vm-{number}"), vault, None);
+        bench.does(Command::ProtectMachine {
+            item: ItemId([number; 16]),
+            spec,
+            machine: MachineSpec::new(at),
+            also: false,
+        });
+    }
+    let backup = BackupJob {
+        item: ItemId([72; 16]),
+        keep_until: None,
+    };
+    let work = Work::Offered(OfferJob {
+        backup,
+        host: String::from("keys"),
+        offer: String::from("proxmox-72"),
+    });
+    bench.does(Command::Enqueue(JobSpec::at_once(vault, work, bench.now)));
 }
 
 #[test]

@@ -6,16 +6,20 @@ package PVE::BackupProvider::Plugin::Tresor;
 use strict;
 use warnings;
 
-use File::Path qw(remove_tree);
+use File::Path qw(make_path remove_tree);
 use File::Temp qw(tempdir);
-use Time::HiRes qw(gettimeofday);
+use JSON;
+use POSIX qw(WNOHANG);
+use Time::HiRes qw(gettimeofday sleep);
 
-use PVE::Tools qw(file_get_contents file_set_contents);
+use PVE::Tools qw(file_get_contents file_set_contents run_command);
 
 use base qw(PVE::BackupProvider::Plugin::Base);
 
 # Disks of a point that are files with settings.
 my ($guest, $firewall) = ('settings', 'firewall');
+
+our ($offers, $processes) = ('/run/tresor/offers', '/run/qemu-server');
 
 sub new {
     my ($class, $storage_plugin, $scfg, $storeid, $log_function) = @_;
@@ -23,6 +27,7 @@ sub new {
     return bless {
         plugin => $storage_plugin,
         scfg => $scfg,
+        storeid => $storeid,
         log => $log_function,
     }, $class;
 }
@@ -38,22 +43,22 @@ sub tresor {
 sub file {
     my ($self, $name) = @_;
 
-    $self->{scratch} //= tempdir('tresor-XXXXXXXX', DIR => $self->{scfg}->{'tresor-scratch'} // '/var/tmp');
+    $self->{scratch} //= tempdir('tresor-XXXXXXXX', DIR => $self->{scfg}->{'tresor-scratch'} // '/run');
     return "$self->{scratch}/$name";
-}
-
-sub write_file {
-    my ($self, $name, $text) = @_;
-
-    my $path = $self->file($name);
-    file_set_contents($path, $text);
-    return $path;
 }
 
 sub clean_up {
     my ($self) = @_;
 
-    remove_tree(delete($self->{scratch})) if $self->{scratch};
+    if (my $mount = delete($self->{mount})) {
+        eval { run_command(['umount', '--lazy', $mount]) } // warn $@;
+    }
+    for my $child (reverse @{ delete($self->{children}) // [] }) {
+        kill('TERM', $child->{pid}) if !waitpid($child->{pid}, WNOHANG);
+        close($child->{output});
+    }
+    remove_tree($_) for grep { defined } delete(@$self{qw(scratch offer)});
+    $self->tresor('job', 'cancel', delete($self->{job})) if $self->{job};
     return;
 }
 
@@ -88,11 +93,48 @@ sub backup_get_mechanism {
     my ($self, $vmid, $vmtype) = @_;
 
     die "Tresor backs up machines, and no containers\n" if $vmtype ne 'qemu';
-    return 'file-handle';
+    return 'nbd';
 }
 
-# All data is read each time. Only what changed is stored.
-sub backup_vm_query_incremental { return; }
+# ◆ A bitmap does not say since when it counts. So a note, which all nodes share, names the point and the disks of the last backup.
+sub note_file {
+    my ($self, $vmid) = @_;
+
+    return PVE::Storage::Custom::TresorPlugin::shared_file("bitmap-$self->{storeid}-$vmid.json");
+}
+
+# ◆ A rollback to a snapshot with RAM brings back an old bitmap. It changes the vmgenid, and starts another QEMU.
+sub generation {
+    my ($vmid, $config) = @_;
+
+    return $config->{vmgenid} || eval {
+        my ($pid) = file_get_contents("$processes/$vmid.pid") =~ m/(\d+)/ or die;
+        my @status = split(' ', file_get_contents("/proc/$pid/stat") =~ s/.*\)//sr);
+        "$pid $status[19] " . file_get_contents('/proc/sys/kernel/random/boot_id');
+    };
+}
+
+sub backup_vm_query_incremental {
+    my ($self, $vmid, $volumes) = @_;
+
+    require PVE::QemuConfig;
+    my $config = PVE::QemuConfig->load_config($vmid);
+    my $parent = $self->{item} && $self->{item}->{protected} && $self->tresor('item', 'show', "vm-$vmid")->{changes_since};
+    my $note = eval { decode_json(file_get_contents($self->note_file($vmid))) };
+    # ◆ Only a successful backup writes the note again, so any failure causes a full read.
+    unlink($self->note_file($vmid)) or $!{ENOENT} or die "could not remove the note of the last backup: $!\n";
+    my $generation = generation($vmid, $config);
+    my $is_valid = $note && $parent && $generation && $note->{point} eq $parent && ($note->{generation} // '') eq $generation;
+    $self->{note} = { generation => $generation };
+    my %modes;
+    for my $device (keys %$volumes) {
+        my ($volume) = split(/,/, $config->{ $device =~ s/^drive-|-backup\z//gr } // $device);
+        my $identity = $self->{note}->{disks}->{$device} = "$volume $volumes->{$device}->{size}";
+        $modes{$device} = $is_valid && ($note->{disks}->{$device} // '') eq $identity ? 'use' : 'new';
+    }
+    $self->{parent} = $is_valid ? $parent : '';
+    return \%modes;
+}
 
 # Only a host's limit slows down reading. Proxmox runs one backup at a time on a node, so each backup sets its own or removes the last one.
 sub limit_reading {
@@ -107,42 +149,61 @@ sub limit_reading {
     return;
 }
 
-# The paths of the disks differ in each backup. An item with a policy accepts new paths only when it is protected again.
-sub protect {
-    my ($self, $item, @source) = @_;
+# Writes an offer, as docs/providers.md describes it, and returns its name.
+sub offer {
+    my ($self, $vmid, $volumes, %files) = @_;
 
-    my $known = $self->{item} // {};
-    my @labels = map { ('--label', "$_=$known->{labels}->{$_}") } keys %{ $known->{labels} // {} };
-    $self->tresor('item', 'unprotect', $item, '--yes') if $known->{protected};
-    $self->tresor('item', 'protect', $item, @source, '--policy', $self->{policy}, @labels);
-    return;
+    my $name = "proxmox-$vmid";
+    my $folder = $self->{offer} = "$offers/$name";
+    my (undef, undef, $user, $group) = getpwnam($self->{scfg}->{'tresor-cluster'} && getpwnam('tresor') ? 'tresor' : 'root');
+    remove_tree($folder);
+    make_path($offers, { chmod => 0755 });
+    mkdir($folder, 0750) && chown(0, $group, $folder) or die "could not make $folder: $!\n";
+    my @disks;
+    for my $device (sort keys %$volumes) {
+        my $volume = $volumes->{$device};
+        # Only root reaches the socket's own directory.
+        link($volume->{'nbd-path'}, "$folder/$device") && chown($user, $group, "$folder/$device") or die "could not link the NBD socket: $!\n";
+        # ◆ With a reused bitmap, QEMU refuses to read clean ranges. ◆ Holes are read too, because QEMU's map of RBD images can be wrong.
+        my %changes = $volume->{'bitmap-mode'} eq 'reuse'
+            ? (changes => { since => $self->{parent}, bitmap => $volume->{'bitmap-name'} }, only_changes => JSON::true)
+            : (changes => { unknown => 'Proxmox has begun a new bitmap' });
+        my %access = (size => int($volume->{size}), nbd => { socket => $device, export => $device });
+        push @disks, { name => $device, identity => $self->{note}->{disks}->{$device}, %access, %changes };
+    }
+    for my $file (grep { length($files{$_}) } sort keys %files) {
+        file_set_contents("$folder/$file", $files{$file});
+        push @disks, { name => $file, identity => $file, size => -s "$folder/$file", file => { path => $file, format => 'raw' } };
+    }
+    my $reason = 'Proxmox does not say whether it froze the guest';
+    file_set_contents("$folder/offer.json", encode_json({ one_moment => JSON::true, reason => $reason, disks => \@disks }));
+    return $name;
 }
 
 sub backup_vm {
     my ($self, $vmid, $guest_config, $volumes, $info) = @_;
 
-    my %disks = ($guest => $self->write_file($guest, $guest_config));
-    $disks{ PVE::Storage::Custom::TresorPlugin::marker_disk($self->{name}) } = $self->write_file('name', "$self->{name}\n");
-    if (defined(my $rules = $info->{'firewall-config'})) {
-        $disks{$firewall} = $self->write_file($firewall, $rules) if length($rules);
-    }
-    for my $device (keys %$volumes) {
-        # Tresor opens what this process has open: nobody else can name it.
-        $disks{$device} = "/proc/$$/fd/" . fileno($volumes->{$device}->{'file-handle'});
-    }
-    my $item = "vm-$vmid";
-    my @source = ((map { "$_=$disks{$_}" } sort keys %disks), '--source-format', 'raw');
-    if (defined($self->{policy})) {
-        $self->protect($item, @source);
-    } else {
-        $self->{log}->('info', "backups of this machine never expire, because the storage has no tresor-policy");
+    my $marker = PVE::Storage::Custom::TresorPlugin::marker_disk($self->{name});
+    my $offer = $self->offer($vmid, $volumes, $guest => $guest_config, $firewall => $info->{'firewall-config'}, $marker => "$self->{name}\n");
+    my ($item, $known, $policy) = ("vm-$vmid", $self->{item} // {}, $self->{policy});
+    $self->{log}->('info', "backups of this machine never expire, because the storage has no tresor-policy") if !$policy;
+    # This also converts the items of the plugin's first release.
+    if ($known->{protected} ? !$known->{machine} || ($known->{policy} // '') ne ($policy // '') : $policy) {
+        $self->tresor('item', 'protect', $item, '--offered', '--also', $policy ? ('--policy', $policy) : ());
     }
     my $rate = $info->{'bandwidth-limit'};
-    $self->limit_reading($rate);
-    my $made = $self->tresor('backup', @source, '--item', $item, $rate ? ('--limit-upload', "${rate}B/s") : ());
+    $self->limit_reading($rate) if !$self->{scfg}->{'tresor-cluster'};
+    my $made = eval { $self->tresor('backup', '--item', $item, '--offer', $offer, $rate ? ('--limit-upload', "${rate}B/s") : ()) };
+    if (my $error = $@) {
+        # ◆ QEMU has crashed when its NBD server was stopped with a client connected. The worker disconnects within this time.
+        sleep(4);
+        die $error;
+    }
+    # ◆ Proxmox clears the bitmap when this method returns, so an error here must fail the backup.
+    file_set_contents($self->note_file($vmid), encode_json({ %{ $self->{note} }, point => $made->{point} }));
     PVE::Storage::Custom::TresorPlugin::save_archive_name($self->{scfg}, $vmid, $made->{point}, $self->{name});
     $self->{stored} = $made->{bytes_stored};
-    $self->{log}->('info', "Tresor made point $made->{point} and stored $made->{bytes_stored} bytes");
+    $self->{log}->('info', "Tresor made point $made->{point}, read $made->{bytes_read} bytes and stored $made->{bytes_stored} bytes");
     return;
 }
 
@@ -164,14 +225,25 @@ sub point {
     return $self->{points}->{$volname} //= $self->{plugin}->point($self->{scfg}, $volname)->{point};
 }
 
-# Restores one disk of a backup into a file.
-sub restore_disk {
+# Starts a process that runs until `clean_up`.
+sub start {
+    my ($self, @command) = @_;
+
+    my $pid = open(my $output, '-|', 'setpriv', '--pdeathsig', 'TERM', @command) or die "could not start $command[0]: $!\n";
+    push @{ $self->{children} }, { pid => $pid, output => $output };
+    return ($pid, $output);
+}
+
+# Serves one disk of a backup until `clean_up`, and returns its NBD address.
+sub serve {
     my ($self, $volname, $disk) = @_;
 
-    my $point = $self->point($volname);
-    my $path = $self->file("$disk.raw");
-    $self->tresor('restore', $point, '--disk', $disk, '--to', $path, '--format', 'raw', '--overwrite');
-    return $path;
+    my (undef, $output) = $self->start(PVE::Storage::Custom::TresorPlugin::command($self->{scfg}), '--quiet', 'serve', $self->point($volname), '--disk', $disk);
+    my ($parser, $served) = JSON->new();
+    $served = $parser->incr_parse(scalar(<$output>) // die "tresor serve has ended\n") until $served;
+    die "$served->{error}->{message}\n" if $served->{error};
+    ($self->{job}) = $served->{job} =~ m/(\d+)/ if $served->{worker};
+    return ($served->{disks}->[0]->{address} =~ m/(.*)/)[0];
 }
 
 # The names and sizes of a backup's disks.
@@ -184,7 +256,10 @@ sub disks {
 sub settings {
     my ($self, $volname, $disk) = @_;
 
-    my $text = eval { file_get_contents($self->restore_disk($volname, $disk)) };
+    my $text = eval {
+        run_command(['nbdcopy', $self->serve($volname, $disk), $self->file($disk)]);
+        file_get_contents($self->file($disk));
+    };
     my $error = $@;
     $self->clean_up();
     die $error if $error;
@@ -222,14 +297,22 @@ sub restore_vm_cleanup {
 sub restore_vm_volume_init {
     my ($self, $volname, $device, $info) = @_;
 
-    return { 'qemu-img-path' => $self->restore_disk($volname, $device) };
+    # Proxmox accepts only a file or a block device, so nbdfuse shows the export as a file.
+    my ($folder, $ready) = ($self->file('mount'), $self->file('pid'));
+    mkdir($folder) or die "could not make $folder: $!\n";
+    my ($pid) = $self->start('nbdfuse', '--readonly', '--pidfile', $ready, "$folder/disk", $self->serve($volname, $device));
+    until (-e $ready) {
+        die "nbdfuse could not mount disk $device\n" if waitpid($pid, WNOHANG);
+        sleep(0.05);
+    }
+    $self->{mount} = $folder;
+    return { 'qemu-img-path' => "$folder/disk" };
 }
 
 sub restore_vm_volume_cleanup {
     my ($self, $volname, $device, $info) = @_;
 
-    unlink($self->file("$device.raw"));
-    return;
+    return $self->clean_up();
 }
 
 1;

@@ -1,6 +1,6 @@
 package PVE::Storage::Custom::TresorPlugin;
 
-# Shows the recovery points of a Tresor home as backups in Proxmox VE. PVE::BackupProvider::Plugin::Tresor makes and restores them.
+# Shows the recovery points of a Tresor cluster or home as backups in Proxmox VE. PVE::BackupProvider::Plugin::Tresor makes and restores them.
 # docs/proxmox.md tells how to install both.
 
 use strict;
@@ -17,6 +17,9 @@ use base qw(PVE::Storage::Plugin);
 
 # The first version of the interface that knows backup providers, and the newest that this file was compared with.
 my ($api_first, $api_newest) = (11, 15);
+
+# Proxmox replicates this directory to all its nodes.
+our $shared = '/etc/pve/priv/tresor';
 
 sub api {
     my $known = UNIVERSAL::can('PVE::Storage', 'APIVER');
@@ -40,8 +43,14 @@ sub properties {
             type => 'string',
             format => 'pve-storage-path',
         },
+        'tresor-cluster' => {
+            description => "The name of a Tresor cluster to which each node's home has logged in.",
+            type => 'string',
+            pattern => '[A-Za-z][A-Za-z0-9-]+',
+            optional => 1,
+        },
         'tresor-scratch' => {
-            description => "A folder with room for the disk of a machine that is restored.",
+            description => "A folder for the mount points of restores.",
             type => 'string',
             format => 'pve-storage-path',
             optional => 1,
@@ -57,8 +66,10 @@ sub properties {
 sub options {
     return {
         'tresor-home' => { fixed => 1 },
+        'tresor-cluster' => { optional => 1 },
         'tresor-scratch' => { optional => 1 },
         'tresor-policy' => { optional => 1 },
+        shared => { optional => 1 },
         nodes => { optional => 1 },
         disable => { optional => 1 },
         content => { optional => 1 },
@@ -67,13 +78,27 @@ sub options {
     };
 }
 
+sub command {
+    my ($scfg) = @_;
+
+    my $cluster = $scfg->{'tresor-cluster'};
+    return ('tresor', '--home', $scfg->{'tresor-home'}, $cluster ? ('--cluster', $cluster) : (), '--json');
+}
+
+sub shared_file {
+    my ($name) = @_;
+
+    mkdir($shared);
+    return "$shared/$name";
+}
+
 # Runs tresor, and answers the one JSON value that it prints.
 sub tresor {
     my ($scfg, @words) = @_;
 
     my $said = '';
     run_command(
-        ['tresor', '--home', $scfg->{'tresor-home'}, '--json', @words],
+        [command($scfg), @words],
         outfunc => sub { $said .= shift },
         errfunc => sub { warn shift() . "\n" },
     );
@@ -131,6 +156,7 @@ sub marker_disk {
 sub names_file {
     my ($scfg, $vmid) = @_;
 
+    return shared_file("names-$scfg->{'tresor-cluster'}-$vmid.json") if $scfg->{'tresor-cluster'};
     return "$scfg->{'tresor-home'}/proxmox-names-$vmid.json";
 }
 
@@ -254,6 +280,8 @@ sub list_volumes {
 sub status {
     my ($class, $storeid, $scfg, $cache) = @_;
 
+    # Proxmox polls all storages in one loop.
+    local $ENV{TRESOR_CLUSTER_PATIENCE} = '2s';
     my $active = eval { require_vault($scfg); 1 };
     warn $@ if !$active;
     # The store has no size that Tresor knows.

@@ -11,7 +11,7 @@ use tresor_testkit::wait::limit;
 use super::*;
 use crate::live::libvirt_xml;
 use crate::live::plan::{DiskPlan, DiskReadMode, FullReadReason, Plan};
-use crate::live::source::LiveSource;
+use crate::live::source;
 use crate::nbd::{NbdClient, NbdOptions};
 use crate::source::DiskSource as _;
 
@@ -214,10 +214,10 @@ async fn a_backup_shows_its_moment_and_leaves_nothing_behind() {
             // The guest writes a number, and the backup shows what was there before.
             let guest = guest(&mut qmp, &socket).await;
             guest.write(0, vec![Bytes::from(vec![number; 4096])]).await.unwrap();
-            let source = LiveSource::open(&socket, "vda", "").await.unwrap();
+            let source = source::open(&socket, "vda", "").await.unwrap();
             let read = source.read(0, BytesMut::zeroed(4096)).await.unwrap();
             assert!(read.iter().all(|byte| *byte == number - 1), "{mark}");
-            source.hang_up().await;
+            source::hang_up(&source).await;
             guest.disconnect().await;
         }
         for file in take_apart(&mut qmp).await {
@@ -257,7 +257,7 @@ async fn a_full_scratch_file_ends_the_backup_and_fails_no_write_of_the_guest() {
     for orders in [cramped(first), then, exports] {
         carry_out(&mut qmp, played(orders)).await.unwrap();
     }
-    let source = LiveSource::open(&socket, "vda", "").await.unwrap();
+    let source = source::open(&socket, "vda", "").await.unwrap();
     let read = source.read(0, BytesMut::zeroed(4096)).await.unwrap();
     assert!(read.iter().all(|byte| *byte == 1));
 
@@ -269,7 +269,7 @@ async fn a_full_scratch_file_ends_the_backup_and_fails_no_write_of_the_guest() {
     for offset in [0, WRITTEN as u64 - 4096] {
         assert!(source.read(offset, BytesMut::zeroed(4096)).await.is_err(), "{offset}");
     }
-    source.hang_up().await;
+    source::hang_up(&source).await;
     after.disconnect().await;
     take_apart(&mut qmp).await;
     let layer = look(&mut qmp).await;

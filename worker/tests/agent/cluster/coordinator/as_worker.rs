@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tresor_proto::damage::Damage;
-use tresor_proto::v1::{ReportStoreRequest, RestorePlan, UnfinishedDisk};
+use tresor_proto::v1::{self, ReportStoreRequest, RestorePlan, UnfinishedDisk};
 use tresor_storage::catalogue::SoftDeletion;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, SessionId, WorkerId};
@@ -354,6 +354,10 @@ impl Coordinator for AsWorker {
     /// Nobody has any here.
     async fn renew_slots(&self, life: Life, _: u64) -> Result<(), CallError> {
         self.check_life(life)
+    }
+
+    async fn report_providers(&self, _: v1::ReportProvidersRequest) -> Result<v1::ReportProvidersResponse, CallError> {
+        Ok(Default::default())
     }
 
     /// Every checkpoint is needed.

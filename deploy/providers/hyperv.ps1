@@ -1,0 +1,392 @@
+# The Windows half of the provider for Hyper-V, for Windows PowerShell 5.1. The program `hyperv` sends it over SSH.
+# The classes and methods are those of https://learn.microsoft.com/windows/win32/hyperv_v2/.
+#
+# Hyper-V does not say who made a reference point. So each mark has a ledger, STATE\VM\MARK.json, with the ids of what this script made.
+# ◆ The script destroys nothing else.
+
+# ◆ Otherwise a misspelt property counts zero ranges, which means that nothing has changed.
+Set-StrictMode -Version 3
+$ErrorActionPreference = 'Stop'
+$ProgressPreference = $WarningPreference = 'SilentlyContinue'
+$session = @{ state = ''; cluster = $false; backup = $null }
+$management, $snapshots = 'Msvm_VirtualSystemManagementService', 'Msvm_VirtualSystemSnapshotService'
+
+function Stop-Verb($kind, $message) {
+    $failure = New-Object Exception $message
+    $failure.Data['kind'] = $kind
+    throw $failure
+}
+
+# WMI ---------------------------------------------------------------------------------------------------------------------------
+
+function Get-Instance($class, $key, $value) {
+    $filter = @{}
+    if ($key) { $filter['Filter'] = "$key='$($value -replace "[\\']", '\$0')'" }
+    Get-WmiObject -Namespace 'root\virtualization\v2' -Class $class @filter
+}
+
+function Get-Reference($path) { [wmi]$path }
+
+function New-Settings($class, $values, $optional) {
+    $settings = (Get-WmiObject -Namespace 'root\virtualization\v2' -List -Class $class).CreateInstance()
+    foreach ($name in $values.Keys) { $settings.$name = $values[$name] }
+    # Server 2016 lacks these properties.
+    foreach ($name in $optional.Keys) { if ($settings.PSObject.Properties[$name]) { $settings.$name = $optional[$name] } }
+    [string]$settings.GetText(1)
+}
+
+function Start-Method($class, $method, $arguments) {
+    $service = Get-Instance $class
+    $in = $service.GetMethodParameters($method)
+    foreach ($name in $arguments.Keys) { $in.$name = $arguments[$name] }
+    $out = $service.InvokeMethod($method, $in, $null)
+    if ($out.ReturnValue -notin 0, 4096) { Stop-Verb retry "$method failed with code $($out.ReturnValue)" }
+    $out
+}
+
+function Wait-WmiJob($path) {
+    while (($job = Get-Reference $path).JobState -lt 7) { Start-Sleep -Milliseconds 200 }
+    # 32768 means "completed with warnings".
+    if ($job.JobState -notin 7, 32768) { Stop-Verb retry "a job of Hyper-V failed: $($job.ErrorDescription)" }
+    $job
+}
+
+function Invoke-Method($class, $method, $arguments) {
+    $out = Start-Method $class $method $arguments
+    if ($out.ReturnValue -eq 4096) { $null = Wait-WmiJob $out.Job }
+    $out
+}
+
+# The instance that a method has made.
+function Get-Result($out, $parameter, $class) {
+    if ($out.ReturnValue -eq 0) { return Get-Reference $out.$parameter }
+    $found = @((Wait-WmiJob $out.Job).GetRelated($class))
+    if ($found.Count -ne 1) { Stop-Verb retry "a job of Hyper-V has $($found.Count) results" }
+    $found[0]
+}
+
+# VMs and their disks -----------------------------------------------------------------------------------------------------------
+
+function Get-Machine($id) {
+    $found = @(Get-Instance Msvm_ComputerSystem Name $id)
+    if ($found.Count -ne 1 -or -not ($id -as [guid])) { Stop-Verb missing "there is no VM with the id $id" }
+    $found[0]
+}
+
+function Get-Configuration($vm, $type) {
+    Get-Instance Msvm_VirtualSystemSettingData VirtualSystemIdentifier $vm | Where-Object VirtualSystemType -eq "Microsoft:Hyper-V:$type"
+}
+
+function Get-DiskSettings($settings) {
+    $settings.GetRelated('Msvm_StorageAllocationSettingData') | Where-Object ResourceSubType -eq 'Microsoft:Hyper-V:Virtual Hard Disk'
+}
+
+function Get-DirectStorage($settings) {
+    $settings.GetRelated('Msvm_ResourceAllocationSettingData') | Where-Object ResourceSubType -eq 'Microsoft:Hyper-V:Physical Disk Drive'
+    $settings.GetRelated('Msvm_SyntheticFcPortSettingData')
+}
+
+function Test-Shared($disk) { $disk.HostResource[0] -like '*.vhds' -or $disk.PersistentReservationsSupported }
+
+# A disk's name is its controller and slot. Its id has the form Microsoft:OWNER\CONTROLLER\NUMBER\SLOT\L.
+function Get-SlotName($id) {
+    $parts = $id.Split('\')
+    "$($parts[1].Split('-')[0])-$($parts[2])-$($parts[3])".ToLower()
+}
+
+function Get-Chain($path) {
+    while ($path) { $path; $path = (Get-VHD -Path $path).ParentPath }
+}
+
+function Assert-Space($paths, $needed) {
+    $files = New-Object -ComObject Scripting.FileSystemObject
+    $shared = @(if ($session.cluster) { Get-ClusterSharedVolume | ForEach-Object { $_.SharedVolumeInfo } })
+    foreach ($path in $paths) {
+        $volume = @($shared | Where-Object { $path.StartsWith("$($_.FriendlyVolumeName)\", 'OrdinalIgnoreCase') })
+        $free = if ($volume.Count) { $volume[0].Partition.FreeSpace } else { $files.GetDrive($files.GetDriveName($path)).FreeSpace }
+        if ($free -lt $needed) { Stop-Verb full "the volume of $path has $free bytes free, but a checkpoint needs $needed" }
+    }
+}
+
+# Marks -------------------------------------------------------------------------------------------------------------------------
+
+function Get-MarkPath($vm, $mark) {
+    if ($mark -notmatch '^tresor-[0-9a-f]{32}-[0-9a-f]{32}$') { Stop-Verb invalid "$mark is no mark of Tresor" }
+    Join-Path (Join-Path $session.state ([guid]$vm)) $mark
+}
+
+function Get-Marks($vm) {
+    $folder = Join-Path $session.state ([guid]$vm)
+    if (Test-Path -LiteralPath $folder) { Get-ChildItem -LiteralPath $folder -Filter 'tresor-*.json' | ForEach-Object { $_.BaseName } }
+}
+
+# A ledger grows by whole lines, so a kill loses at most its last entry.
+function Add-Entry($path, $kind, $value) {
+    Add-Content -LiteralPath "$path.json" -Value (ConvertTo-Json -Compress @{ kind = $kind; value = [string]$value })
+}
+
+function Get-Entries($path, $kind) {
+    foreach ($line in @(Get-Content -LiteralPath "$path.json") -like '{*}') {
+        $entry = ConvertFrom-Json $line
+        if ($entry.kind -eq $kind) { $entry.value }
+    }
+}
+
+# Calls a method that makes a checkpoint or a reference point. The job's entry finds the result if this script is killed while it waits.
+function New-Recorded($path, $method, $arguments, $parameter, $class) {
+    $out = Start-Method $snapshots $method $arguments
+    if ($out.ReturnValue -eq 4096) { Add-Entry $path "$class job" $out.Job }
+    $made = Get-Result $out $parameter $class
+    Add-Entry $path $class $made.InstanceID
+    $made
+}
+
+function Get-Recorded($path, $class) {
+    $ids = @(Get-Entries $path $class)
+    if ($ids.Count) { return $ids }
+    foreach ($job in @(Get-Entries $path "$class job")) {
+        # A failed job made nothing, and Hyper-V forgets a job after some minutes.
+        try { (Wait-WmiJob $job).GetRelated($class) | ForEach-Object { $_.InstanceID } } catch { [Console]::Error.WriteLine("$_") }
+    }
+}
+
+function Remove-Mark($vm, $mark) {
+    $path = Get-MarkPath $vm $mark
+    if (-not (Test-Path -LiteralPath "$path.json")) { return }
+    $points = @(Get-Recorded $path Msvm_VirtualSystemReferencePoint)
+    $checkpoints = @(Get-Recorded $path Msvm_VirtualSystemSettingData)
+    foreach ($checkpoint in @(Get-Configuration $vm Snapshot:Recovery)) {
+        if ($checkpoint.InstanceID -in $checkpoints) {
+            $null = Invoke-Method $snapshots DestroySnapshot @{ AffectedSnapshot = $checkpoint.__PATH }
+        } elseif (-not $checkpoints.Count -and $checkpoint.InstanceID -notin @(Get-Entries $path older)) {
+            Stop-Verb fenced "checkpoint '$($checkpoint.ElementName)' may be from a killed backup; remove it unless another program uses it"
+        }
+    }
+    foreach ($point in @(Get-Instance Msvm_VirtualSystemReferencePoint VirtualSystemIdentifier $vm | Where-Object InstanceID -in $points)) {
+        $null = Invoke-Method Msvm_VirtualSystemReferencePointService DestroyReferencePoint @{ AffectedReferencePoint = $point.__PATH }
+    }
+    # ◆ Only the owner sees a VM's checkpoints. If the VM has migrated, this fails, and the ledger stays for the new owner.
+    $null = Get-Machine $vm
+    if (Test-Path -LiteralPath $path) { Remove-Item -LiteralPath $path -Recurse }
+    Remove-Item -LiteralPath "$path.json"
+}
+
+# Backups -----------------------------------------------------------------------------------------------------------------------
+
+function New-Checkpoint($vm, $path, $level) {
+    # Backup type 2 is a copy, so the guest's applications keep their logs.
+    $settings = New-Settings Msvm_VirtualSystemSnapshotSettingData @{ ConsistencyLevel = $level; IgnoreNonSnapshottableDisks = $true } @{ GuestBackupType = 2 }
+    $arguments = @{ AffectedSystem = $vm.__PATH; SnapshotSettings = $settings; SnapshotType = 32768 }
+    New-Recorded $path CreateSnapshot $arguments ResultingSnapshot Msvm_VirtualSystemSettingData
+}
+
+# The disks of the parent's token, if its reference point exists and belongs to its mark.
+function Get-ParentDisks($vm, $parent) {
+    if (-not $parent -or $parent.mark -notin @(Get-Marks $vm)) { return }
+    $recorded = @(Get-Entries (Get-MarkPath $vm $parent.mark) Msvm_VirtualSystemReferencePoint)
+    $points = @(Get-Instance Msvm_VirtualSystemReferencePoint VirtualSystemIdentifier $vm | Where-Object InstanceID -eq $parent.token.point)
+    if ($points.Count -and $parent.token.point -in $recorded) { $parent.token.disks }
+}
+
+function Start-Backup($request) {
+    # A merge changes the chain, and the last backup's may still run. 32772 means "merging disks".
+    for ($waited = 0; 32772 -in ($vm = Get-Machine $request.machine).OperationalStatus; $waited++) {
+        if ($waited -eq 60) { Stop-Verb retry "Hyper-V is still merging the VM's disks" }
+        Start-Sleep -Seconds 1
+    }
+    $current, $path = (Get-Configuration $vm.Name System:Realized), (Get-MarkPath $vm.Name $request.mark)
+    if ([version]$current.Version -lt [version]'8.0') { Stop-Verb invalid 'the VM needs version 8.0 or later; run Update-VMVersion' }
+    $offer = @{ consistency = 'crash'; reason = 'the guest was not quiesced'; one_moment = $true; left_out = @(); disks = @() }
+    $paths, $bytes = @(), 0
+    foreach ($disk in @(Get-DiskSettings $current)) {
+        $file = [string]$disk.HostResource[0]
+        if (Test-Shared $disk) { $offer.left_out += "the shared disk $file" } else { $paths += $file; $bytes += (Get-VHD -Path $file).Size }
+    }
+    if (@(Get-DirectStorage $current).Count) { $offer.left_out += "the VM's pass-through or Fibre Channel disks" }
+    $needed = [Math]::Max([long]2GB, [long]($bytes / 10))
+    Assert-Space $paths $needed
+
+    $backup = @{ vm = $vm.Name; mark = $request.mark; path = $path; paths = $paths; floor = [Math]::Max([long]1GB, [long]($needed / 4)); disks = @{} }
+    $session.backup = $backup
+    $null = New-Item -ItemType Directory -Force -Path $path
+    Add-Entry $path begun ''
+    Get-Configuration $vm.Name Snapshot:Recovery | ForEach-Object { Add-Entry $path older $_.InstanceID }
+    $checkpoint = $null
+    if ($request.freeze -eq 'agent' -and $vm.EnabledState -eq 2) {
+        try {
+            $checkpoint = New-Checkpoint $vm $path 1
+            $offer.consistency, $offer.reason = 'application', ''
+        } catch {
+            # A second checkpoint would hide an unrecorded first one from the cleanup.
+            if (Get-Configuration $vm.Name Snapshot:Recovery | Where-Object InstanceID -notin @(Get-Entries $path older)) { throw }
+            $offer.reason = "the production checkpoint failed: $_"
+        }
+    }
+    if (-not $checkpoint) { $checkpoint = New-Checkpoint $vm $path 2 }
+    $backup['checkpoint'] = $checkpoint.InstanceID
+
+    $before = @(Get-ParentDisks $vm.Name $request.parent)
+    foreach ($disk in @(Get-DiskSettings $checkpoint | Where-Object { -not (Test-Shared $_) })) {
+        $name, $file = (Get-SlotName $disk.InstanceID), [string]$disk.HostResource[0]
+        $vhd = Get-VHD -Path $file
+        $identity, $since = [string]$vhd.DiskIdentifier, ''
+        $changes = @{ unknown = 'no reference point of the last backup has this disk' }
+        # ◆ Two swapped disks must not get each other's changes. Copied files share their id, so a shared id is not trusted either.
+        $known = @($before | Where-Object identity -eq $identity)
+        if ($known.Count -eq 1 -and $known[0].name -eq $name -and $known[0].rct) {
+            $since, $changes = $known[0].rct, @{ since = $request.parent.point; ranges = $true }
+        }
+        $backup.disks[$name] = @{ path = $file; size = [long]$vhd.Size; identity = $identity; since = $since; chain = @(Get-Chain $file) -join '|' }
+        $offer.disks += @{
+            name = $name; identity = $identity; size = [long]$vhd.Size; sector = [int]$vhd.LogicalSectorSize
+            file = @{ path = $file; format = "$($vhd.VhdFormat)".ToLower() }; changes = $changes
+        }
+    }
+    if ($offer.disks.Count -ne $paths.Count) { Stop-Verb retry 'the checkpoint does not have all disks of the VM' }
+    # Mode 3 exports one checkpoint for a backup.
+    $export = New-Settings Msvm_VirtualSystemExportSettingData @{
+        CopySnapshotConfiguration = 3; SnapshotVirtualSystem = $checkpoint.__PATH; BackupIntent = 1
+        CopyVmStorage = $false; CopyVmRuntimeInformation = $true; CreateVmExportSubdirectory = $false
+    } @{ DisableDifferentialOfIgnoredStorage = $true }
+    $null = Invoke-Method $management ExportSystemDefinition @{ ComputerSystem = $vm.__PATH; ExportDirectory = [string]$path; ExportSettingData = $export }
+    $offer['files'] = [string[]]@(Get-ChildItem -LiteralPath $path -Recurse -File | Where-Object Extension -in '.vmcx', '.vmgs', '.vmrs' | ForEach-Object { $_.FullName })
+    $offer
+}
+
+function Get-Changes($request) {
+    $disk, $offset = $session.backup.disks[$request.disk], [long]$request.offset
+    # The reference wants a length below the disk's size.
+    $length = [Math]::Min($disk.size - $offset, [Math]::Min([long]4GB, [long][Math]::Ceiling($disk.size / 2MB) * 1MB))
+    $out = Invoke-Method Msvm_ImageManagementService GetVirtualDiskChanges @{
+        Path = $disk.path; LimitId = $disk.since; ByteOffset = [uint64]$offset; ByteLength = [uint64]$length
+    }
+    $offsets, $lengths = [long[]]@(), [long[]]@()
+    if ($null -ne $out.ChangedByteOffsets) { $offsets, $lengths = [long[]]$out.ChangedByteOffsets, [long[]]$out.ChangedByteLengths }
+    if ($offsets.Count -ne $lengths.Count) { Stop-Verb retry 'the offsets and lengths of the changes do not match' }
+    # ◆ The answer may cover only a part. The worker asks again from `until`, and reads all if that does not advance.
+    @{ offsets = $offsets; lengths = $lengths; until = $offset + [long]$out.ProcessedByteLength }
+}
+
+function Complete-Backup {
+    $backup = $session.backup
+    $checkpoint = Get-Configuration $backup.vm Snapshot:Recovery | Where-Object InstanceID -eq $backup.checkpoint
+    if (-not $checkpoint) { return @{ steady = $false } }
+    # ◆ If somebody deletes another checkpoint, Hyper-V merges files of our chain.
+    foreach ($disk in @(Get-DiskSettings $checkpoint | Where-Object { -not (Test-Shared $_) })) {
+        if ((@(Get-Chain $disk.HostResource[0]) -join '|') -ne $backup.disks[(Get-SlotName $disk.InstanceID)].chain) { return @{ steady = $false } }
+    }
+    Remove-Item -LiteralPath $backup.path -Recurse
+    $point = New-Recorded $backup.path ConvertToReferencePoint @{ AffectedSnapshot = $checkpoint.__PATH } ResultingReferencePoint Msvm_VirtualSystemReferencePoint
+    $session.backup = $null
+    $ids, $at, $disks = @{}, 0, @()
+    try {
+        foreach ($id in $point.VirtualDiskIdentifiers) { $ids[(Get-SlotName $id)] = $point.ResilientChangeTrackingIdentifiers[$at++] }
+    } catch { $ids = @{}; [Console]::Error.WriteLine("the next backup reads everything, because the RCT ids are invalid: $_") }
+    foreach ($name in $backup.disks.Keys) { $disks += @{ name = $name; identity = $backup.disks[$name].identity; rct = [string]$ids[$name] } }
+    @{ steady = $true; token = @{ point = $point.InstanceID; disks = $disks } }
+}
+
+# Restores ----------------------------------------------------------------------------------------------------------------------
+
+function Set-Resource($resource, $values) {
+    foreach ($name in $values.Keys) { $resource.$name = $values[$name] }
+    $null = Invoke-Method $management ModifyResourceSettings @{ ResourceSettings = [string[]]@($resource.GetText(1)) }
+}
+
+# Adapts the planned VM, and returns warnings. ◆ It must share no disk and no MAC address with the old VM.
+function Edit-Planned($settings, $request) {
+    $settings.ElementName = $request.name
+    $settings.ConfigurationDataRoot = $settings.SnapshotDataRoot = $settings.SwapFileDataRoot = $request.final
+    $null = Invoke-Method $management ModifySystemSettings @{ SystemSettings = $settings.GetText(1) }
+    $removed = @(Get-DirectStorage $settings)
+    $attached = 0
+    foreach ($disk in $settings.GetRelated('Msvm_StorageAllocationSettingData')) {
+        $name = Get-SlotName $disk.InstanceID
+        if ($name -in $request.disks) { $attached++; Set-Resource $disk @{ HostResource = [string[]]"$($request.final)\$name.vhdx" } } else { $removed += $disk }
+    }
+    if ($attached -ne @($request.disks).Count) { Stop-Verb invalid 'the configuration has no slot for a restored disk' }
+    foreach ($resource in $removed) {
+        $null = Invoke-Method $management RemoveResourceSettings @{ ResourceSettings = [string[]]@($resource.__PATH) }
+        "this was not restored: $($resource.ElementName) $($resource.HostResource)".Trim()
+    }
+    foreach ($class in 'Msvm_SyntheticEthernetPortSettingData', 'Msvm_EmulatedEthernetPortSettingData') {
+        foreach ($card in $settings.GetRelated($class)) { Set-Resource $card @{ StaticMacAddress = $false; Address = '' } }
+    }
+    foreach ($port in $settings.GetRelated('Msvm_EthernetPortAllocationSettingData')) {
+        $new = @($request.networks.PSObject.Properties | Where-Object Name -eq $port.LastKnownSwitchName |
+            ForEach-Object { Get-Instance Msvm_VirtualEthernetSwitch ElementName $_.Value })
+        if ($new.Count -eq 1) { Set-Resource $port @{ HostResource = [string[]]$new[0].__PATH }; continue }
+        "a network card is not connected, because no --network maps $($port.LastKnownSwitchName) to a switch of this node"
+        Set-Resource $port @{ HostResource = [string[]]@(); EnabledState = 3 }
+    }
+}
+
+function Complete-Restore($request) {
+    # This fails if the name is taken.
+    Rename-Item -LiteralPath $request.staging -NewName $request.name
+    $import, $planned = (Join-Path $request.final import), $null
+    try {
+        $file = @(Get-ChildItem -LiteralPath $import -Filter '*.vmcx')[0].FullName
+        $out = Start-Method $management ImportSystemDefinition @{ SystemDefinitionFile = $file; SnapshotFolder = [string]$import; GenerateNewSystemIdentifier = $true }
+        $planned = Get-Result $out ImportedSystem Msvm_PlannedComputerSystem
+        $warnings = @(Edit-Planned (Get-Configuration $planned.Name System:Planned) $request)
+        $null = Invoke-Method $management RealizePlannedSystem @{ PlannedSystem = $planned.__PATH }
+    } catch {
+        $why = "$_"
+        try { if ($planned) { $null = Invoke-Method $management DestroySystem @{ AffectedSystem = $planned.__PATH } } } catch { $why += "; $_" }
+        Stop-Verb invalid "the disks are restored in $($request.final), but Hyper-V did not import the VM: $why"
+    }
+    if ($session.cluster) {
+        try { $null = Add-ClusterVirtualMachineRole -VMId $planned.Name } catch { $warnings += "run Add-ClusterVirtualMachineRole on the node: $_" }
+    }
+    if ($request.start) {
+        try { $null = Start-VM -VM (Get-VM -Id $planned.Name) } catch { $warnings += "the VM did not start: $_" }
+    }
+    @{ machine = $planned.Name.ToLower(); warnings = [string[]]$warnings }
+}
+
+# The protocol ------------------------------------------------------------------------------------------------------------------
+
+function Get-Listing {
+    foreach ($vm in Get-VM) {
+        $files, $bytes = @($vm.HardDrives | Where-Object Path -match '\.a?vhdx?$'), [long]0
+        # A missing file must not hide its VM from rules.
+        foreach ($file in $files) { try { $bytes += (Get-VHD -Path $file.Path).Size } catch { [Console]::Error.WriteLine("$_") } }
+        @{
+            id = "$($vm.Id)"; name = $vm.Name; state = "$($vm.State)".ToLower(); bytes = $bytes; disks = $files.Count
+            metadata = @{ node = $vm.ComputerName; notes = "$($vm.Notes)" }; marks = [string[]]@(Get-Marks $vm.Id)
+        }
+    }
+}
+
+# ◆ PowerShell unwraps an array with one value, so each array is built explicitly.
+function Invoke-Verb($request) {
+    switch ($request.verb) {
+        hello { $session.state, $session.cluster = $request.state, $request.cluster; @{} }
+        nodes { @{ nodes = [string[]]@(if ($session.cluster) { Get-ClusterNode | Where-Object State -in Up, Paused | ForEach-Object { $_.Name } }) } }
+        has { @{ has = [bool]@(Get-Instance Msvm_ComputerSystem Name $request.machine).Count } }
+        list { @{ machines = @(Get-Listing) } }
+        marks { @{ marks = [string[]]@(Get-Marks (Get-Machine $request.machine).Name) } }
+        forget { Remove-Mark (Get-Machine $request.machine).Name $request.mark; @{} }
+        'begin' { Start-Backup $request }
+        # The worker still has the files open, so a merge must wait for its `forget`.
+        space { try { Assert-Space $session.backup.paths $session.backup.floor; @{} } catch { $session.backup = $null; throw } }
+        ranges { Get-Changes $request }
+        'end' { Complete-Backup }
+        finish { Complete-Restore $request }
+    }
+}
+
+try {
+    while ($line = [Console]::In.ReadLine()) {
+        $request = ConvertFrom-Json $line
+        try { $answer = Invoke-Verb $request } catch { $answer = @{ error = @{ kind = "$($_.Exception.Data['kind'])"; message = "$_" } } }
+        $answer['id'] = $request.id
+        # The console's code page is unknown, so the answer is ASCII.
+        $text = ConvertTo-Json -Compress -Depth 20 -InputObject $answer
+        [Console]::Out.WriteLine([regex]::Replace($text, '[^\x00-\x7f]', { '\u{0:x4}' -f [int]$args[0].Value[0] }))
+    }
+} finally {
+    # PowerShell would print an uncaught error as XML.
+    try { if ($session.backup) { Remove-Mark $session.backup.vm $session.backup.mark } } catch { [Console]::Error.WriteLine("$_") }
+}

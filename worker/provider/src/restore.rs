@@ -1,0 +1,184 @@
+//! Creates a machine through a provider. ◆ Nothing is replaced, and the disks get their names only in `finish`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use tresor_vocabulary::provider::split;
+use tresor_vocabulary::targets::{NAME_MAX, plain_name};
+
+use crate::extent::Extent;
+use crate::live::LiveConfig;
+use crate::live::source::REQUEST_TIMEOUT;
+use crate::nbd::{NbdClient, NbdError, NbdOptions};
+use crate::protocol::{Access, NewDisk, ProviderError, Request, Result, Target};
+use crate::qemu::{PrivateFolder, QemuError};
+use crate::session::Session;
+use crate::sink::{self, DiskSink, SinkError, SinkSpec};
+use crate::trust::FILES;
+
+/// An unfinished machine. The provider removes it when its session ends.
+pub struct NewMachine {
+    pub session: Session,
+    /// Each disk's name on the platform, and its open target.
+    pub disks: Vec<(String, Arc<dyn DiskSink>)>,
+    files: PrivateFolder,
+}
+
+impl NewMachine {
+    /// `text` is `PROVIDER:NAME`, and `files` are the attachments of an offer.
+    pub async fn create(host: &LiveConfig, text: &str, disks: &[NewDisk], files: &[(String, Bytes)]) -> Result<Self> {
+        let (provider, name) = split(text).map_err(ProviderError::invalid)?;
+        let mut new = Self {
+            session: Session::start(host, provider).await?,
+            disks: Vec::new(),
+            files: PrivateFolder::new()?,
+        };
+        if let Err(error) = Box::pin(new.open(name, disks, files)).await {
+            new.abandon().await;
+            return Err(error);
+        }
+        Ok(new)
+    }
+
+    async fn open(&mut self, name: &str, disks: &[NewDisk], attachments: &[(String, Bytes)]) -> Result<()> {
+        let (session, mut files) = (&self.session, BTreeMap::new());
+        let invalid = |why: String| session.named(ProviderError::invalid(why));
+        if !session.has("create") {
+            return Err(invalid(String::from("it cannot restore")).with_hint("restore the disks to files with --to"));
+        }
+        for (at, (name, file)) in attachments.iter().enumerate() {
+            let name = plain_name(name.trim_start_matches(FILES), at, NAME_MAX);
+            tokio::fs::write(files.entry(name.clone()).or_insert(self.files.0.join(name)), file).await?;
+        }
+        let targets: Vec<Target> = session
+            .get(
+                "disks",
+                Request::Create {
+                    name: name.to_owned(),
+                    disks: disks.to_vec(),
+                    files,
+                },
+            )
+            .await?;
+        for disk in disks {
+            let target = targets
+                .iter()
+                .find(|target| target.name == disk.name)
+                .ok_or_else(|| invalid(format!("it has no target for disk {}", disk.name)))?;
+            let address = if target.address.is_empty() {
+                &disk.name
+            } else {
+                &target.address
+            };
+            let sink: Arc<dyn DiskSink> = match &target.access {
+                Access::Nbd { socket, export } => {
+                    let options = NbdOptions {
+                        export: export.clone(),
+                        timeout: REQUEST_TIMEOUT,
+                        block_sizes: false,
+                        allocation: false,
+                        ..NbdOptions::default()
+                    };
+                    let client = NbdClient::connect(&session.folder.join(socket), &options).await?;
+                    if client.size() < disk.size {
+                        return Err(invalid(format!("its target for disk {} is too small", disk.name)));
+                    }
+                    Arc::new(NbdSink {
+                        client,
+                        path: address.into(),
+                        is_zeroed: target.zeroed,
+                    })
+                }
+                Access::File { path, format } => {
+                    let spec = SinkSpec {
+                        format: Some(format.parse()?),
+                        sector_size: Some(disk.sector),
+                        ..SinkSpec::new(session.folder.join(path), disk.size)
+                    };
+                    sink::create(&spec).await.map_err(|error| ProviderError {
+                        kind: error.kind().word().to_owned(),
+                        ..error.into()
+                    })?
+                }
+            };
+            self.disks.push((address.clone(), sink));
+        }
+        Ok(())
+    }
+
+    /// Returns the new machine's id, and the provider's warnings. All sinks must be finished.
+    pub async fn finish(&self, networks: BTreeMap<String, String>, start: bool) -> Result<(String, Vec<String>)> {
+        let answer = self.session.call(Request::Finish { networks, start }).await;
+        self.session.close().await;
+        let answer = answer?;
+        Ok((
+            self.session.parse("machine", &answer["machine"])?,
+            self.session.parse("warnings", &answer["warnings"]).unwrap_or_default(),
+        ))
+    }
+
+    pub async fn abandon(&self) {
+        for (_, sink) in &self.disks {
+            sink.abandon().await;
+        }
+        self.session.close().await;
+    }
+}
+
+struct NbdSink {
+    client: NbdClient,
+    path: PathBuf,
+    is_zeroed: bool,
+}
+
+type Written<T> = std::result::Result<T, SinkError>;
+
+impl NbdSink {
+    fn named<T>(&self, result: std::result::Result<T, NbdError>) -> Written<T> {
+        result.map_err(|source| SinkError::Qemu {
+            path: self.path.clone(),
+            source: QemuError::Nbd { source },
+        })
+    }
+}
+
+#[async_trait]
+impl DiskSink for NbdSink {
+    fn size(&self) -> u64 {
+        self.client.size()
+    }
+
+    fn is_zeroed(&self) -> bool {
+        self.is_zeroed
+    }
+
+    async fn write(&self, offset: u64, data: Vec<Bytes>) -> Written<()> {
+        self.named(self.client.write(offset, data).await)
+    }
+
+    async fn zero(&self, extent: Extent) -> Written<()> {
+        self.named(self.client.zero(extent).await)
+    }
+
+    async fn read(&self, offset: u64, buffer: BytesMut) -> Written<BytesMut> {
+        self.named(self.client.read(offset, buffer).await)
+    }
+
+    async fn sync(&self) -> Written<()> {
+        self.named(self.client.flush().await)
+    }
+
+    /// ◆ The flush comes before the provider's `finish`, so a disk with its final name is durable.
+    async fn finish(&self) -> Written<()> {
+        self.sync().await?;
+        self.abandon().await;
+        Ok(())
+    }
+
+    async fn abandon(&self) {
+        self.client.disconnect_within(std::time::Duration::from_secs(3)).await;
+    }
+}

@@ -1,0 +1,188 @@
+//! Restores a point through a provider, and optionally defines a libvirt VM on the new RBD images.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tresor_storage::manifest::{Manifest, ManifestDisk};
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::ids::MachineId;
+use tresor_vocabulary::provider::TARGET;
+use tresor_vocabulary::targets::{IMAGES, folder_name};
+
+use super::AttemptSuccess;
+use super::restore::write;
+use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
+use crate::agent::port::RestoreWork;
+use crate::agent::port::machine::MachineTarget;
+use crate::agent::vaults::JobVault;
+use crate::backup::attachments;
+use crate::limits::paced_sink;
+use crate::live::attached::RUNNING;
+use crate::live::define::{VmRestore, definition};
+use crate::live::encryption::was_decrypted;
+use crate::live::{LiveConfig, LiveError};
+use crate::provider::config::Config;
+use crate::provider::libvirt::CephAccess;
+use crate::provider::protocol::{NewDisk, ProviderError};
+use crate::provider::restore::NewMachine;
+use crate::provider::trust::FILES;
+use crate::restore::{Existing, PlacedDisk, Target};
+use crate::source::DiskFormat;
+
+/// A restore that has passed the checks which need no provider process.
+pub(in crate::agent) struct ProviderRestore<'a> {
+    host: &'a LiveConfig,
+    work: &'a RestoreWork,
+    /// `PROVIDER:NAME`.
+    target: &'a str,
+    libvirt: Option<(&'a MachineTarget, CephAccess)>,
+    pub placed: Vec<PlacedDisk<'a>>,
+}
+
+impl<'a> ProviderRestore<'a> {
+    /// `None` if the restore writes files.
+    pub(in crate::agent) async fn of(
+        host: Option<&'a LiveConfig>,
+        work: &'a RestoreWork,
+        (reader, point): (&VaultReader, &Manifest),
+        disks: &[&'a ManifestDisk],
+    ) -> Result<Option<Self>, JobError> {
+        let Some(target) = work.path.strip_prefix(TARGET) else {
+            return Ok(None);
+        };
+        let (host, name) = (
+            host.ok_or(LiveError::Off)?,
+            target.split(':').next().unwrap_or_default(),
+        );
+        let config = Config::load(&host.providers, name).map_err(LiveError::from)?;
+        let machine = work.machine.as_ref().filter(|machine| !machine.name.is_empty());
+        if machine.is_some() && config.libvirt.is_none() {
+            return Err(LiveError::from(ProviderError::invalid(format!(
+                "--machine needs the table [libvirt] in {name}.toml"
+            )))
+            .into());
+        }
+        if !work.decrypt && point.attachments.iter().any(|file| file.name == RUNNING) {
+            let (_, domain, _) = definition(reader, point).await?;
+            if let Some(disk) = disks.iter().find(|disk| was_decrypted(point, &domain, &disk.name)) {
+                return Err(LiveError::Unencryptable {
+                    disk: disk.name.clone(),
+                    why: "a provider gets plain text",
+                }
+                .into());
+            }
+        }
+        let place = |disk: &&'a ManifestDisk| PlacedDisk {
+            disk,
+            target: Target {
+                path: target.into(),
+                format: DiskFormat::Raw,
+            },
+            exists: false,
+            promises: None,
+            secret: None,
+        };
+        Ok(Some(Self {
+            host,
+            work,
+            target,
+            libvirt: machine.zip(config.libvirt),
+            placed: disks.iter().map(place).collect(),
+        }))
+    }
+
+    pub(super) async fn run(
+        mut self,
+        job: &Job,
+        vault: &JobVault,
+        reader: &Arc<VaultReader>,
+        point: &Manifest,
+    ) -> Result<AttemptSuccess, JobError> {
+        let mut vm = None;
+        if let Some((machine, access)) = &self.libvirt {
+            let folder = Path::new(IMAGES).join(folder_name(&machine.name));
+            let restore = VmRestore::new(
+                self.host.clone().libvirt()?,
+                reader,
+                point,
+                (machine, MachineId::random()),
+                &folder,
+                false,
+            );
+            vm = Some((job.unless_stopped(Box::pin(restore)).await?, access));
+        }
+        let names: BTreeSet<String> = point
+            .attachments
+            .iter()
+            .map(|file| file.name.clone())
+            .filter(|name| name.starts_with(FILES))
+            .collect();
+        let mut files = Vec::new();
+        for name in names {
+            let file = job.unless_stopped(attachments::read(reader, point, &name)).await?;
+            files.push((name, file.unwrap_or_default().into()));
+        }
+        let disks: Vec<_> = self
+            .placed
+            .iter()
+            .map(|PlacedDisk { disk, .. }| NewDisk {
+                name: disk.name.clone(),
+                size: disk.root.size,
+                sector: disk.sector_size.unwrap_or(512),
+            })
+            .collect();
+        let creating = async {
+            NewMachine::create(self.host, self.target, &disks, &files)
+                .await
+                .map_err(LiveError::from)
+        };
+        let new = job.unless_stopped(Box::pin(creating)).await?;
+        let mut sinks = Vec::new();
+        for (placed, (address, sink)) in self.placed.iter_mut().zip(&new.disks) {
+            placed.target.path = address.into();
+            sinks.push(paced_sink(Arc::clone(sink), job.vaults.limits.disks()));
+        }
+        let mut written = match Box::pin(write(
+            job,
+            (vault, reader, point),
+            &self.placed,
+            Existing::Refuse,
+            sinks,
+        ))
+        .await
+        {
+            Ok(written) => written,
+            Err(error) => {
+                let died = new.session.check_alive().err();
+                new.abandon().await;
+                return Err(died.map_or(error, |error| LiveError::from(error).into()));
+            }
+        };
+        let (networks, start) = self
+            .work
+            .machine
+            .as_ref()
+            .filter(|_| vm.is_none())
+            .map(|machine| (machine.networks.clone(), machine.start))
+            .unwrap_or_default();
+        let (machine, warnings) = new.finish(networks, start).await.map_err(LiveError::from)?;
+        tracing::info!(machine, "the provider has created the machine");
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        written.report.warnings.extend(warnings);
+        if let Some((mut vm, access)) = vm {
+            vm.network = disks
+                .iter()
+                .zip(&new.disks)
+                .map(|(disk, (image, _))| (disk.name.clone(), access.source(image)))
+                .collect();
+            let images = disks
+                .iter()
+                .map(|disk| (disk.name.clone(), (PathBuf::new(), "raw")))
+                .collect();
+            written.report.warnings.extend(Box::pin(vm.define(images, None)).await?);
+        }
+        Ok(written.into())
+    }
+}
