@@ -141,6 +141,7 @@ long() {
     command_from ceph-mon
     command_from ceph-osd
     command_from rbd ceph-common
+    command_from mkntfs ntfs-3g
     command_from sshd openssh-server
     command_from fusermount3 fuse3
     # What the plugin for Proxmox VE reads answers with.

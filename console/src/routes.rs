@@ -4,8 +4,8 @@ use futures::future::BoxFuture;
 
 use crate::ask::RequestContext;
 use crate::pages::{
-    audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, plans, point, policies, policy,
-    protect, reports, restore, restore_many, vault, vaults, worker,
+    approvals, audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, plans, point, policies,
+    policy, protect, reports, restore, restore_many, vault, vaults, worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -41,6 +41,8 @@ macro_rules! route {
 #[rustfmt::skip]
 pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/" GetStatus overview::show),
+    route!(GET "/approvals" ListApprovals approvals::show),
+    route!(POST "/approvals" DecideApproval approvals::decide),
     route!(GET "/audit" ListAudit audit::show),
     route!(POST "/backup" StartBackup bulk::back_up),
     route!(GET "/cluster" ListWorkers cluster::show),

@@ -864,6 +864,45 @@ tests:
             exp_annotations:
               summary: "Somebody else has claimed store s3://b/v of vault main"
               runbook_url: docs/runbooks/TresorStoreTakenOver.md
+  - name: TresorLocksBehind
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_vault_locks_behind{instance="a:7421",vault="main"}', values: '0x5 1x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TresorLocksBehind, exp_alerts: []}
+      - eval_time: 12m
+        alertname: TresorLocksBehind
+        exp_alerts:
+          - exp_labels: {vault: "main", severity: "critical"}
+            exp_annotations:
+              summary: "The object locks of vault main have fallen behind"
+              runbook_url: docs/runbooks/TresorLocksBehind.md
+  - name: TresorObjectsTampered
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_vault_objects_tampered{instance="a:7421",vault="main"}', values: '0x5 1x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TresorObjectsTampered, exp_alerts: []}
+      - eval_time: 12m
+        alertname: TresorObjectsTampered
+        exp_alerts:
+          - exp_labels: {vault: "main", severity: "critical"}
+            exp_annotations:
+              summary: "Somebody else has deleted or overwritten objects of vault main"
+              runbook_url: docs/runbooks/TresorObjectsTampered.md
+  - name: TresorRansomwareSuspected
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_items_suspect{instance="a:7421"}', values: '0x5 1x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TresorRansomwareSuspected, exp_alerts: []}
+      - eval_time: 12m
+        alertname: TresorRansomwareSuspected
+        exp_alerts:
+          - exp_labels: {severity: "critical"}
+            exp_annotations:
+              summary: "Ransomware may have encrypted an item"
+              runbook_url: docs/runbooks/TresorRansomwareSuspected.md
   - name: TresorKeyAccess
     interval: 1m
     input_series:

@@ -313,6 +313,24 @@ groups:
         annotations:
           summary: "Key access of vault {{ $labels.vault }} has a warning, and its jobs may stop"
           runbook_url: docs/runbooks/TresorKeyAccess.md
+      - alert: TresorLocksBehind
+        expr: max by (vault) (tresor_coordinator_vault_locks_behind) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The object locks of vault {{ $labels.vault }} have fallen behind"
+          runbook_url: docs/runbooks/TresorLocksBehind.md
+      - alert: TresorObjectsTampered
+        expr: max by (vault) (tresor_coordinator_vault_objects_tampered) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Somebody else has deleted or overwritten objects of vault {{ $labels.vault }}"
+          runbook_url: docs/runbooks/TresorObjectsTampered.md
+      - alert: TresorRansomwareSuspected
+        expr: max(tresor_coordinator_items_suspect) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Ransomware may have encrypted an item"
+          runbook_url: docs/runbooks/TresorRansomwareSuspected.md
       - alert: TresorPointsHarmed
         expr: max by (vault) (tresor_coordinator_vault_points_harmed) > 0
         labels: {severity: warning}

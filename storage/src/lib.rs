@@ -40,6 +40,7 @@ pub mod error;
 pub mod ids;
 pub mod index;
 pub mod keys;
+pub mod locks;
 pub mod manifest;
 pub mod pack;
 pub mod recipe;

@@ -10,3 +10,4 @@ mod copies;
 mod proxy;
 mod renewal;
 mod throttled;
+mod versions;

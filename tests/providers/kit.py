@@ -75,7 +75,7 @@ def on_host(name):
     return ["unshare", "--uts", "sh", "-c", 'hostname "$0"; exec "$@"', name]
 
 
-def start_cluster(**workers):
+def start_cluster(store=None, **workers):
     """Starts a coordinator, and workers with their own variables. Later commands go there. It needs its own network namespace."""
     os.environ |= {"TRESOR_TEST_FASTER": "4", "TRESOR_TEST_WHOLE_LEASES": "yes"}
     address, started = "127.0.0.1:7700", {}
@@ -91,7 +91,7 @@ def start_cluster(**workers):
         started[name] = start(*on_host(name), "tresor", "-q", "--home", Path(name).absolute(), *words, env=os.environ | variables)
     os.environ["TRESOR_CLUSTER"] = "prod"
     until("all workers run", lambda: [worker["state"] for worker in tresor("worker", "list")["workers"]] == ["ready"] * len(workers))
-    tresor("vault", "create", "main", "--store", f"file://{Path.cwd()}/store")
+    tresor("vault", "create", "main", "--store", store or f"file://{Path.cwd()}/store")
     return started, made["ca_fingerprint"]
 
 

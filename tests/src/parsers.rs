@@ -147,6 +147,20 @@ const VAULTS: &[Parser] = &[
         sample: names_sample,
     },
     Parser {
+        name: "version_listing",
+        run: |bytes| {
+            let versions = tresor_storage::backend::parse_version_listing(&String::from_utf8_lossy(bytes));
+            assert!(versions.iter().all(|version| !version.is_marker || version.length == 0));
+        },
+        sample: |random| {
+            let entry = "<Key>v/packs/a</Key><Name>v/packs/a</Name><VersionId>2029-01-01T00:00:00Z</VersionId><Size>1</Size>\
+                 <Content-Length>1</Content-Length><IsLatest>true</IsLatest><LastModified>2029-01-01T00:00:00Z</LastModified>";
+            let tag = random.pick(&["Version", "DeleteMarker", "Blob"]);
+            format!("<{tag}>{entry}</{tag}><NextMarker>&amp;</NextMarker></ListVersionsResult></EnumerationResults>")
+                .into()
+        },
+    },
+    Parser {
         name: "key_file",
         run: key_file,
         sample: key_file_sample,

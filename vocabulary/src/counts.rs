@@ -35,6 +35,12 @@ pub struct Counts {
     pub packs: u64,
     /// Requests to the vault's store during the attempt, including those of the worker's other jobs in this vault.
     pub requests: Requests,
+    /// The disks' data without holes. An inherited segment counts whole.
+    #[serde(skip)]
+    pub bytes_data: u64,
+    /// New bytes that look random, and lie where the parent had data.
+    #[serde(skip)]
+    pub bytes_scrambled: u64,
 }
 
 /// Requests to a store, by kind.
@@ -70,7 +76,11 @@ impl AddAssign for Counts {
             lookups,
             packs,
             requests,
+            bytes_data,
+            bytes_scrambled,
         } = other;
+        self.bytes_data = self.bytes_data.saturating_add(bytes_data);
+        self.bytes_scrambled = self.bytes_scrambled.saturating_add(bytes_scrambled);
         self.bytes_read = self.bytes_read.saturating_add(bytes_read);
         self.bytes_new = self.bytes_new.saturating_add(bytes_new);
         self.bytes_stored = self.bytes_stored.saturating_add(bytes_stored);
@@ -137,6 +147,8 @@ mod tests {
             took_ms: 5,
             chunks_new: 6,
             chunks_known: 7,
+            bytes_data: 0,
+            bytes_scrambled: 0,
             segments_inherited: 8,
             lookups: 9,
             packs: 10,

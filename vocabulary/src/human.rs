@@ -52,6 +52,18 @@ pub fn elapsed(milliseconds: u64) -> String {
     }
 }
 
+/// The reason of the hold on the last clean point.
+pub const CLEAN_HOLD: &str = "the last clean point before a suspect change";
+
+/// The first instant that a time covers. A date alone means its midnight.
+pub fn start_time(text: &str, zone: &jiff::tz::TimeZone) -> Option<Timestamp> {
+    let named = || text.parse::<jiff::Zoned>().ok().map(|time| time.timestamp());
+    text.parse()
+        .ok()
+        .or_else(named)
+        .or_else(|| zone.to_timestamp(text.parse().ok()?).ok())
+}
+
 /// How long ago something was, in its largest unit: `just now`, `5 min`, `3 h`, `12 d`.
 pub fn age(seconds: i64) -> String {
     match seconds {

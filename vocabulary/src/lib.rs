@@ -44,6 +44,7 @@ pub mod key_file;
 pub mod key_manager;
 pub mod level;
 pub mod lineage;
+pub mod lock;
 pub mod login_throttle;
 pub mod pauses;
 pub mod provider;

@@ -115,11 +115,45 @@ pub enum Rule {
     SecondSlot,
     /// Removing the platform's key slot begins a new generation.
     Generation,
+    /// A round extends all packs that are not gone, also condemned ones.
+    LockAll,
+    /// A round extends by version id.
+    LockVersion,
+    /// A round goes by the pack list that its store has applied.
+    LockList,
+    /// Without the vault's key, a round extends everything.
+    LockKeyless,
+    /// A refused extension counts only if the store shows a later date.
+    LockRefusal,
+    /// Locks are promised only after a probe.
+    LockProbe,
+    /// Locks are promised only after a whole round that follows all unlocked puts.
+    LockRound,
+    /// Lock dates come from the store's clock.
+    LockDate,
+    /// Workers that cannot lock get no leases.
+    LockWorkers,
+    /// A request for approval names ids and values.
+    RequestIds,
+    /// A token counts as its maker.
+    Maker,
+    /// Join tokens need an approval.
+    JoinTokens,
+    /// Revoking another admin suspends the delay.
+    Revocation,
+    /// A step of the clock restarts all delays.
+    DelayClock,
+    /// Another schedule needs an approval, and manual backups displace no scheduled point.
+    Faster,
+    /// Later points do not move the hold of the last clean point.
+    CleanHold,
+    /// Suspect backups do not count as usual before they are accepted.
+    Usual,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 71] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -174,6 +208,23 @@ impl Rule {
         Self::Unwrap,
         Self::SecondSlot,
         Self::Generation,
+        Self::LockAll,
+        Self::LockVersion,
+        Self::LockList,
+        Self::LockKeyless,
+        Self::LockRefusal,
+        Self::LockProbe,
+        Self::LockRound,
+        Self::LockDate,
+        Self::LockWorkers,
+        Self::RequestIds,
+        Self::Maker,
+        Self::JoinTokens,
+        Self::Revocation,
+        Self::DelayClock,
+        Self::Faster,
+        Self::CleanHold,
+        Self::Usual,
     ];
 }
 

@@ -57,6 +57,7 @@ pub use tresor_worker_hypervisor::live;
 pub use tresor_worker_hypervisor::processes;
 pub use tresor_worker_lease::detached;
 pub use tresor_worker_maintenance::copies;
+pub use tresor_worker_maintenance::locks;
 pub use tresor_worker_maintenance::sweep;
 pub use tresor_worker_mount::guest_files;
 pub use tresor_worker_mount::served;

@@ -42,7 +42,8 @@ impl App {
     }
 
     pub fn new(args: &GlobalArgs, settings: Settings, screen: Screen) -> Self {
-        let stores = StoreTables::new(settings.stores.clone(), &settings.home.value);
+        let mut stores = StoreTables::new(settings.stores.clone(), &settings.home.value);
+        stores.as_of = args.as_of;
         let secrets = Secrets::new(args, &settings, &screen);
         Self {
             settings,

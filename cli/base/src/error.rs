@@ -66,6 +66,11 @@ impl From<ProviderError> for CliError {
 }
 
 impl CliError {
+    /// Whether the log has refused a change under the two-person rule, and recorded a request.
+    pub fn needs_approval(&self) -> bool {
+        self.failure().code() == crate::exit::Code::Denied && self.chain().contains("needs an approval. Repeat")
+    }
+
     pub fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into(), None)
     }

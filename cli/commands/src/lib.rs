@@ -2,6 +2,7 @@
 #![allow(clippy::result_large_err, reason = "a command fails only once")]
 #![allow(missing_docs, reason = "inner crate")]
 
+pub mod approval;
 pub mod audit;
 pub mod catalogue_summary;
 pub mod completion;

@@ -13,8 +13,8 @@ mod vault;
 mod worker;
 
 use tresor_cli_commands::{
-    audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit, login,
-    machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
+    approval, audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit,
+    login, machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
 };
 
 use std::time::Instant;
@@ -32,6 +32,16 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     let begun = Instant::now();
     if !app.more_stores().is_empty() && !matches!(verb, Verb::Vault(VaultVerb::Create(_))) {
         return Err(CliError::usage("only `tresor vault create` takes several stores"));
+    }
+    let only_reads = verb.needs().without == crate::args::needs::NodeFallback::Reads
+        || matches!(verb, Verb::Point(crate::args::PointVerb::Diff(_)));
+    if app.stores.as_of.is_some()
+        && !(only_reads && app.store().is_some() || matches!(verb, Verb::Vault(VaultVerb::Seed(_))))
+    {
+        return Err(CliError::usage_hint(
+            "--as-of needs --store URL and a command that only reads",
+            "`tresor vault seed OLD NEW` takes --as-of, and makes a vault that can be written",
+        ));
     }
     match (Box::pin(bootstrap::enter(app, &verb)).await, &verb) {
         // A failing node may be the reason for the support bundle.
@@ -109,6 +119,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Notify(verb) => Box::pin(notify::run(app, verb)).await,
         Verb::Node(NodeVerb::Start(args)) => Box::pin(process::node::run(app, args)).await,
         Verb::Node(NodeVerb::TakeOver) => Box::pin(process::node::take_over(app)).await,
+        Verb::Approval(verb) => Box::pin(approval::run(app, verb)).await,
         Verb::Audit(verb) => Box::pin(audit::run(app, verb)).await,
         Verb::Report(verb) => Box::pin(report::run(app, verb)).await,
         Verb::SupportBundle(args) => Box::pin(support::run(app, args)).await,

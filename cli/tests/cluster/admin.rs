@@ -192,6 +192,13 @@ played! {
     check_key_access(CheckKeyAccessRequest) -> Vault;
     import_key(ImportKeyRequest) -> Empty;
     confirm_single_key(ConfirmSingleKeyRequest) -> Empty;
+    set_lock(SetLockRequest) -> Vault;
+    check_locks(CheckLocksRequest) -> Job;
+    lock_point(LockPointRequest) -> Job;
+    accept_item(AcceptItemRequest) -> Item;
+    require_approval(RequireApprovalRequest) -> Approvals;
+    list_approvals(ListApprovalsRequest) -> Approvals;
+    decide_approval(DecideApprovalRequest) -> Approvals;
     apply_recovery_plan(ApplyRecoveryPlanRequest) -> ApplyRecoveryPlanResponse;
     get_recovery_plan(GetRecoveryPlanRequest) -> RecoveryPlan;
     list_recovery_plans(ListRecoveryPlansRequest) -> ListRecoveryPlansResponse;

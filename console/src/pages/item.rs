@@ -139,6 +139,13 @@ fn about(point: &v1::Point, clock: &Clock) -> Vec<String> {
     if !point.group.is_empty() {
         about.push(String::from("Part of a consistency group."));
     }
+    about.extend(
+        point
+            .immutable_until
+            .iter()
+            .map(|(store, until)| format!("Immutable until {} in store {store}.", clock.short(until))),
+    );
+    about.extend((!point.suspect.is_empty()).then(|| clock.sentence(&point.suspect)));
     about.extend(point.notes.iter().map(|note| clock.sentence(note)));
     about
 }

@@ -1,5 +1,6 @@
 //! The request handlers. Each calls the cluster, and renders a template.
 
+pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod bulk;
 pub(crate) mod cluster;

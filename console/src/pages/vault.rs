@@ -59,6 +59,7 @@ struct Page {
     /// Failover targets that must be in sync before backups continue.
     turning: Vec<String>,
     keys: Option<v1::VaultKeys>,
+    locks: Vec<v1::StoreLocks>,
     /// `cluster.key` does not open the vault.
     is_managed: bool,
     /// The URL of the failover page; empty without replicas, and in standalone mode, which shows a command instead.
@@ -221,6 +222,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .collect(),
         turning,
         keys: vault.keys,
+        locks: vault.locks,
         is_managed,
         turn_url: match ask.frame.home {
             None if has_several => url("/vault/fail-over", &[("name", &vault.name)]),
@@ -338,6 +340,7 @@ mod tests {
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
                 turning: vec![name.to_owned()],
                 is_managed: true,
+                locks: Vec::new(),
                 keys: Some(v1::VaultKeys {
                     warnings: vec![name.to_owned()],
                     access: vec![v1::KeyAccess {

@@ -151,15 +151,25 @@ pub enum ReportKey {
     Key(VaultId),
     /// An item's newest point lacks a secret of its VM.
     Secret(ItemId),
+    /// A store's locks are behind, or somebody else has changed its objects.
+    Locks(VaultId, u16),
+    /// An item has a suspect change.
+    Suspect(ItemId),
+    /// A request waits for an approval.
+    Request(u64),
 }
 
 impl ReportKey {
     pub fn is_outage(self) -> bool {
-        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..)) || self.is_of_keys()
+        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..)) || self.is_warning()
     }
 
-    pub fn is_of_keys(self) -> bool {
-        matches!(self, Self::Key(_) | Self::Secret(_))
+    /// Whether it breaks nothing yet, and so is repeated daily.
+    pub fn is_warning(self) -> bool {
+        matches!(
+            self,
+            Self::Key(_) | Self::Secret(_) | Self::Locks(..) | Self::Suspect(_) | Self::Request(_)
+        )
     }
 }
 
@@ -183,6 +193,9 @@ impl RowKey for ReportKey {
             Self::Store(vault, number) => (7, (*vault, u64::from(*number)).to_bytes()),
             Self::Key(id) => (8, id.to_bytes()),
             Self::Secret(id) => (9, id.to_bytes()),
+            Self::Locks(vault, number) => (10, (*vault, u64::from(*number)).to_bytes()),
+            Self::Suspect(id) => (11, id.to_bytes()),
+            Self::Request(id) => (12, id.to_bytes()),
         };
         [vec![kind], key].concat()
     }
@@ -204,6 +217,10 @@ impl RowKey for ReportKey {
                 .and_then(|(vault, number)| Some(Self::Store(vault, number.try_into().ok()?))),
             8 => VaultId::from_bytes(key).map(Self::Key),
             9 => ItemId::from_bytes(key).map(Self::Secret),
+            10 => <(VaultId, u64)>::from_bytes(key)
+                .and_then(|(vault, number)| Some(Self::Locks(vault, number.try_into().ok()?))),
+            11 => ItemId::from_bytes(key).map(Self::Suspect),
+            12 => u64::from_bytes(key).map(Self::Request),
             _ => None,
         }
     }
@@ -233,6 +250,7 @@ pub enum NotifiedKind {
     Worker,
     Coordinator,
     Store,
+    Request,
 }
 
 impl NotifiedKind {
@@ -243,6 +261,7 @@ impl NotifiedKind {
             Self::Worker => "worker",
             Self::Coordinator => "coordinator",
             Self::Store => "store",
+            Self::Request => "request",
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use tresor_vocabulary::ids::WorkerId;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::presence::Presence;
 use crate::state::State;
@@ -15,7 +16,7 @@ pub struct Capabilities {
     pub lists: bool,
     /// Vaults with several stores. ◆ A worker that knows only one store reports a point as complete although other stores lack data.
     pub stores: bool,
-    /// Key changes and key managers. An older worker would use a revoked key, or fail during a rotation.
+    /// Key changes, key managers and object locks. ◆ An older worker would use a revoked key, or put unlocked packs.
     pub keys: bool,
 }
 
@@ -44,7 +45,7 @@ impl Capabilities {
         Self {
             lists: state.knows_lists(),
             stores: !state.stores().is_empty(),
-            keys: !state.vault_keys().is_empty(),
+            keys: !state.vault_keys().is_empty() || state.has_locks() && holds(Rule::LockWorkers),
         }
     }
 

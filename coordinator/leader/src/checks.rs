@@ -32,9 +32,11 @@ pub struct Checks {
     verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
     /// The reading worker, and the monotonic request time.
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
+    /// The request time of a round, and the version of the store's locks at that time.
+    pub(super) rounds: BTreeMap<(VaultId, u16), (Time, u64)>,
 }
 
-/// The verifies that are due in all vaults.
+/// The verifies and lock rounds that are due in all vaults.
 pub fn due(state: &State, presence: &mut Presence, now: Time) -> Vec<Command> {
     let vaults = state.vaults().iter();
     vaults.flat_map(|(id, _)| due_in(state, presence, *id, now)).collect()
@@ -48,6 +50,7 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
         .is_some_and(|row| matches!(row.state, VaultState::Ready(_)));
     let mut due = Vec::new();
     for (number, _) in state.stores_of(vault).into_iter().filter(|_| is_ready) {
+        due.extend(super::locks::due(state, presence, (vault, number), now));
         let suspicion = state
             .condition(vault, number)
             .and_then(|known| known.suspicions.first());

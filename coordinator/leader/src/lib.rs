@@ -50,6 +50,7 @@ pub(crate) mod index_warmup;
 pub mod inventory;
 pub mod key_access;
 pub mod limits;
+pub mod locks;
 pub mod pass;
 pub mod placement;
 pub mod plans;

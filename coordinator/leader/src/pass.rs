@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId, WorkerId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::plans::Plans;
 use super::presence::Presence;
 use super::retries;
-use crate::schedule::{CalendarInstant, PointView, plan};
+use crate::schedule::retention::Verdict;
+use crate::schedule::{CalendarInstant, PointView, Retention, plan};
 use crate::state::command::{Command, JobSpec, VmLocator, Work};
 use crate::state::entry::Time;
 use crate::state::groups::TOGETHER_MAX;
@@ -261,6 +263,23 @@ pub fn expired_in(state: &State, plans: &Plans, vault: VaultId, now: Time) -> Ve
     expired.commands(state, now)
 }
 
+/// Applies a retention. ◆ Under the two-person rule a manual backup displaces no other point, or seven junk backups would empty `last 7`.
+pub fn verdicts(
+    state: &State,
+    points: &[PointView<PointId>],
+    retention: Option<&Retention>,
+    zone: &jiff::tz::TimeZone,
+    now: Time,
+) -> Vec<Verdict<PointId>> {
+    let mut all = plan(points, retention, zone, now.timestamp());
+    if holds(Rule::Faster) && points.iter().any(|point| state.is_manual(point.id)) {
+        let scheduled = Vec::from_iter(points.iter().filter(|point| !state.is_manual(point.id)).copied());
+        all.retain(|verdict| state.is_manual(verdict.id));
+        all.extend(plan(&scheduled, retention, zone, now.timestamp()));
+    }
+    all
+}
+
 /// Drops the deletion of points that a detached process reads for a job unknown to the log.
 pub fn spare_read(presence: &Presence, commands: Vec<Command>) -> Vec<Command> {
     let mut spared = commands;
@@ -318,7 +337,7 @@ impl Expired {
             return points;
         };
         if views.len() >= 2 && policy.retention.is_some() {
-            let verdicts = plan(&views, policy.retention.as_ref(), &policy.zone, now.timestamp());
+            let verdicts = verdicts(state, &views, policy.retention.as_ref(), &policy.zone, now);
             let expired = verdicts
                 .iter()
                 .filter(|verdict| !verdict.is_kept() && !crate::sites::is_needed(state, vault, id, verdict.id));

@@ -204,6 +204,7 @@ fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
             let beyond = unreached_all(worker, sources(row, job));
             beyond.filter(|_| !are_relayed(state, sources(row, job)))
         }),
+        StoreRequirement::Versions(store) => unreached_all(worker, url(&store)),
         StoreRequirement::Any => unreached_store(state, worker, vault),
         StoreRequirement::Written => unreached_all(worker, row.writing().iter().filter_map(url)),
         StoreRequirement::Main => unreached_all(worker, url(&row.main)),

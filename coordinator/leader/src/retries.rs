@@ -64,6 +64,10 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     if matches!(row.spec.work, Work::Keys(_)) {
         return None;
     }
+    // The leader queues a round anew, and a caller waits for the other tasks.
+    if matches!(row.spec.work, Work::Locks(_)) && kind != failure::Kind::Lost {
+        return None;
+    }
     // An offer ends with its command.
     if matches!(row.spec.work, Work::Offered(_)) {
         return None;

@@ -19,6 +19,7 @@ use crate::state::table::looks;
 use crate::state::work::BackupJob;
 
 mod hosts;
+mod intruder;
 mod machines;
 
 const VAULT: VaultId = VaultId([1; 16]);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::outages::{self, Outages};
-use super::text::{DRILLS_FAILED, OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
+use super::text::{DRILLS_FAILED, OUTAGES, RESTORES_FAILED, VERIFIES_FAILED, WARNINGS};
 use crate::lead::plans::Plans;
 use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Schedule};
 use crate::state::channels::{
@@ -241,8 +241,8 @@ fn look_at_outages(
     take: &mut impl FnMut(Cause, PendingNotice),
 ) -> Vec<(ReportKey, Option<ReportRecord>)> {
     let vault_of = |of: ReportKey| match of {
-        ReportKey::Store(vault, _) | ReportKey::Key(vault) => Some(vault),
-        ReportKey::Secret(item) => Some(state.items().get(&item)?.spec.vault),
+        ReportKey::Store(vault, _) | ReportKey::Locks(vault, _) | ReportKey::Key(vault) => Some(vault),
+        ReportKey::Secret(item) | ReportKey::Suspect(item) => Some(state.items().get(&item)?.spec.vault),
         _ => None,
     };
     // ◆ A missing key breaks nothing until the day of a restore, so its warning is repeated daily.
@@ -250,7 +250,7 @@ fn look_at_outages(
         state
             .told()
             .get(of)
-            .is_none_or(|told| of.is_of_keys() && now.since(told.at) >= REPEAT_MS)
+            .is_none_or(|told| of.is_warning() && now.since(told.at) >= REPEAT_MS)
     };
     let untold = outages.0.iter().filter(|(of, _)| is_untold(of));
     // Job failures do not shorten the delay, because a new leader has no heartbeats yet.
@@ -263,7 +263,7 @@ fn look_at_outages(
                 note.clone(),
                 vec![(*of, Some(ReportRecord::new(now, 0, 0)))],
             );
-            let counted = Some(OUTAGES);
+            let counted = Some(if of.is_warning() { WARNINGS } else { OUTAGES });
             take(Cause::Failure, PendingNotice { counted, ..found });
         }
     }
@@ -525,8 +525,16 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
     let spec = &channel.spec;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut by_state = tresor_proto::v1::ItemCounts::default();
-    let mut wrong: Vec<MessageEntry> = Vec::new();
-    let mut more = 0;
+    let mut warnings = crate::view::intruder::warnings(state, now)
+        .into_iter()
+        .filter(|found| found.vault.is_none_or(|vault| is_for(spec, vault)));
+    let mut wrong = Vec::from_iter(
+        warnings
+            .by_ref()
+            .take(NOTES_MAX)
+            .map(|found| outages::shortened(found.note)),
+    );
+    let mut more = warnings.count() as u64;
     for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
         let Some(item) = state.items().get(&id).filter(|item| is_for(spec, item.spec.vault)) else {
             continue;

@@ -69,6 +69,12 @@ impl Outages {
                 );
             }
         }
+        for found in crate::view::intruder::warnings(state, now)
+            .into_iter()
+            .filter(|found| found.is_urgent)
+        {
+            add(found.key, shortened(found.note));
+        }
         for (id, vault) in state.vaults().iter() {
             if let Some(warning) = crate::view::keys::warnings(state, presence, *id).first() {
                 let found = note(NotifiedKind::Vault, &vault.spec.name, &warning.why, &warning.cure);
@@ -97,6 +103,15 @@ impl Outages {
     }
 }
 
+pub(super) fn shortened(note: MessageEntry) -> MessageEntry {
+    MessageEntry {
+        name: sentence(&note.name),
+        why: sentence(&note.why),
+        hint: sentence(&note.hint),
+        ..note
+    }
+}
+
 /// The note that a reported outage has ended. None if the worker, coordinator or store was removed.
 pub(super) fn ended(state: &State, of: ReportKey, since: Time) -> Option<MessageEntry> {
     let (thing, name, vault) = match of {
@@ -110,7 +125,7 @@ pub(super) fn ended(state: &State, of: ReportKey, since: Time) -> Option<Message
             &*state.members().get(&id).filter(|row| !row.removed)?.name,
             "",
         ),
-        ReportKey::Store(id, number) => {
+        ReportKey::Store(id, number) | ReportKey::Locks(id, number) => {
             let (_, url) = state.stores_of(id).into_iter().find(|(known, _)| *known == number)?;
             (NotifiedKind::Store, url, &*state.vaults().get(&id)?.spec.name)
         }

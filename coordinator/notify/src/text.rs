@@ -21,6 +21,8 @@ pub(crate) const RESTORES_FAILED: &str = "restores failed";
 pub(crate) const VERIFIES_FAILED: &str = "verifies failed";
 pub(crate) const DRILLS_FAILED: &str = "drills failed";
 pub(crate) const OUTAGES: &str = "outages";
+/// Counts warnings about keys, locks, suspect changes and requests for approval.
+pub(crate) const WARNINGS: &str = "warnings";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MessageHeader {
@@ -58,6 +60,7 @@ impl MessageHeader {
             _ if is_of_job(note) => self.page("/job", &[("id", &note.job.to_string())]),
             NotifiedKind::Item => self.page("/item", &[("name", &note.name), ("vault", &note.vault)]),
             NotifiedKind::Vault => self.page("/vault", &[("name", &note.name)]),
+            NotifiedKind::Request => self.page("/approvals", &[]),
             NotifiedKind::Store => self.page("/vault", &[("name", &note.vault)]),
             NotifiedKind::Worker | NotifiedKind::Coordinator => self.page("/cluster", &[]),
         }
@@ -124,6 +127,7 @@ fn failed(message: &Message, all: u64, only: Option<&MessageEntry>) -> String {
     let Some(only) = only else {
         let outages = number(message, OUTAGES);
         return match all.saturating_sub(restores + verifies + drills) {
+            _ if number(message, WARNINGS) > 0 => format!("{all} problems need attention"),
             _ if outages == all => format!("{all} workers, coordinators or stores are lost"),
             _ if outages > 0 => format!("{all} failures, {outages} of them of workers, coordinators or stores"),
             0 if drills == all => format!("{all} drills failed"),
@@ -135,6 +139,8 @@ fn failed(message: &Message, all: u64, only: Option<&MessageEntry>) -> String {
     };
     let name = &only.name;
     match (only.thing, restores, verifies) {
+        (NotifiedKind::Request, ..) => format!("request {name} needs an approval"),
+        (thing, ..) if number(message, WARNINGS) > 0 => format!("{} {name} needs attention", thing.word()),
         (NotifiedKind::Vault, ..) if drills > 0 => format!("drill in vault {name} failed"),
         (NotifiedKind::Item, ..) if drills > 0 => format!("drill of {name} failed"),
         // The point is gone, so nobody knows its item.
@@ -158,6 +164,7 @@ pub fn look(note: &MessageEntry) -> String {
     match note.thing {
         _ if is_of_job(note) => format!("tresor job show {}", note.job),
         NotifiedKind::Item => format!("tresor explain item {}", shell::word(&note.name)),
+        NotifiedKind::Request => String::from("tresor approval list"),
         NotifiedKind::Vault => format!("tresor point list --vault {}", note.name),
         NotifiedKind::Worker | NotifiedKind::Coordinator | NotifiedKind::Store => String::from("tresor status"),
     }

@@ -124,7 +124,7 @@ fn limit_name(state: &State, subject: &LimitSubject, windows: Option<&[String]>)
     }
 }
 
-fn describe(state: &State, command: &Command) -> (&'static str, String) {
+pub(super) fn describe(state: &State, command: &Command) -> (&'static str, String) {
     match command {
         Command::Found(founding) => ("found cluster", founding.name.clone()),
         Command::Site { vault, change } => (change.action(), vault_name(state, *vault)),
@@ -314,6 +314,22 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
             )
         }
         Command::RecordDrill { job, .. } => ("record drill", format!("job {job}")),
+        Command::Approval(change) => state.audit_approval(change),
+        Command::AcceptItem { clean, .. } => ("accept change", format!("after {}", point_name(state, *clean))),
+        Command::SetLock { vault, store, policy } => {
+            let mode = |is_governance| if is_governance { "governance" } else { "compliance" };
+            let period = |seconds: i64| {
+                if seconds % 86_400 == 0 {
+                    format!("{}d", seconds / 86_400)
+                } else {
+                    format!("{seconds}s")
+                }
+            };
+            let lock = policy.map_or(String::from("off"), |lock| {
+                format!("{}, {}", period(lock.period), mode(lock.is_governance))
+            });
+            ("set locks", format!("{}: {lock}", store_name(state, *vault, *store)))
+        }
         Command::ConfirmKeyCopy => ("confirm copy of cluster.key", String::new()),
         Command::NoteCopied { job, .. } => ("note copied", format!("job {job}")),
         Command::NoteDeleted { points, .. } => ("note deleted", points.len().to_string()),

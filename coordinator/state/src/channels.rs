@@ -95,6 +95,9 @@ impl State {
         }
         for (of, told) in &telling.told {
             let is_there = match of {
+                ReportKey::Locks(vault, _) => self.vaults.contains(vault),
+                ReportKey::Suspect(item) => self.items.contains(item),
+                ReportKey::Request(_) => true,
                 ReportKey::Failing(item) | ReportKey::Late(item) | ReportKey::Secret(item) => self.items.contains(item),
                 ReportKey::Finding(vault) | ReportKey::Store(vault, _) | ReportKey::Key(vault) => {
                     self.vaults.contains(vault)

@@ -4,7 +4,6 @@
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
-use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{
     Epoch, ItemId, JobId, MachineId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId,
 };
@@ -22,12 +21,13 @@ use super::machines::PROVIDERS_FORM;
 use super::sign_ins::VISITS_FORM;
 use super::site::{SITES_FORM, SiteChange, StepSlot};
 
+pub use tresor_coordinator_base::specs::*;
+
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};
 pub use super::conditions::{Fault, Lifecycle, StoreFinding};
 pub use super::drills::{DrillChecks, DrillReport, DrillSchedule};
 pub use super::groups::{GroupBackupResult, GroupQuiesce, MachinePoint, PointNote};
-pub use super::items::{DiskSpec, ItemSpec};
 pub use super::machines::{Hook, MachineSpec, QuiesceMode, VmLocator};
 pub use super::outcome::{CommittedPoint, Completion, Failure, Outcome, VaultClaim, VerifyOutcome};
 pub use super::rules::RuleSpec;
@@ -43,7 +43,7 @@ pub use super::work::{JobSpec, MachineTarget, MemberBackupCounts, RestoreTarget,
 ///
 /// A variant's position is its number in the log, and [`CommandKind`] has the same numbers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, strum::EnumDiscriminants)]
-#[strum_discriminants(name(CommandKind), derive(PartialOrd))]
+#[strum_discriminants(name(CommandKind), derive(PartialOrd, strum::VariantArray))]
 pub enum Command {
     /// Bootstraps the cluster. It is the first command of a log.
     Found(BootstrapSpec),
@@ -473,6 +473,18 @@ pub enum Command {
         vault: VaultId,
         change: KeyChange,
     },
+    /// Sets or ends the object locks of a store.
+    SetLock {
+        vault: VaultId,
+        store: u16,
+        policy: Option<tresor_vocabulary::lock::LockPolicy>,
+    },
+    Approval(super::approvals::ApprovalChange),
+    /// Accepts the suspect change that followed the point `clean`.
+    AcceptItem {
+        item: ItemId,
+        clean: PointId,
+    },
 }
 
 impl Command {
@@ -516,7 +528,7 @@ impl Command {
             Self::Enqueue(job) => job.work.profile().log_version,
             Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
             Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
-            Self::Tell(telling) if telling.told.iter().any(|(of, _)| of.is_of_keys()) => KEYS_FORM,
+            Self::Tell(telling) if telling.told.iter().any(|(of, _)| of.is_warning()) => KEYS_FORM,
             Self::Tell(telling) if telling.is_of_outages() => CONDITIONS_FORM,
             Self::SetStore {
                 change: StoreChange::Kept | StoreChange::ReadAloneEvery(_),
@@ -534,98 +546,4 @@ impl Command {
 /// Whether a cron schedule contains `+`. Programs before log version 4 cannot parse it, and would skip its backups.
 fn joins_days(schedule: &str) -> bool {
     schedule.starts_with("cron ") && schedule.contains('+')
-}
-
-/// The parameters for bootstrapping a cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BootstrapSpec {
-    /// The random cluster id, which is in every certificate.
-    pub cluster: [u8; 16],
-    pub name: String,
-    /// The CA certificate, DER.
-    pub ca_certificate: Vec<u8>,
-    /// The CA key, wrapped by the cluster key.
-    pub ca_key: Vec<u8>,
-    /// The first coordinator.
-    pub member: MemberSpec,
-    /// The first administrator's token, where one was asked for.
-    pub admin: Option<ApiTokenSpec>,
-}
-
-/// A coordinator.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct MemberSpec {
-    /// 0: use the entry's index as the id.
-    pub member: MemberId,
-    pub name: String,
-    /// `host:port` where other coordinators and workers reach it.
-    pub address: String,
-    /// The join token that the coordinator presented. Joining consumes one use.
-    pub token: Option<TokenId>,
-}
-
-impl MemberSpec {
-    /// The member's id if the entry at `index` adds it.
-    pub(super) fn number(&self, index: u64) -> MemberId {
-        Some(self.member).filter(|id| id.0 != 0).unwrap_or(MemberId(index))
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VaultOrigin {
-    Make,
-    /// The vault exists, and is claimed for this cluster.
-    TakeOver,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct VaultSpec {
-    /// Random for a new vault, or the id of the one that is taken over.
-    pub vault: VaultId,
-    /// Checked: 2–50 characters.
-    pub name: String,
-    /// One object_store URL without secrets.
-    pub url: String,
-    /// The store's region label; may be empty.
-    pub region: String,
-    /// The name of the chunking profile.
-    pub profile: String,
-    pub origin: VaultOrigin,
-    /// The platform's key for the vault, wrapped by the cluster key. Empty if a key manager or a home's command supplies the key.
-    pub key: Vec<u8>,
-}
-
-/// A policy's settings. The proposer has validated the texts, and the scheduler parses them again.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct PolicySpec {
-    pub name: String,
-    /// When backups are due: `daily 02:00`, …; empty: manual backups only.
-    pub schedule: String,
-    /// The IANA time zone of the schedule, the windows and the retention.
-    pub zone: String,
-    /// When backups may run: `mon-fri 20:00-06:00`, …; none: always.
-    pub windows: Vec<String>,
-    /// The spread of start times, milliseconds.
-    pub jitter: i64,
-    /// What is kept: `last 3, daily 7, …`; empty: everything.
-    pub retention: String,
-    /// Higher runs first. 0 is normal.
-    pub priority: i32,
-    /// How long a backup may be overdue before it counts as late, milliseconds.
-    pub late_after: i64,
-}
-
-/// A point that was in a vault before the cluster knew it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct AdoptedPoint {
-    pub point: PointId,
-    pub item: ItemId,
-    pub item_name: String,
-    pub time: Time,
-    pub keep_until: Option<Time>,
-    /// BLAKE3 of its manifest.
-    pub manifest: [u8; 32],
-    pub consistency: Consistency,
-    /// When the point was soft-deleted, if it was.
-    pub hidden: Option<Time>,
 }

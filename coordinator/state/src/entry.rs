@@ -1,9 +1,8 @@
 //! One entry of the log: the caller, the time, the idempotency key and the command.
 
 use serde::{Deserialize, Serialize};
-use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
 
-pub use tresor_coordinator_base::Time;
+pub use tresor_coordinator_base::{Actor, Time};
 
 use super::command::Command;
 use super::error::EntryError;
@@ -11,36 +10,6 @@ use super::error::EntryError;
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
 pub const LOG_VERSION: u16 = 15;
-
-/// On whose behalf a command is issued.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Actor {
-    /// The cluster itself: the scheduler, an expired lease.
-    Cluster,
-    /// A person or program with this token.
-    Token(TokenId),
-    Worker(WorkerId),
-    Member(MemberId),
-    /// A user of a standalone home's local socket.
-    Local {
-        uid: u32,
-    },
-    /// The user who bootstrapped the cluster.
-    Founder,
-}
-
-impl std::fmt::Display for Actor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Cluster => f.write_str("cluster"),
-            Self::Token(id) => write!(f, "token {id}"),
-            Self::Worker(id) => write!(f, "worker {id}"),
-            Self::Member(id) => write!(f, "coordinator {id}"),
-            Self::Local { uid } => write!(f, "local user {uid}"),
-            Self::Founder => f.write_str("founder"),
-        }
-    }
-}
 
 /// A key that a client repeats with every retry of a change, so that the change is applied once. It is random, so clients do not collide.
 pub type IdempotencyKey = [u8; 16];

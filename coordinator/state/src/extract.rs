@@ -33,6 +33,10 @@ pub enum RowSelector {
     Site(VaultId),
     Keys(VaultId),
     Tag(PointId),
+    Locks(VaultId),
+    PointLocks(PointId),
+    /// The ransomware signal of a suspect item.
+    Signal(ItemId),
 }
 
 impl State {
@@ -74,6 +78,9 @@ impl State {
             RowSelector::Site(id) => self.sites.stored(39, &id),
             RowSelector::Keys(id) => self.vault_keys.stored(42, &id),
             RowSelector::Tag(id) => self.tags.stored(40, &id),
+            RowSelector::Locks(id) => self.locks.stored(43, &id),
+            RowSelector::PointLocks(id) => self.point_locks.stored(44, &id),
+            RowSelector::Signal(id) => self.suspect(id).and_then(|_| self.signals.stored(47, &id)),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

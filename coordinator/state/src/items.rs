@@ -1,11 +1,10 @@
 //! Items: protected VMs or sets of disks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
+use tresor_vocabulary::ids::{ItemId, VaultId};
 
-use super::command::MachineSpec;
+use super::command::{ItemSpec, MachineSpec};
 use super::indexes::Change;
 use super::machines::Machine;
 use super::reply::{Refusal, Reply};
@@ -14,32 +13,6 @@ use super::texts::{check_label, check_labels, check_line, check_path};
 use super::{ITEMS_MAX, State};
 
 const DISKS_MAX: usize = 128;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskSpec {
-    pub name: String,
-    pub path: String,
-    /// `raw`, `qcow2`, …; empty: by the extension.
-    pub format: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ItemSpec {
-    pub name: String,
-    pub vault: VaultId,
-    pub policy: Option<PolicyId>,
-    /// The host (a worker's name) that reaches its disks; empty: any worker that matches the labels.
-    pub host: String,
-    /// Labels that a worker must have.
-    pub worker_labels: BTreeMap<String, String>,
-    /// Labels for users to organize items.
-    pub labels: BTreeMap<String, String>,
-    pub disks: Vec<DiskSpec>,
-    /// Disks may change while they are read; points are marked.
-    pub allow_live: bool,
-    /// Images may have backing files outside their directory.
-    pub allow_backing: bool,
-}
 
 impl State {
     fn check_policy_of(&self, spec: &ItemSpec) -> Result<(), Refusal> {
@@ -51,7 +24,7 @@ impl State {
 
     /// Finds an unprotected item of that name and vault. Among several (from other clusters), picks the one with the newest point.
     /// A VM's identity overrides the name: a renamed VM matches, and a different VM with the same name does not.
-    fn former_item(&self, name: &str, vault: VaultId, machine: Option<&MachineSpec>) -> Option<ItemId> {
+    pub(super) fn former_item(&self, name: &str, vault: VaultId, machine: Option<&MachineSpec>) -> Option<ItemId> {
         let is_former = |id: &ItemId| {
             let item = self.items.get(id);
             item.is_some_and(|item| item.spec.vault == vault && !item.protected)
@@ -211,6 +184,7 @@ impl State {
             self.put_machine(id, None);
             self.hosts.remove(&id);
             self.item_drills.remove(&id);
+            self.signals.remove(&id);
         }
     }
 }

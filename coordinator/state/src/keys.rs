@@ -9,14 +9,6 @@ use super::State;
 use super::backlog::{BacklogRow, ObjectPlacement};
 use super::entry::Time;
 
-impl BacklogRow {
-    /// Whether the row stands for a key change.
-    pub(super) fn is_of_keys(&self) -> bool {
-        let put = &self.placed;
-        !self.is_list && self.points.is_empty() && put.parts.is_empty() && put.relies.is_empty()
-    }
-}
-
 impl State {
     /// Records a key change. `placed` names the stores with the new keys. Older workers omit it, and update only the main store.
     pub(super) fn owe_keys(&mut self, vault: VaultId, placed: Option<&ObjectPlacement>) {

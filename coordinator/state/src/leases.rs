@@ -16,24 +16,10 @@ use super::reply::{Refusal, Reply};
 use super::rows::{Attempt, Job, JobFailure, JobState, Point, Session};
 use super::slots::check_bits;
 use super::stores::Stores;
-use super::texts::shortened;
+
 use super::work::{AttemptEnding, Completed};
 use super::{ATTEMPTS_KEPT, DETACHED_MAX, POINTS_MAX, State};
 use crate::work::{GroupBackupJob, StoreJob};
-
-/// The longest stored failure text, bytes. Every job in the history may have one for each of eight attempts.
-const FAILURE_TEXT_MAX: usize = 1024;
-
-impl Failure {
-    /// Truncates the texts for storage. Long texts are not refused, because the attempt has failed either way.
-    pub(super) fn short(&self) -> Self {
-        Self {
-            kind: self.kind,
-            message: shortened(&self.message, FAILURE_TEXT_MAX),
-            hint: shortened(&self.hint, FAILURE_TEXT_MAX),
-        }
-    }
-}
 
 impl State {
     pub(super) fn lease(&mut self, index: u64, id: JobId, worker: WorkerId, life: [u8; 16]) -> Result<Reply, Refusal> {
@@ -308,6 +294,7 @@ impl State {
         let vault = job.spec.vault;
         let work = job.spec.work.clone();
         let started = attempt.started;
+        let is_manual = job.spec.occurrence.is_none() && !self.approvals.is_empty();
         let (outcome, placed, inherited) = completion.outcome.parts();
         let done = Completed {
             index,
@@ -323,6 +310,14 @@ impl State {
             inherited,
         };
         let ending = work.kind().complete(self, &done)?;
+        if let Outcome::Measured(_, samples) = &completion.outcome {
+            samples
+                .iter()
+                .for_each(|(point, sample)| _ = self.observe(*point, *sample));
+        }
+        if let (AttemptEnding::Point(_, point), true) = (&ending, is_manual) {
+            self.manual.insert(*point, ());
+        }
         let (counts, point) = match ending {
             AttemptEnding::Done(counts) | AttemptEnding::Again(counts) => (counts, None),
             AttemptEnding::Point(counts, point) => (counts, Some(point)),

@@ -24,7 +24,7 @@
 //! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
 //! | 13 | drills |
 //! | 14 | site recovery |
-//! | 15 | key slots and key managers |
+//! | 15 | key slots, providers, object locks, approvals, the ransomware signal |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -46,6 +46,7 @@ pub mod rows;
 
 mod actors;
 mod adopt;
+pub mod approvals;
 mod audit;
 pub mod backlog;
 pub mod certificates;
@@ -58,6 +59,7 @@ mod deleted;
 pub mod drills;
 mod extract;
 pub mod groups;
+mod guarded;
 mod hosts;
 mod indexes;
 pub(crate) mod invariants;
@@ -68,6 +70,7 @@ mod keys;
 mod leases;
 mod left_out;
 pub mod limits;
+pub mod locks;
 pub mod logs;
 pub mod machines;
 mod nodes;
@@ -80,6 +83,7 @@ mod removals;
 mod reply_cache;
 pub mod rules;
 pub mod sign_ins;
+pub mod signal;
 mod site_points;
 mod site_runs;
 mod sites;
@@ -87,7 +91,6 @@ mod slots;
 mod store_membership;
 mod store_roles;
 mod store_sweeps;
-pub mod stores;
 mod subject;
 mod sweep_runs;
 pub mod sweeps;
@@ -139,7 +142,7 @@ pub use subject::Subject;
 pub use texts::BATCH_MAX;
 use tresor_coordinator_base::admission;
 pub use tresor_coordinator_base::texts;
-pub use tresor_coordinator_base::{error, reply, table};
+pub use tresor_coordinator_base::{error, reply, stores, table};
 pub use tresor_coordinator_site as site;
 
 /// The log version until an entry raises it.
@@ -229,6 +232,12 @@ pub struct State {
     /// Successful replication jobs, which have a short history of their own.
     routine: Table<JobId, ()>,
     vault_keys: Table<VaultId, key_slots::VaultKeys>,
+    /// Versioned and locked stores, by URL.
+    locks: Table<VaultId, std::collections::BTreeMap<String, locks::StoreLocks>>,
+    point_locks: Table<PointId, std::collections::BTreeMap<String, Time>>,
+    approvals: Table<(), approvals::Approvals>,
+    manual: Table<PointId, ()>,
+    signals: Table<ItemId, signal::Signal>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -238,7 +247,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 43;
+const TABLES: u8 = 48;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -250,7 +259,8 @@ macro_rules! with_tables {
             (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
             (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
-            (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys))
+            (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys)
+            (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals))
     };
 }
 
@@ -292,7 +302,7 @@ impl State {
         Ok(state)
     }
 
-    /// Applies one entry. A refused entry changes only the clock and the audit trail.
+    /// Applies one entry. A refused entry changes only the clock, the audit trail and the requests for approval.
     ///
     /// # Panics
     /// If `index` is not greater than every earlier index. Job, lease and session numbers rely on that.
@@ -303,13 +313,14 @@ impl State {
             self.clock.applied
         );
         self.clock.applied = index;
-        self.clock.now = self.clock.now.max(entry.now);
+        let before = self.clock.now;
+        self.clock.now = before.max(entry.now);
         if let Some(reply) = entry.key.and_then(|key| self.remembered(key, &entry.command)) {
             self.keep_clock();
             return reply;
         }
         let what = audit::AuditDescription::of(self, entry);
-        let reply = match self.decide(index, entry) {
+        let reply = match self.decide_guarded(index, entry, before) {
             Ok(reply) => reply,
             Err(refusal) => Reply::Refused(refusal),
         };
@@ -473,6 +484,9 @@ impl State {
             Command::AdoptTagged { vault, points } => self.adopt_tagged(*vault, points),
             Command::AddStoreAt { vault, spec, at } => self.add_store_at(*vault, spec, *at),
             Command::Keys { vault, change } => self.change_keys(actor, *vault, change),
+            Command::SetLock { vault, store, policy } => self.set_lock(*vault, *store, *policy),
+            Command::Approval(change) => self.change_approvals(actor, change),
+            Command::AcceptItem { item, clean } => self.accept_item(*item, *clean),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)

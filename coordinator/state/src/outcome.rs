@@ -3,10 +3,10 @@
 //! New variants come last, as in [`super::command`].
 
 use serde::{Deserialize, Serialize};
+pub use tresor_coordinator_base::rows::{Failure, VaultClaim};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
-use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId};
 
 use super::backlog::{CopyProgress, ObjectPlacement};
@@ -30,7 +30,9 @@ pub enum Outcome {
     /// A point whose manifest and all that it needs are durable.
     Backup(CommittedPoint),
     /// A result with only counters.
-    Done { counts: Counts },
+    Done {
+        counts: Counts,
+    },
     /// What a verify found.
     Verified {
         counts: Counts,
@@ -46,7 +48,10 @@ pub enum Outcome {
     /// What a verify found, and where.
     Examined(VerifyOutcome),
     /// The vault is claimed for this cluster, and its newest catalogue records damage.
-    TakenOver { claim: VaultClaim, damage: Damage },
+    TakenOver {
+        claim: VaultClaim,
+        damage: Damage,
+    },
     /// Points of items that are VMs.
     Machines(GroupBackupResult),
     /// A part of a garbage collection run is done.
@@ -64,11 +69,17 @@ pub enum Outcome {
         stores: Vec<StoreSpec>,
     },
     /// A copy job is done.
-    Copied { counts: Counts, copied: CopyProgress },
+    Copied {
+        counts: Counts,
+        copied: CopyProgress,
+    },
     /// The result of a recovery task, and the outcome of its claim.
     Site(Box<crate::site::SiteResult>, Option<Box<Outcome>>),
     /// The key slots after a key job.
     Slots(crate::key_slots::SlotListing),
+    Locks(Counts, crate::locks::LockResult),
+    /// Wraps the outcome of a backup, with the samples of the ransomware signal.
+    Measured(Box<Outcome>, Vec<(PointId, crate::signal::Sample)>),
 }
 
 impl Outcome {
@@ -82,6 +93,7 @@ impl Outcome {
             Self::Placed { outcome, .. } if matches!(**outcome, Self::Slots(_)) => outcome.form(),
             Self::Placed { .. } | Self::Inherited { .. } | Self::Copied { .. } => 7,
             Self::Slots(_) => crate::key_slots::KEYS_FORM,
+            Self::Locks(..) | Self::Measured(..) => crate::locks::LOCKS_FORM,
             Self::Site(..) => crate::site::SITES_FORM,
         }
     }
@@ -91,6 +103,7 @@ impl Outcome {
         match self {
             Self::Placed { outcome, placed } => (outcome, Some(placed), &[]),
             Self::Inherited { outcome, stores } => (outcome, None, stores),
+            Self::Measured(outcome, _) => outcome.parts(),
             outcome => (outcome, None, &[]),
         }
     }
@@ -106,6 +119,7 @@ impl Outcome {
                 is_all: found.is_all,
             },
             Self::TakenOver { claim, .. } => Self::Claimed(claim),
+            Self::Measured(outcome, _) => *outcome,
             known => known,
         }
     }
@@ -145,22 +159,4 @@ pub struct CommittedPoint {
     /// The vault's newest damage report that the session has checked.
     pub findings_seen: u64,
     pub counts: Counts,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VaultClaim {
-    /// The claim's rank.
-    pub n: u64,
-    /// The cluster id that was drawn with it.
-    pub cluster: u64,
-    /// BLAKE3 of the vault's header.
-    pub header: [u8; 32],
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
-    pub kind: failure::Kind,
-    pub message: String,
-    /// What the user can do; may be empty.
-    pub hint: String,
 }

@@ -50,7 +50,14 @@ impl State {
         if self.point(id)?.held.is_none() {
             return Err(Refusal::held(format!("point {id} is not held")));
         }
-        self.change_point(id, |point| point.held = None);
+        // ◆ Only an accepted change ends the hold on the last clean point.
+        let rest = self.is_last_clean(id).then(|| super::signal::CLEAN_HOLD.into());
+        if self.point(id)?.held == rest {
+            return Err(Refusal::held(format!(
+                "point {id} is the last clean one; `tresor item accept` releases it"
+            )));
+        }
+        self.change_point(id, |point| point.held = rest);
         Ok(Reply::Done)
     }
 
@@ -64,6 +71,7 @@ impl State {
                 if let Some(vault) = self.vault_of(self.point(id)?).filter(|vault| self.is_standby(*vault)) {
                     self.lasting_vault(vault)?;
                 }
+                self.check_not_locked(id)?;
                 if let Some(reason) = &self.point(id)?.held {
                     let why = format!("point {id} is held ({reason}); release it first");
                     return Err(Refusal::held(why));
@@ -139,6 +147,8 @@ impl State {
             self.views.note_point(Goes, id, &point, vault);
             self.notes.remove(&id);
             self.tags.remove(&id);
+            self.manual.remove(&id);
+            self.point_locks.remove(&id);
             if let Some(vault) = vault {
                 self.left_out.remove(&(vault, id));
             }

@@ -106,6 +106,12 @@ impl State {
         self.outbox.clear();
         self.tokens.change_all(|token| token.revoked = true);
         self.visits.clear();
+        // Nobody could approve the join tokens. Whoever recovers a cluster has its key anyway.
+        self.approvals.clear();
+        self.manual.clear();
+        // ◆ The lost cluster may have shortened its locks since these rows were written.
+        self.locks
+            .change_all(|rows| rows.values_mut().for_each(|row| row.restart((index, now))));
         if let Some(admin) = &refounding.admin {
             self.create_api_token(admin)?;
         }

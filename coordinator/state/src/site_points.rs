@@ -99,8 +99,13 @@ impl State {
         self.check_expiry()?;
         for &id in points {
             let (tag, row) = (self.tag(id), self.points.get(&id));
-            let is_free = row.is_some_and(|row| row.held.is_none() && self.newest_point(row.item) != Some(id));
-            if tag.lineage.is_short && is_free && !self.is_pinned(id) && self.given_up.len() < GIVEN_UP_MAX {
+            let is_free = row.is_some_and(|row| self.newest_point(row.item) != Some(id));
+            if tag.lineage.is_short
+                && is_free
+                && !self.keeps_short(id, self.clock.now)
+                && !self.is_pinned(id)
+                && self.given_up.len() < GIVEN_UP_MAX
+            {
                 self.give_up(id);
                 self.tags.insert(id, tag);
                 site.expired.0 += 1;

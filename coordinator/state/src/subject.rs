@@ -45,6 +45,7 @@ impl Subject {
             | Command::SetStore { vault, .. }
             | Command::RemoveStore { vault, .. }
             | Command::TurnStores { vault, .. }
+            | Command::SetLock { vault, .. }
             | Command::SetLeast { vault, .. } => Self::Vault(*vault),
             Command::CreatePolicy { policy, .. }
             | Command::UpdatePolicy { policy, .. }
@@ -58,6 +59,7 @@ impl Subject {
             Command::UpdateItem { item, .. }
             | Command::SetMachine { item, .. }
             | Command::SetItemDrills { item, .. }
+            | Command::AcceptItem { item, .. }
             | Command::Unprotect { item }
             | Command::DeclineMachine { item, .. } => Self::Item(*item),
             Command::Hold { point, .. } | Command::Release { point } | Command::ShowPoint { point } => {

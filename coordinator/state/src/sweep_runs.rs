@@ -381,6 +381,7 @@ impl State {
                 let why = format!("point {point} is held ({reason}); release it first");
                 return Err(Refusal::held(why));
             }
+            self.check_not_locked(*point)?;
             // ◆ As in [`Self::give_up_points`].
             if self.is_pinned(*point) {
                 return Err(Refusal::held(format!("a job uses point {point}; wait, or cancel it")));

@@ -3,22 +3,10 @@
 use tresor_vocabulary::ids::TokenId;
 
 use super::command::{ApiTokenSpec, JoinTokenSpec};
-use super::entry::Time;
 use super::reply::{Refusal, Reply};
 use super::rows::{Token, TokenUse};
 use super::texts::check_label;
 use super::{State, TOKENS_MAX};
-
-impl Token {
-    /// Whether the token is valid: not revoked, expired or used up.
-    pub fn is_good(&self, now: Time) -> bool {
-        let uses = match &self.used_for {
-            TokenUse::Api { .. } => 1,
-            TokenUse::Join { uses, .. } => *uses,
-        };
-        !self.revoked && uses > 0 && self.expires.is_none_or(|expires| now < expires)
-    }
-}
 
 impl State {
     fn add_token(&mut self, id: TokenId, token: Token) -> Result<Reply, Refusal> {

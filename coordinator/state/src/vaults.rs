@@ -222,11 +222,13 @@ impl State {
             self.views.vault_names.remove(&vault.spec.name);
         }
         self.vault_keys.remove(&id);
+        self.locks.remove(&id);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }
 
     pub(super) fn forget_writer_rows(&mut self, id: VaultId) {
+        self.restart_locks(id, None);
         self.examined.remove(&id);
         self.conditions.remove(&id);
         self.sweeps.remove(&id);
@@ -255,6 +257,7 @@ impl State {
                 self.put_machine(item, None);
                 self.hosts.remove(&item);
                 self.item_drills.remove(&item);
+                self.signals.remove(&item);
                 left -= 1;
             }
         }

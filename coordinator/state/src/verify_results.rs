@@ -11,19 +11,14 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::level::Level;
 
+pub use tresor_coordinator_base::rows::VerifyRecord;
+
 use super::State;
 use super::command::{VerifyOutcome, Work};
 use super::entry::Time;
 use super::rows::VerifySummary;
 use super::stores::{Store, StoreTask, Stores};
 use crate::work::VerifyJob;
-
-/// The result of one verify of a whole vault or store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VerifyRecord {
-    pub level: Level,
-    pub verified: VerifySummary,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VerifyHistory {

@@ -232,6 +232,7 @@ impl Encoder {
         self.write(state, RowSelector::Sweep(self.vault));
         self.write(state, RowSelector::Stores(self.vault));
         self.write(state, RowSelector::Keys(self.vault));
+        self.write(state, RowSelector::Locks(self.vault));
         self.write(state, RowSelector::Site(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
@@ -253,7 +254,12 @@ impl Encoder {
             if policy.is_some_and(|policy| !self.write_policy(state, policy)) {
                 return;
             }
-            let rows = [RowSelector::Item, RowSelector::Machine, RowSelector::ItemDrills];
+            let rows = [
+                RowSelector::Item,
+                RowSelector::Machine,
+                RowSelector::ItemDrills,
+                RowSelector::Signal,
+            ];
             if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;
             }
@@ -326,6 +332,7 @@ impl Encoder {
         self.write(state, RowSelector::Point(point))
             && self.write(state, RowSelector::Note(point))
             && self.write(state, RowSelector::Tag(point))
+            && self.write(state, RowSelector::PointLocks(point))
     }
 
     /// Writes a row, and returns false if it does not fit, which ends the encoding. A row that was deleted meanwhile counts as written.

@@ -82,6 +82,7 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
             false if vault.has_key() => "kept",
             false => "",
         }),
+        locks: state.locks_of(id).map(super::intruder::store_locks).collect(),
         keys: super::keys::message(state, presence, id),
         sweep: sweep::message(state, id),
         stores: stores::messages(state, id),
@@ -148,6 +149,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
     let standing = board.item(state, id, item);
     let machine = state.machines().get(&id);
     v1::Item {
+        suspect: super::intruder::suspect(state, id).unwrap_or_default(),
         id: id.to_string(),
         version: item.version,
         spec: Some(v1::ItemSpec {
@@ -256,6 +258,12 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
             )
             .map(str::to_owned)
             .collect(),
+        immutable_until: item
+            .into_iter()
+            .flat_map(|item| state.immutable_until(item.spec.vault, id))
+            .map(|(store, until)| (store.into(), until.to_string()))
+            .collect(),
+        suspect: super::intruder::suspect_point(state, id).unwrap_or_default(),
         whole_in: item
             .map(|item| stores::whole_in(state, item.spec.vault, id))
             .unwrap_or_default(),
@@ -360,6 +368,9 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         report: None,
         machines: machines_of_job(state, job),
         served: progress.served,
+        suspect: point
+            .and_then(|point| super::intruder::suspect_point(state, point))
+            .unwrap_or_default(),
         drill: drills::of_job(state, id, job),
     }
 }

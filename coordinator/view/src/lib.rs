@@ -23,6 +23,7 @@ pub mod drills;
 pub mod error;
 pub mod explain;
 pub mod fields;
+pub mod intruder;
 pub mod keys;
 pub mod limits;
 pub mod machine;

@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tracing::{Instrument as _, Span};
 use tresor_vocabulary::counts::Requests;
+use tresor_vocabulary::lock::StoreTime;
 
 use super::{Backend, BackendError, ListedObject, delete_each};
 
@@ -22,6 +23,8 @@ pub(super) struct Counts {
     pub(super) traffic: Traffic,
     times: RequestTimes,
     pub(super) lifecycle: Lifecycle,
+    /// The newest `Date` header, and when it arrived.
+    pub(super) date: Option<(StoreTime, Instant)>,
 }
 
 /// A bucket's versioning and lifecycle rules, as its response headers show them.
@@ -135,6 +138,23 @@ impl Counters {
     /// Takes what the responses have shown of the bucket since the last call.
     pub fn take_lifecycle(&self) -> Lifecycle {
         std::mem::take(&mut self.now().lifecycle)
+    }
+
+    /// ◆ The time by the store's own clock. A local clock that is a month behind would make locks that end at once.
+    pub(super) fn store_time(&self) -> Option<StoreTime> {
+        let (date, arrived) = self.now().date?;
+        date.after(arrived.elapsed())
+    }
+
+    /// Counts a request for versions or locks.
+    pub(super) fn count_call(&self, method: &http::Method) {
+        let traffic = &mut self.now().traffic;
+        match *method {
+            http::Method::GET => traffic.lists += 1,
+            http::Method::HEAD => traffic.heads += 1,
+            http::Method::PUT => traffic.puts += 1,
+            _ => traffic.deletes += 1,
+        }
     }
 
     /// How long requests took.

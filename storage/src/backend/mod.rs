@@ -4,6 +4,7 @@
 //! Read [`Backend`], then `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `response_class` and `tls` are
 //! parts of `object`. The wrappers are `metered`, `flight` and `retry`, and `copies` combines several stores. `relay` reads a store through
 //! other processes. Each store applies the limits of jobs ([`crate::throttle`]) in its own way: `file`, `transport`, `paced`.
+//! [`Versions`] is a second port, for a bucket's versions and locks.
 //! The feature `testing` adds `faulty`, `volatile_store`, `high_latency` and `conformance`.
 
 #[cfg(any(test, feature = "testing"))]
@@ -34,6 +35,9 @@ mod response_class;
 mod retry;
 mod tls;
 mod transport;
+mod version_client;
+mod version_dialect;
+mod versions;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -57,6 +61,9 @@ pub use reason::RefusalCause;
 pub use relay::{Relay, RelayRead, RelayedBody};
 pub use renewal::Renewal;
 pub use retry::{RetryPolicy, Retrying, plan_retry};
+#[cfg(any(test, feature = "testing"))]
+pub use version_dialect::parse_version_listing;
+pub use versions::{History, Lock, PageToken, Version, Versions};
 
 /// One object of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,8 @@
 //! store verifies. Amazon also gets this hash as a checksum, and so do stores with unsigned requests. Other S3 stores get `Content-MD5` if
 //! they demand it (`response_class`). For Azure and Google, object_store sends no checksum, so only TLS and the read-back of trailers protect uploads.
 
+mod versioned;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -18,15 +20,19 @@ use object_store::path::Path;
 use object_store::{
     GetOptions, GetRange, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
+use tresor_vocabulary::lock::LockPolicy;
 
 use super::metered::Counters;
 use super::renewal::Client;
 use super::response_class::refine;
 use super::retry::{Retrier, RetryState};
 use super::transport::PacedBody;
+use super::version_client::PutLock;
 use super::{
     Backend, BackendError, ListedObject, StoreConfig, check_name, check_prefix, delete_each, is_name, range_length,
 };
+use super::{Lock, Versions as _};
+use crate::locks::is_locked_at_put;
 use crate::throttle::{Direction, ThrottleChain};
 
 /// A store under a prefix of a bucket.
@@ -39,6 +45,10 @@ pub struct ObjectBackend {
     /// Retries failed pages of listings.
     patience: Arc<Retrier>,
     pace: ThrottleChain,
+    counters: Arc<Counters>,
+    lock: Option<LockPolicy>,
+    /// The version that ranged reads get.
+    version: Option<String>,
 }
 
 impl ObjectBackend {
@@ -52,13 +62,20 @@ impl ObjectBackend {
                 true => PutMode::Overwrite,
                 false => PutMode::Create,
             },
-            patience: Arc::new(Retrier::new(config.retry, Some(counters))),
+            patience: Arc::new(Retrier::new(config.retry, Some(Arc::clone(&counters)))),
+            counters,
+            lock: None,
+            version: None,
             pace: ThrottleChain::default(),
         }
     }
 
-    pub(super) fn paced(&self, pace: ThrottleChain) -> Self {
-        Self { pace, ..self.clone() }
+    pub(super) fn paced(&self, pace: ThrottleChain, lock: Option<LockPolicy>) -> Self {
+        Self {
+            pace,
+            lock,
+            ..self.clone()
+        }
     }
 
     fn refine(&self, operation: &'static str, name: &str, end: u64, error: &object_store::Error) -> BackendError {
@@ -89,6 +106,10 @@ impl ObjectBackend {
             ..PutOptions::default()
         };
         options.extensions.insert(PacedBody::new(payload.clone(), &self.pace));
+        if let Some(policy) = self.lock.filter(|_| is_locked_at_put(name)) {
+            let lock = Lock::at(self.now().await?, policy);
+            options.extensions.insert(PutLock(self.client.stores().versions, lock));
+        }
         self.client
             .current()
             .put_opts(&path, payload, options)
@@ -196,6 +217,7 @@ impl Backend for ObjectBackend {
         }
         let options = GetOptions {
             range: Some(GetRange::Bounded(range.clone())),
+            version: self.version.clone(),
             ..GetOptions::default()
         };
         let result = match self.client.current().get_opts(&path, options).await {

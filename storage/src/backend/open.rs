@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tresor_vocabulary::lock::{LockPolicy, StoreTime};
 use url::Url;
 use zeroize::Zeroizing;
 
@@ -21,7 +22,8 @@ use super::metered::{Counters, Metered};
 use super::relay::{Relay, Relayed};
 use super::renewal::{Client, Renewal};
 use super::retry::{RetryPolicy, Retrying};
-use super::{Backend, BackendError, FileBackend, Memory, ObjectBackend, Paced, remote};
+use super::{Backend, BackendError, FileBackend, Memory, ObjectBackend, Paced, Versions, remote};
+use crate::locks::AsOf;
 use crate::throttle::ThrottleChain;
 
 /// A credential that `Debug` does not print.
@@ -75,6 +77,8 @@ pub struct StoreConfig {
     pub request_timeout: Option<Duration>,
     /// Reloads the configuration when its files change, for stores that stay open long.
     pub renewal: Option<Renewal>,
+    /// Reads a versioned bucket as it was at this time, and writes nothing.
+    pub as_of: Option<StoreTime>,
     /// When to retry failed requests.
     pub retry: RetryPolicy,
     /// Concurrency limits. `request_timeout` overrides their deadline.
@@ -92,27 +96,31 @@ pub struct OpenStore {
     pub url: String,
     stack: Stack,
     folder: Option<FileBackend>,
+    versions: Option<Arc<dyn Versions>>,
+    lock: Option<LockPolicy>,
 }
 
 /// Makes the store with its wrappers for a job.
-type Stack = Arc<dyn Fn(ThrottleChain) -> Arc<dyn Backend> + Send + Sync>;
+type Stack = Arc<dyn Fn(ThrottleChain, Option<LockPolicy>) -> Arc<dyn Backend> + Send + Sync>;
 
 impl OpenStore {
     /// Opens a read-only store through a relay.
     pub fn relayed(url: &str, relay: impl Relay + Clone, config: &StoreConfig) -> Self {
         let counters = Arc::new(Counters::default());
         let stack = stack(
-            move |pace| Relayed::new(relay.clone(), pace),
+            move |pace, _| Relayed::new(relay.clone(), pace),
             config,
             config.bounds,
             &counters,
         );
         Self {
-            backend: stack(ThrottleChain::default()),
+            backend: stack(ThrottleChain::default(), None),
             counters,
             url: url.to_owned(),
             stack,
             folder: None,
+            versions: None,
+            lock: None,
         }
     }
 
@@ -128,9 +136,26 @@ impl OpenStore {
     #[must_use]
     pub fn throttled(&self, pace: ThrottleChain) -> Self {
         Self {
-            backend: (self.stack)(pace),
+            backend: (self.stack)(pace, self.lock),
             ..self.clone()
         }
+    }
+
+    /// Returns an unthrottled view of the store whose puts are locked. Its throttled views lock, too.
+    #[must_use]
+    pub fn locked(self, policy: LockPolicy) -> Self {
+        Self {
+            lock: Some(policy),
+            ..self
+        }
+        .throttled(ThrottleChain::default())
+    }
+
+    /// The versions of a bucket. Fails for any other store.
+    pub fn versions(&self) -> Result<Arc<dyn Versions>, BackendError> {
+        self.versions
+            .clone()
+            .ok_or_else(|| BackendError::Configuration(self.url.clone(), NO_VERSIONS.into()))
     }
 
     /// Adds an outer wrapper, which also applies to throttled views.
@@ -138,10 +163,12 @@ impl OpenStore {
     pub fn behind<B: Backend>(self, wrap: impl Fn(Arc<dyn Backend>) -> B + Send + Sync + 'static) -> Self {
         Self {
             backend: Arc::new(wrap(self.backend)),
-            stack: Arc::new(move |pace| Arc::new(wrap((self.stack)(pace)))),
+            stack: Arc::new(move |pace, lock| Arc::new(wrap((self.stack)(pace, lock)))),
             counters: self.counters,
             url: self.url,
             folder: self.folder,
+            versions: self.versions,
+            lock: self.lock,
         }
     }
 }
@@ -153,6 +180,8 @@ impl fmt::Debug for OpenStore {
             .finish_non_exhaustive()
     }
 }
+
+const NO_VERSIONS: &str = "only a bucket has versions and locks";
 
 const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -174,7 +203,10 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
     } else if matches!(place, StoreLocation::File(_)) {
         bounds.deadline = bounds.deadline.max(FILE_TIMEOUT);
     }
-    let mut folder = None;
+    if config.as_of.is_some() && !matches!(place, StoreLocation::Bucket { .. }) {
+        return Err(wrong(NO_VERSIONS.into()));
+    }
+    let (mut folder, mut versions) = (None, None::<Arc<dyn Versions>>);
     let stack: Stack = match place {
         StoreLocation::File(path) => {
             let backend = FileBackend::open(&path, config.create_root).map_err(|error| match error.kind() {
@@ -186,11 +218,16 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
                 _ => wrong(error.to_string()),
             })?;
             folder = Some(backend.clone());
-            stack(move |pace| backend.paced(pace), config, bounds, &counters)
+            stack(move |pace, _| backend.paced(pace), config, bounds, &counters)
         }
         StoreLocation::Memory(name) => {
             let memory = Memory::named(&name);
-            stack(move |pace| Paced::new(memory.clone(), pace), config, bounds, &counters)
+            stack(
+                move |pace, _| Paced::new(memory.clone(), pace),
+                config,
+                bounds,
+                &counters,
+            )
         }
         StoreLocation::Bucket { scheme, bucket, prefix } => {
             if let Some(endpoint) = &config.endpoint {
@@ -204,27 +241,42 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
             let shared = Arc::clone(&counters);
             let client = Client::new(config, move |config| make(&bucket, config, &shared)).map_err(wrong)?;
             let store = ObjectBackend::new(client, prefix, config, Arc::clone(&counters));
-            stack(move |pace| store.paced(pace), config, bounds, &counters)
+            let all = versions.insert(Arc::new(store.clone()));
+            match config.as_of.map(|time| AsOf::new(Arc::clone(all), time)) {
+                // Each request for a version has its own timeout and retries.
+                Some(past) => {
+                    let counters = Arc::clone(&counters);
+                    Arc::new(move |pace, _| {
+                        Arc::new(Metered::new(
+                            past.through(Arc::new(store.paced(pace, None))),
+                            Arc::clone(&counters),
+                        ))
+                    })
+                }
+                None => stack(move |pace, lock| store.paced(pace, lock), config, bounds, &counters),
+            }
         }
     };
     Ok(OpenStore {
-        backend: stack(ThrottleChain::default()),
+        backend: stack(ThrottleChain::default(), None),
         counters,
         url: normal,
         stack,
         folder,
+        versions,
+        lock: None,
     })
 }
 
 fn stack<B: Backend>(
-    paced: impl Fn(ThrottleChain) -> B + Send + Sync + 'static,
+    paced: impl Fn(ThrottleChain, Option<LockPolicy>) -> B + Send + Sync + 'static,
     config: &StoreConfig,
     bounds: FlightBounds,
     counters: &Arc<Counters>,
 ) -> Stack {
     let (counters, retry, flight) = (Arc::clone(counters), config.retry, Arc::new(FlightPermits::new(bounds)));
-    Arc::new(move |pace| {
-        let metered = Metered::new(paced(pace.clone()), Arc::clone(&counters));
+    Arc::new(move |pace, lock| {
+        let metered = Metered::new(paced(pace.clone(), lock), Arc::clone(&counters));
         let limited = Bounded::sharing(metered, bounds, Arc::clone(&flight), pace);
         Arc::new(Retrying::new(limited, retry).counting(Arc::clone(&counters)))
     })

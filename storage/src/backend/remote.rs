@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, HeaderValue, ObjectStore, RetryConfig};
 use url::{Host, Url};
 
 use super::renewal::StoreClients;
 use super::response_class::ClassifyingConnector;
 use super::tls::ExtraRoots;
+use super::version_client::{Signer, VersionClient};
 use super::{Counters, StoreConfig};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,6 +133,18 @@ fn wants_checksum(builder: &AmazonS3Builder, is_unsigned: bool) -> bool {
     is_unsigned || (endpoint.as_deref().is_none_or(is_amazon) && said(AmazonS3ConfigKey::Checksum).is_none())
 }
 
+/// Reads a switch as object_store does.
+fn is_on(value: Option<String>) -> bool {
+    value.is_some_and(|value| matches!(&*value.to_ascii_lowercase(), "1" | "true" | "on" | "yes" | "y"))
+}
+
+fn below(endpoint: Option<String>, default: &str, name: &str) -> String {
+    format!(
+        "{}/{name}",
+        endpoint.unwrap_or_else(|| default.into()).trim_end_matches('/')
+    )
+}
+
 /// Maximum objects per batch delete in S3.
 const S3_BATCH: usize = 1000;
 /// Maximum objects per batch delete in Azure.
@@ -139,10 +152,11 @@ const AZURE_BATCH: usize = 256;
 
 pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
+    let options = client(config, &trust, "AWS_")?;
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_retry(no_retries())
-        .with_client_options(client(config, &trust, "AWS_")?)
+        .with_client_options(options.clone())
         // Every S3 store supports single deletes. Batch deletes use a second client, and not every store supports them.
         .with_disable_bulk_delete(true);
     let mut host = None;
@@ -156,7 +170,8 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
             .with_endpoint(&endpoint)
             .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
-    builder = builder.with_http_connector(ClassifyingConnector::new(bucket, host, trust, counters));
+    let connector = ClassifyingConnector::new(bucket, host, trust, counters);
+    builder = builder.with_http_connector(connector.clone());
     if let Some(region) = &config.region {
         builder = builder.with_region(region);
     }
@@ -180,20 +195,40 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
         builder = builder.with_skip_signature(true);
     }
     let store = builder.clone().build().map_err(|error| error.to_string())?;
+    let said = |key| builder.get_config_value(&key);
+    let region = said(AmazonS3ConfigKey::Region).unwrap_or_else(|| String::from("us-east-1"));
+    let url = match (
+        said(AmazonS3ConfigKey::S3Endpoint).or_else(|| said(AmazonS3ConfigKey::Endpoint)),
+        is_on(said(AmazonS3ConfigKey::VirtualHostedStyleRequest)),
+    ) {
+        (Some(endpoint), true) => endpoint,
+        (None, true) => format!("https://{bucket}.s3.{region}.amazonaws.com"),
+        (endpoint, false) => below(endpoint, &format!("https://s3.{region}.amazonaws.com"), bucket),
+    };
+    let signer = Signer::S3(Arc::clone(store.credentials()), region);
+    let versions = VersionClient::new(
+        url,
+        signer,
+        is_on(said(AmazonS3ConfigKey::SkipSignature)),
+        (connector, options),
+    );
     let batches = builder.with_disable_bulk_delete(false).build();
     Ok(StoreClients {
         store: Arc::new(store),
         batches: Some((Arc::new(batches.map_err(|error| error.to_string())?), S3_BATCH)),
+        versions,
     })
 }
 
 pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
+    let options = client(config, &trust, "AZURE_")?;
+    let connector = ClassifyingConnector::new(container, None, trust, counters);
     let mut builder = MicrosoftAzureBuilder::from_env()
         .with_container_name(container)
         .with_retry(no_retries())
-        .with_client_options(client(config, &trust, "AZURE_")?)
-        .with_http_connector(ClassifyingConnector::new(container, None, trust, counters));
+        .with_client_options(options.clone())
+        .with_http_connector(connector.clone());
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
@@ -206,20 +241,42 @@ pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counte
     if config.skip_signature {
         builder = builder.with_skip_signature(true);
     }
-    let store: Arc<dyn ObjectStore> = Arc::new(builder.build().map_err(|error| error.to_string())?);
+    let store = builder.clone().build().map_err(|error| error.to_string())?;
+    let said = |key| builder.get_config_value(&key);
+    let account = said(AzureConfigKey::AccountName).unwrap_or_else(|| String::from("devstoreaccount1"));
+    let endpoint = match is_on(said(AzureConfigKey::UseEmulator)) {
+        true => Some(below(
+            std::env::var("AZURITE_BLOB_STORAGE_URL").ok(),
+            "http://127.0.0.1:10000",
+            &account,
+        )),
+        false => said(AzureConfigKey::Endpoint),
+    };
+    let url = below(endpoint, &format!("https://{account}.blob.core.windows.net"), container);
+    let signer = Signer::Azure(Arc::clone(store.credentials()), account);
+    let versions = VersionClient::new(
+        url,
+        signer,
+        is_on(said(AzureConfigKey::SkipSignature)),
+        (connector, options),
+    );
+    let store: Arc<dyn ObjectStore> = Arc::new(store);
     Ok(StoreClients {
         store: Arc::clone(&store),
         batches: Some((store, AZURE_BATCH)),
+        versions,
     })
 }
 
 pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
+    let options = client(config, &trust, "GOOGLE_")?;
+    let connector = ClassifyingConnector::new(bucket, None, trust, counters);
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
         .with_retry(no_retries())
-        .with_client_options(client(config, &trust, "GOOGLE_")?)
-        .with_http_connector(ClassifyingConnector::new(bucket, None, trust, counters));
+        .with_client_options(options.clone())
+        .with_http_connector(connector.clone());
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_base_url(endpoint);
     }
@@ -229,8 +286,18 @@ pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters
     if config.skip_signature {
         builder = builder.with_skip_signature(true);
     }
+    let store = builder.clone().build().map_err(|error| error.to_string())?;
+    let said = |key| builder.get_config_value(&key);
+    let url = below(said(GoogleConfigKey::BaseUrl), "https://storage.googleapis.com", bucket);
+    let signer = Signer::Google(Arc::clone(store.credentials()));
     Ok(StoreClients {
-        store: Arc::new(builder.build().map_err(|error| error.to_string())?),
+        versions: VersionClient::new(
+            url,
+            signer,
+            is_on(said(GoogleConfigKey::SkipSignature)),
+            (connector, options),
+        ),
+        store: Arc::new(store),
         batches: None,
     })
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use object_store::ObjectStore;
 use tokio::time::Instant;
 
+use super::version_client::VersionClient;
 use super::{BackendError, StoreConfig};
 
 /// How long after a rotation a denial counts as transient. The files change one by one, and new keys reach a store with a delay.
@@ -75,6 +76,7 @@ pub(super) struct StoreClients {
     pub(super) store: Arc<dyn ObjectStore>,
     /// The client for batch deletes and its batch size, if the store has them.
     pub(super) batches: Option<(Arc<dyn ObjectStore>, usize)>,
+    pub(super) versions: Arc<VersionClient>,
 }
 
 type Make = Box<dyn Fn(&StoreConfig) -> Result<StoreClients, String> + Send + Sync>;

@@ -23,6 +23,8 @@ use tresor_vocabulary::causes::{innermost, sources};
 use super::listing::without_invalid_names;
 use super::tls::{self, ExtraRoots};
 use super::transport::{PacedBody, Transport};
+use super::version_client::PutLock;
+use super::version_dialect::Dialect;
 use super::{BackendError, Counters, RefusalCause};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +104,7 @@ fn judge(status: u16, code: &str) -> ResponseClass {
 }
 
 /// Returns the text between `<tag>` and `</tag>`.
-fn element<'a>(body: &'a str, tag: &str) -> Option<&'a str> {
+pub(super) fn element<'a>(body: &'a str, tag: &str) -> Option<&'a str> {
     let start = body.find(&format!("<{tag}>"))? + tag.len() + 2;
     let length = body[start..].find(&format!("</{tag}>"))?;
     Some(&body[start..start + length])
@@ -136,7 +138,7 @@ fn read_answer(status: u16, reason: &str, body: &str) -> ErrorResponse {
     ErrorResponse { verdict, reason, text }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct ClassifyingConnector {
     bucket: String,
     host: Option<String>,
@@ -292,6 +294,10 @@ impl ClassifyingService {
                 self.known.incomplete.store(0, Relaxed);
             }
             self.note_lifecycle(response.headers(), is_read);
+            let date = response.headers().get(header::DATE).filter(|_| for_store);
+            if let Some(date) = date.and_then(|date| tresor_vocabulary::lock::StoreTime::parse(date.to_str().ok()?)) {
+                self.known.counters.now().date = Some((date, std::time::Instant::now()));
+            }
             return normalized(response, is_listing).await;
         }
         // object_store requests instance credentials in two ways, and the 403 tells it which one works.
@@ -325,10 +331,25 @@ impl ClassifyingService {
 impl HttpService for ClassifyingService {
     /// Adds `Content-MD5` only if the store demanded a checksum. The header is unsigned, so it can be added here.
     /// Amazon gets a better, signed checksum instead. Other stores reject every put with a header that they do not know.
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let Some(body) = request.extensions().get::<PacedBody>().cloned() else {
             return self.ask(request).await;
         };
+        if let Some(lock) = request.extensions().get::<PutLock>().cloned() {
+            // S3 locks no object without a checksum.
+            if lock.0.dialect == Dialect::S3
+                && !request
+                    .headers()
+                    .keys()
+                    .any(|name| name.as_str().starts_with("x-amz-checksum"))
+            {
+                request.headers_mut().insert("content-md5", body.digest().await?);
+            }
+            lock.apply(&mut request)
+                .await
+                .map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
+            return self.ask(request).await;
+        }
         let wants_digests = &self.known.wants_digests;
         if !wants_digests.load(Relaxed) {
             match self.ask(request.clone()).await {
@@ -336,7 +357,7 @@ impl HttpService for ClassifyingService {
                 answer => return answer,
             }
         }
-        let mut request = request;
+
         request.headers_mut().insert("content-md5", body.digest().await?);
         self.ask(request).await
     }

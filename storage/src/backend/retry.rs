@@ -76,7 +76,7 @@ const TOLD_EVERY: Duration = Duration::from_secs(60);
 /// The retry policy of one store, with its counters and the time of its last warning.
 #[derive(Debug)]
 pub(super) struct Retrier {
-    policy: RetryPolicy,
+    pub(super) policy: RetryPolicy,
     random: Mutex<Random>,
     counters: Option<Arc<Counters>>,
     told: Mutex<Option<Instant>>,

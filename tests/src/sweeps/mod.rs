@@ -7,11 +7,13 @@
 //! `late` has what comes late. `takeover` lets another cluster take the vault. `stores` has the copies of a vault that lies in several places, and `faults` what goes
 //! wrong there.
 
+mod bucket;
 mod cluster;
 mod cycle;
 mod faults;
 mod late;
 mod lease;
+mod locked;
 mod log;
 mod stores;
 mod takeover;
@@ -20,5 +22,6 @@ pub use cluster::{Backup, Cluster, Ground, How, INDEXES};
 pub use cycle::{Due, Part, STILL, Slow, TRIES};
 pub use faults::Trouble;
 pub use late::{Gate, Late, LateStore};
+pub use locked::{Locked, PERIOD_DAYS};
 pub use log::{Kept, Log, Refused};
 pub use stores::{ALL_ROWS, Copying};

@@ -38,6 +38,7 @@ mod partition;
 mod parts;
 mod paused_leader;
 mod providers;
+mod ransomware;
 mod replaced;
 mod rest;
 mod reupload;

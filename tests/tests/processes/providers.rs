@@ -7,11 +7,15 @@ use std::process::Command;
 use super::program::program;
 
 fn run(file: &str, case: &str) {
+    run_case(&format!("providers/{file}.py"), case);
+}
+
+pub(super) fn run_case(script: &str, case: &str) {
     // Tresor runs only root's providers.
     if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
         return;
     }
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("providers/{file}.py"));
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
     assert!(
         Command::new("/usr/bin/python3")
             .arg("-B")

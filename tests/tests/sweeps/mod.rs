@@ -1,5 +1,6 @@
 //! Space is freed while backups run, and nothing that a point needs is lost.
 
+mod intruder;
 mod removals;
 mod rules;
 mod seeded;

@@ -147,6 +147,8 @@ pub struct LeaseVault {
     pub lists: LogLists,
     /// All stores, if the vault has several. [`Self::url`] is that of the main store.
     pub stores: Vec<VaultStore>,
+    /// The stores whose puts are locked, by URL.
+    pub locks: std::collections::BTreeMap<String, tresor_vocabulary::lock::LockPolicy>,
 }
 
 /// The claimed vaults, for a worker that owns index slots.

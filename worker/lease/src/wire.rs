@@ -16,6 +16,7 @@ use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Key, ManagedSecret, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
+use tresor_vocabulary::lock::LockPolicy;
 
 use super::failure::Failure;
 use super::port::{
@@ -237,6 +238,19 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
         evicted: Damage::from_bytes(&message.evicted).map_err(|error| format!("evicted packs {error}"))?,
         lists,
         stores: store::vault_stores(message.stores)?,
+        locks: message
+            .locks
+            .into_iter()
+            .map(|(url, lock)| {
+                (
+                    url,
+                    LockPolicy {
+                        period: lock.period_seconds,
+                        is_governance: lock.governance,
+                    },
+                )
+            })
+            .collect(),
     })
 }
 

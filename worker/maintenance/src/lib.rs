@@ -13,6 +13,7 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod copies;
+pub mod locks;
 pub mod sweep;
 
 use tresor_worker_disk::source;

@@ -279,6 +279,7 @@ mod tests {
             place(number, url, change).store
         });
         let lease = LeaseVault {
+            locks: Default::default(),
             keys: Default::default(),
             id: VaultId([1; 16]),
             name: String::from("main"),

@@ -332,9 +332,15 @@ impl Vaults {
                 entry.known.forget(store.number);
             }
         }
+        let open = |url: String| async move {
+            let policy = lease.locks.get(&url).copied();
+            self.shared(entry, url)
+                .await
+                .map(|store| policy.into_iter().fold(store, OpenStore::locked))
+        };
         match lease.stores.is_empty() {
-            true => self.shared(entry, lease.url.clone()).await.map(LeaseStores::One),
-            false => LeaseStores::open(lease, &self.reach, &entry.known, |url| self.shared(entry, url)).await,
+            true => open(lease.url.clone()).await.map(LeaseStores::One),
+            false => LeaseStores::open(lease, &self.reach, &entry.known, open).await,
         }
     }
 

@@ -20,6 +20,13 @@ pub enum ItemVerb {
     },
     Rename(ItemRenameArgs),
     Unprotect(ItemUnprotectArgs),
+
+    /// Accepts a change that looked like ransomware, and releases the item's last clean point
+    Accept {
+        /// The item
+        #[arg(value_name = "ITEM")]
+        item: String,
+    },
     Discover(ItemDiscoverArgs),
     /// Rules: which new VMs the cluster protects automatically
     #[command(subcommand, arg_required_else_help = true)]

@@ -45,6 +45,10 @@ pub struct JobListArgs {
     #[arg(long, value_name = "STATE", value_parser = ["queued", "running", "done", "failed", "cancelled"])]
     pub state: Option<String>,
 
+    /// Show only those of this kind, such as backup, restore, verify or locks
+    #[arg(long, value_name = "KIND")]
+    pub kind: Option<String>,
+
     #[command(flatten)]
     pub limit: CountArgs,
 }

@@ -2,6 +2,7 @@
 //!
 //! This module decides nothing. `config` combines the options in [`GlobalArgs`] with the environment and the settings file.
 
+mod approval;
 mod audit;
 mod backup;
 mod cluster;
@@ -38,7 +39,9 @@ use std::path::PathBuf;
 
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
+use tresor_vocabulary::lock::StoreTime;
 
+pub use approval::*;
 pub use audit::*;
 pub use backup::*;
 pub use cluster::*;
@@ -140,6 +143,10 @@ pub struct GlobalArgs {
     #[arg(long, global = true, value_name = "URL", help_heading = GLOBAL)]
     pub store: Vec<String>,
 
+    /// Read the versioned bucket of --store or `vault seed` as it was at this time, whatever was deleted or overwritten
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_as_of, help_heading = GLOBAL)]
+    pub as_of: Option<StoreTime>,
+
     /// Open the vault with this key file
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
     #[arg(conflicts_with_all = ["recovery_kit", "passphrase_file"])]
@@ -157,6 +164,12 @@ pub struct GlobalArgs {
     /// Open the vault with this key of a key manager; `vault create` and `vault key add` make a key slot for it
     #[arg(long, global = true, value_name = "NAME:KEY", help_heading = GLOBAL)]
     pub key_manager: Option<tresor_vocabulary::key_manager::ManagedKey>,
+}
+
+pub(crate) fn parse_as_of(text: &str) -> Result<StoreTime, &'static str> {
+    crate::human::start_time(text, &jiff::tz::TimeZone::system())
+        .map(StoreTime)
+        .ok_or("write a time such as 2026-12-24T22:00 or 2026-12-24T21:00Z")
 }
 
 /// How log lines look.
@@ -238,6 +251,10 @@ pub enum Verb {
     /// This home's node: runs schedules in standalone mode
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeVerb),
+    /// The two-person rule: approvals for destructive commands
+    #[command(subcommand, arg_required_else_help = true)]
+    Approval(ApprovalVerb),
+
     /// The audit trail: who did what
     #[command(subcommand, arg_required_else_help = true)]
     Audit(AuditVerb),
@@ -329,7 +346,8 @@ impl Verb {
             Self::Notify(verb) => verb.needs(),
             Self::Report(verb) => verb.needs(),
             Self::SupportBundle(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
-            Self::Audit(_) => Needs::STATE,
+            Self::Approval(ApprovalVerb::Require { .. }) => Needs::STATE.founds(NodeCreation::ByTheWay),
+            Self::Audit(_) | Self::Approval(_) => Needs::STATE,
             Self::Provider(_) | Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
             Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,
         }

@@ -29,6 +29,21 @@ pub enum PointVerb {
     },
     /// Releases the legal hold on points: the retention of their policies applies again
     Release(PointNamesArgs),
+    /// Makes a recovery point immutable in the vault's locked stores. Nobody can shorten that time
+    Lock {
+        /// The point
+        #[arg(value_name = "POINT")]
+        point: String,
+
+        /// The end of the lock: 2033-12-31
+        #[arg(long, value_name = "TIME")]
+        until: String,
+
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+
     Remove(PointRemoveArgs),
     /// Undeletes soft-deleted recovery points
     Undelete(PointNamesArgs),
@@ -95,6 +110,9 @@ impl PointVerb {
         match self {
             Self::List(_) | Self::Show { .. } => Needs::STATE.vaults(VaultScope::There(None)).or_reads(),
             Self::Hold { .. } | Self::Release(_) | Self::Remove(_) | Self::Undelete(_) => Needs::STATE
+                .founds(NodeCreation::ByTheWay)
+                .vaults(VaultScope::There(None)),
+            Self::Lock { .. } => Needs::WORKER
                 .founds(NodeCreation::ByTheWay)
                 .vaults(VaultScope::There(None)),
             Self::Diff(_) => Needs::NOTHING,

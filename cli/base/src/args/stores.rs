@@ -1,10 +1,9 @@
 //! `tresor vault store …`, `tresor vault fail-over` and `tresor vault seed`: vaults with several stores.
 
 use clap::{Args, Subcommand};
-use tresor_vocabulary::level::Level;
 
 use super::common::{DetachArgs, one_of, word_of};
-use super::vault::LEVELS;
+use super::vault::{LEVELS, LevelOrLocks};
 
 /// What can be done with the stores of a vault.
 #[derive(Debug, Subcommand)]
@@ -145,7 +144,7 @@ pub struct StoreVerifyArgs {
 
     /// The verify level
     #[arg(long, value_parser = one_of(&LEVELS), default_value = "checks")]
-    pub level: Level,
+    pub level: LevelOrLocks,
 
     #[command(flatten)]
     pub detach: DetachArgs,
@@ -178,6 +177,18 @@ pub struct StoreSetArgs {
     /// The write quorum of the whole vault: a backup counts only when it is complete in this many stores
     #[arg(long, value_name = "N")]
     pub least: Option<u32>,
+
+    /// Keep all that the store has immutable for this time, such as 30d, or `off`. The bucket needs object lock
+    #[arg(long, value_name = "SPAN", conflicts_with_all = ["role", "least", "read_every"])]
+    pub lock: Option<String>,
+
+    /// Who can end a lock early [default: the present mode, or compliance]
+    #[arg(long, value_name = "MODE", requires = "lock", value_parser = word_of([("compliance", "Nobody"), ("governance", "Privileged users of the store")]))]
+    pub lock_mode: Option<String>,
+
+    /// Do not ask after showing the cost of locks
+    #[arg(long, requires = "lock")]
+    pub yes: bool,
 }
 
 /// Fails a vault over to other stores, which become its synchronous replicas (`direct`)

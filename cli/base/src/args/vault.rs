@@ -137,7 +137,7 @@ pub struct VaultVerifyArgs {
 
     /// The verify level
     #[arg(long, value_parser = one_of(&LEVELS), default_value = "checks")]
-    pub level: Level,
+    pub level: LevelOrLocks,
 
     /// In a home: check only this pack, named as in messages: WRITER/SEQ
     #[arg(long, value_name = "ID")]
@@ -152,25 +152,29 @@ pub struct VaultVerifyArgs {
 }
 
 /// The verify levels, with their help.
-pub(super) const LEVELS: [(&str, &str, Level); 5] = [
-    ("names", "All objects exist", Level::Names),
+pub(super) const LEVELS: [(&str, &str, LevelOrLocks); 6] = [
+    ("names", "All objects exist", Some(Level::Names)),
     (
         "checks",
         "Their lengths and checksums are correct; needs no key for contents",
-        Level::Checks,
+        Some(Level::Checks),
     ),
     (
         "contents",
         "Everything can be decrypted and decompressed, and has the correct name",
-        Level::Contents,
+        Some(Level::Contents),
     ),
     (
         "recipes",
         "The vault has every chunk of every recovery point; does not read the chunks",
-        Level::Recipes,
+        Some(Level::Recipes),
     ),
-    ("all", "All of these checks", Level::All),
+    ("all", "All of these checks", Some(Level::All)),
+    ("locks", "The store keeps every object of every point immutable", None),
 ];
+
+/// `None` means the level `locks`, which is a job of its own kind.
+pub type LevelOrLocks = Option<Level>;
 
 /// Runs garbage collection: deletes data that no recovery point needs
 ///
@@ -347,6 +351,7 @@ impl VaultVerb {
             Self::Sweep(args) if args.only_sets() => Needs::STATE,
             Self::Sweep(args) => writes(VaultScope::There(args.name.as_deref())),
             Self::Store(verb) => match verb {
+                StoreVerb::Set(args) if args.lock.is_some() => writes(VaultScope::There(verb.vault())),
                 StoreVerb::List { .. } | StoreVerb::Drain(_) | StoreVerb::Fill(_) | StoreVerb::Set(_) => Needs::STATE,
                 StoreVerb::Add(_) | StoreVerb::Remove(_) | StoreVerb::Replace(_) | StoreVerb::Verify(_) => {
                     writes(VaultScope::There(verb.vault()))

@@ -12,6 +12,7 @@ use tresor_storage::backend::{BackendError, OpenStore, Renewal, Secret, StoreCon
 use tresor_storage::text::decode_whole;
 use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::durable;
+use tresor_vocabulary::lock::StoreTime;
 use tresor_worker::home::Stores;
 use zeroize::Zeroizing;
 
@@ -74,6 +75,9 @@ pub struct StoreTable {
     /// How often to retry a request after a transient error, 0 to 20. By default, as often as four minutes allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     retries_max: Option<u32>,
+    /// Reads a versioned bucket as it was at this time, and writes nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    as_of: Option<String>,
 }
 
 impl StoreTable {
@@ -82,7 +86,21 @@ impl StoreTable {
         let retries = retries.map(|retries| format!("retries_max {retries}: use 0 to {RETRIES_MAX}"));
         let ids = (self.access_key_id.is_some() && self.access_key_id_file.is_some())
             .then(|| String::from("use either access_key_id or access_key_id_file, not both"));
-        self.timeout().err().into_iter().chain(retries).chain(ids).collect()
+        self.timeout()
+            .err()
+            .into_iter()
+            .chain(retries)
+            .chain(ids)
+            .chain(self.as_of().err())
+            .collect()
+    }
+
+    fn as_of(&self) -> Result<Option<StoreTime>, String> {
+        self.as_of
+            .as_deref()
+            .map(crate::args::parse_as_of)
+            .transpose()
+            .map_err(|rule| format!("as_of: {rule}"))
     }
 
     fn timeout(&self) -> Result<Option<Duration>, String> {
@@ -148,6 +166,7 @@ impl StoreTable {
             request_timeout: self
                 .timeout()
                 .map_err(|why| CliError::Settings { problems: vec![why] })?,
+            as_of: self.as_of().map_err(|why| CliError::Settings { problems: vec![why] })?,
             allow_http: self.allow_http.unwrap_or_default(),
             skip_signature: self.skip_signature.unwrap_or_default(),
             virtual_hosted: self.virtual_hosted.unwrap_or_default(),
@@ -170,6 +189,8 @@ pub struct StoreTables {
     home: PathBuf,
     /// Throttles all stores that this value opened. Jobs of a worker have their own limits.
     throttle: Arc<Throttle>,
+    /// The value of `--as-of`. It does not apply to a store that is opened for a new vault.
+    pub as_of: Option<StoreTime>,
 }
 
 impl StoreTables {
@@ -178,6 +199,7 @@ impl StoreTables {
             tables,
             home: home.to_owned(),
             throttle: Arc::default(),
+            as_of: None,
         }
     }
 
@@ -239,6 +261,7 @@ impl Stores for StoreTables {
         let mut config = read().map_err(|why| BackendError::Configuration(url.to_owned(), why))?;
         config.renewal = Some(renewal);
         config.create_root |= create;
+        config.as_of = self.as_of.filter(|_| !create).or(config.as_of);
         let store = open(url, &config)?;
         Ok(store.throttled(ThrottleChain::new(Arc::clone(&self.throttle), [])))
     }

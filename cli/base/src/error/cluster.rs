@@ -189,6 +189,9 @@ impl Refusal {
             return Some(self.hint.clone());
         }
         let text = match self.kind {
+            Kind::Denied if self.to_string().contains("approv") => {
+                "`tresor approval list` shows the rule and the requests"
+            }
             Kind::Denied => {
                 "ask an admin of the cluster for another role; if your token has expired, run `tresor login`"
             }

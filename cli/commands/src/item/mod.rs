@@ -32,6 +32,20 @@ pub async fn run(app: &App, verb: ItemVerb) -> Result<Answer, CliError> {
         ItemVerb::Show { item } => show(app, item).await,
         ItemVerb::Rename(args) => rename(app, args).await,
         ItemVerb::Unprotect(args) => unprotect(app, args).await,
+        ItemVerb::Accept { item } => {
+            let request = tresor_proto::v1::AcceptItemRequest {
+                name: item.clone(),
+                vault: app.cluster_vault(None),
+                ..Default::default()
+            };
+            let accepted = app.need_cluster("item accept")?.accept_item(request).await;
+            let shown = ItemOutput::from(accepted.doing(|| format!("could not accept the change of {item}"))?);
+            Ok(app.screen.answer(&shown, || {
+                human::plain(&format!(
+                    "accepted the change of {item}, and released its last clean point"
+                ))
+            }))
+        }
         ItemVerb::Discover(args) => machine::discover(app, args).await,
         ItemVerb::Rule(verb) => machine::rule(app, verb).await,
     }

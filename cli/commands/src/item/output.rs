@@ -36,6 +36,8 @@ pub(super) struct ItemOutput {
     changes_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_access: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspect: Option<String>,
     /// How the guest is quiesced at the start of a backup. `mounts` and `hook` belong to this setting.
     freeze: Option<String>,
     mounts: Vec<String>,
@@ -87,6 +89,7 @@ impl From<v1::Item> for ItemOutput {
             machine_at: some(item.machine_at),
             changes_since: some(item.changes_since),
             key_access: some(item.key_access),
+            suspect: some(item.suspect),
             freeze: some(machine.freeze),
             mounts: machine.mounts,
             hook: some(machine.hook),
@@ -168,6 +171,7 @@ impl ItemOutput {
             ("machine", machine),
             ("freeze", held),
             ("key access", text(&self.key_access)),
+            ("suspect", text(&self.suspect)),
             ("read in full", read_in_full),
             ("host", text(&self.host)),
             ("workers", labels(&self.worker_labels)),

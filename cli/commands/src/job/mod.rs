@@ -77,6 +77,7 @@ async fn list(app: &App, args: JobListArgs) -> Result<Answer, CliError> {
         item: args.item.unwrap_or_default(),
         vault: app.cluster_vault(None),
         state: args.state.unwrap_or_default(),
+        kind: args.kind.unwrap_or_default(),
         ..Default::default()
     };
     let most = args.limit.most(app.screen.is_for_person());

@@ -36,6 +36,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result
             };
             change(app, cluster, points, ("hold", "is held"), hold).await
         }
+        PointVerb::Lock { point, until, yes } => Box::pin(lock(app, cluster, point, &until, yes)).await,
         PointVerb::Release(args) => {
             let release = async |name: String| cluster.release_point(&name).await;
             change(app, cluster, args.points, ("release", "is released"), release).await
@@ -74,6 +75,57 @@ async fn list(app: &App, cluster: &Cluster, args: PointListArgs) -> Result<Answe
         .doing(|| String::from("could not list points"))?;
     let points = listed.rows.into_iter().map(PointOutput::from).collect();
     Ok(super::listed(app, points, None, listed.more))
+}
+
+async fn lock(app: &App, cluster: &Cluster, name: String, until: &str, yes: bool) -> Result<Answer, CliError> {
+    // A span would end at another time when an approved command is repeated.
+    let parsed = human::start_time(until, &jiff::tz::TimeZone::system())
+        .and_then(|_| human::parse_keep_until(until, app.now).ok());
+    let until = parsed.ok_or_else(|| CliError::usage("--until must be a future date such as 2033-12-31"))?;
+    let point = find(app, cluster, vec![name], "lock").await?.remove(0);
+    let mut stores = cluster.get_vault(&point.vault).await?.locks;
+    stores.retain(|store| store.period_seconds > 0);
+    if stores.is_empty() {
+        return Err(CliError::usage_hint(
+            format!("vault {} has no locked store", point.vault),
+            "`tresor vault store set VAULT STORE --lock 30d` locks one",
+        ));
+    }
+    let question = format!(
+        "This locks {} of {} until {until}, and you pay for its space. Go on?",
+        point.item_name, point.time
+    );
+    confirm(&app.screen, yes, &human::plain(&question))?;
+    let mut failed = None;
+    for store in stores {
+        let request = v1::LockPointRequest {
+            point: point.id.clone(),
+            store: store.store.to_string(),
+            until: until.clone(),
+            ..Default::default()
+        };
+        let locking = async { crate::job::wait_done(app, cluster, cluster.lock_point(request).await?).await };
+        if let Err(error) = Box::pin(locking)
+            .await
+            .doing(|| format!("could not lock the point in store {}", store.store))
+        {
+            defer(app, &mut failed, error)?;
+        }
+    }
+    failed.map_or(Ok(()), Err)?;
+    let shown = PointOutput::from(cluster.get_point(&point.id).await?);
+    Ok(app.screen.answer(&shown, || shown.text()))
+}
+
+/// Goes on after a change that needs an approval, so that one command makes all its requests. Other errors end the command.
+fn defer(app: &App, last: &mut Option<CliError>, error: CliError) -> Result<(), CliError> {
+    if !error.needs_approval() {
+        return Err(error);
+    }
+    if let Some(earlier) = last.replace(error) {
+        app.screen.say(&format!("error: {}", earlier.chain()));
+    }
+    Ok(())
 }
 
 /// Deletes points permanently, without waiting for the end of the undelete period.
@@ -181,7 +233,7 @@ async fn each(
     notes: &BTreeMap<String, String>,
     call: impl AsyncFn(String) -> Result<v1::Point, ClusterError>,
 ) -> Result<Answer, CliError> {
-    let (mut changed, mut ends) = (Vec::new(), Vec::new());
+    let (mut changed, mut ends, mut failed) = (Vec::new(), Vec::new(), None);
     for v1::Point { id, .. } in points {
         let point = call(id.clone()).await.doing(|| {
             let before = match changed.len() {
@@ -189,7 +241,14 @@ async fn each(
                 count => format!(" ({count} earlier points are done)"),
             };
             format!("could not {verb} point {id}{before}")
-        })?;
+        });
+        let point = match point {
+            Ok(point) => point,
+            Err(error) => {
+                defer(app, &mut failed, error)?;
+                continue;
+            }
+        };
         ends.push(
             notes
                 .get(&id)
@@ -197,6 +256,7 @@ async fn each(
         );
         changed.push(PointOutput::from(point));
     }
+    failed.map_or(Ok(()), Err)?;
     Ok(app.screen.rows("points", changed.into_iter(), |points| {
         let lines: Vec<String> = points.iter().zip(&ends).map(|(point, end)| point.line(end)).collect();
         lines.join("\n")

@@ -26,7 +26,11 @@ pub async fn run(app: &App, verb: PointVerb) -> Result<Answer, CliError> {
         PointVerb::Show { point } => Box::pin(read::show(app, &point)).await,
         PointVerb::Diff(args) => Box::pin(diff::run(app, &args)).await,
         // No node can change this point: the command names a store, or the vault does not exist.
-        PointVerb::Hold { .. } | PointVerb::Release(_) | PointVerb::Remove(_) | PointVerb::Undelete(_) => {
+        PointVerb::Hold { .. }
+        | PointVerb::Lock { .. }
+        | PointVerb::Release(_)
+        | PointVerb::Remove(_)
+        | PointVerb::Undelete(_) => {
             app.refuse_store(&app.settings.vault.value)?;
             if app.settings.home.value.exists() {
                 let home = app.home("point")?;

@@ -1,5 +1,7 @@
 //! Output format of a point, from either a coordinator's log or its manifest.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
@@ -26,6 +28,11 @@ pub(super) struct PointOutput {
     /// The reason for the legal hold.
     held: Option<String>,
     removed_at: Option<String>,
+    /// By store number.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    immutable_until: BTreeMap<u32, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspect: Option<String>,
     #[serde(flatten)]
     known: PointDetails,
     /// The time zone of the item's policy, for text output.
@@ -78,6 +85,8 @@ impl From<v1::Point> for PointOutput {
             keep_until: some(point.keep_until),
             held: some(point.held),
             removed_at: some(point.hidden_at),
+            immutable_until: point.immutable_until.into_iter().collect(),
+            suspect: some(point.suspect),
             known: PointDetails::Log {
                 undo_until: some(point.undo_until),
                 harmed: point.harmed,
@@ -119,6 +128,8 @@ impl PointOutput {
             keep_until: manifest.keep_until.clone(),
             held: point.held.as_deref().or(written).map(str::to_owned),
             removed_at: point.removed_at.clone(),
+            immutable_until: BTreeMap::new(),
+            suspect: None,
             known: PointDetails::Manifest {
                 parent: manifest.parent.map(|parent| parent.to_string()),
                 consistency_reason: manifest.consistency_reason.clone(),
@@ -143,6 +154,7 @@ impl PointOutput {
                 "branch",
             ),
             (self.held.is_some(), "held"),
+            (self.suspect.is_some(), "suspect"),
             (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),
         ];
         let words: Vec<&str> = words
@@ -191,6 +203,12 @@ impl PointOutput {
             ("held", text(&self.held)),
             ("removed", self.there(&removed)),
         ];
+        pairs.extend(
+            self.immutable_until
+                .iter()
+                .map(|(store, until)| ("immutable", format!("until {} in store {store}", self.there(until)))),
+        );
+        pairs.extend(self.suspect.iter().map(|why| ("suspect", self.there(why))));
         match &self.known {
             PointDetails::Log {
                 harmed,

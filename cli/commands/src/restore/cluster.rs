@@ -55,6 +55,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point:
     let (host, path) = (host.to_owned(), path.to_owned());
     let machine = request.machine.as_ref().and_then(|machine| some(machine.name.clone()));
     let job = cluster.start_restore(request).await.doing(doing)?;
+    super::warn_suspect(app, &job.suspect);
     let finished = Box::pin(finish(app, cluster, job, args.detach.detach)).await;
     let job = match finished.doing(doing)? {
         Finished::Detached(answer) => return Ok(answer),

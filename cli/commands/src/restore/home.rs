@@ -76,6 +76,24 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let (points, ()) = join(app.points(&vault), vault.reader.moves().list()).await;
     let points = points?;
     let manifest = &app.resolve(&points, point)?.manifest;
+    let is_clean = |other: &&tresor_worker::home::KnownPoint| {
+        other.manifest.item == manifest.item && other.held.as_deref() == Some(human::CLEAN_HOLD)
+    };
+    if let Some(clean) = points
+        .points
+        .iter()
+        .find(is_clean)
+        .map(|clean| &clean.manifest)
+        .filter(|clean| clean.point != manifest.point && clean.time <= manifest.time)
+    {
+        super::warn_suspect(
+            app,
+            &format!(
+                "Ransomware may have encrypted {}. The last clean point is {} of {}",
+                clean.item_name, clean.point, clean.time
+            ),
+        );
+    }
     let disks = restore::choose_disks(manifest, &args.disks)?;
     let mut work = restore::place_disks(disks, to, args.format);
     let existing = Existing::of(args.overwrite, args.in_place);

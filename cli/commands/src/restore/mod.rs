@@ -29,3 +29,9 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
         None => Box::pin(home::run(app, args, point)).await,
     }
 }
+
+fn warn_suspect(app: &App, why: &str) {
+    if !why.is_empty() {
+        app.screen.say(&format!("warning: {}", crate::human::plain(why)));
+    }
+}

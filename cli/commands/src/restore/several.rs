@@ -115,6 +115,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     for (item, request) in requests {
         match cluster.start_restore(request).await {
             Ok(job) => {
+                super::warn_suspect(app, &job.suspect);
                 app.awaits(job.id);
                 jobs.push(job);
             }

@@ -154,6 +154,12 @@ fn text(shown: &StatusOutput, now: jiff::Timestamp) -> String {
         )),
     }
     for vault in &shown.vaults {
+        text.extend(
+            vault
+                .locks
+                .iter()
+                .map(|store| format!("vault {}: {}\n", human::plain(vault.name()), store.summary)),
+        );
         if let Some(next) = vault.space_next(now) {
             text.push_str(&format!("vault {}: {next}\n", human::plain(vault.name())));
         }

@@ -313,11 +313,12 @@ fn vaults_text(shown: &StatusOutput, now: Timestamp) -> String {
             },
             state(&vault.key)
         ));
-        let next = known
-            .filter(|known| known.has_id(&vault.id))
-            .find_map(|known| known.space_next(now));
-        if let Some(next) = next {
-            text.push_str(&format!("  {next}\n"));
+        for known in known.filter(|known| known.has_id(&vault.id)) {
+            let lines = known
+                .space_next(now)
+                .into_iter()
+                .chain(known.locks.iter().map(|store| store.summary.clone()));
+            text.extend(lines.map(|line| format!("  {line}\n")));
         }
         if vault.items.is_empty() {
             text.push_str("  no items\n");

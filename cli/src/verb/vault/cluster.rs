@@ -5,6 +5,7 @@ use serde::Serialize;
 use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyRequest};
 use tresor_worker::home::MAIN;
 
+use super::locks::LocksOutput;
 use super::space::SpaceOutput;
 use super::store_shown::{self, StoreOutput};
 use super::stores::{self, StoreAddition, further, join_all};
@@ -49,6 +50,8 @@ pub(crate) struct VaultOutput {
     /// Absent until a key manager or a key command is used. Empty: key access is OK.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_warnings: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) locks: Vec<LocksOutput>,
 }
 
 #[derive(Serialize)]
@@ -79,6 +82,7 @@ impl From<v1::Vault> for VaultOutput {
             versioned: vault.versioned,
             stores: StoreOutput::all(vault.stores),
             least: vault.least,
+            locks: LocksOutput::all(vault.locks),
             key_warnings: vault.keys.map(|keys| keys.warnings),
         }
     }
@@ -257,6 +261,17 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
     if args.pack.is_some() {
         return Err(app.not_in_cluster("--pack"));
     }
+    let Some(level) = args.level else {
+        return Box::pin(super::locks::verify(
+            app,
+            cluster,
+            args.name.as_deref(),
+            None,
+            args.point.as_deref(),
+            args.detach.detach,
+        ))
+        .await;
+    };
     let vault = app.cluster_vault(args.name.as_deref());
     let doing = || match vault.as_str() {
         // The cluster chooses the vault if the user named none.
@@ -268,7 +283,7 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
         && let Ok(vault) = of_either(app, cluster, args.name.as_deref()).await
         && !vault.stores.is_empty()
     {
-        return Box::pin(verify_all(app, cluster, vault, args.level)).await;
+        return Box::pin(verify_all(app, cluster, vault, level)).await;
     }
     let point = match &args.point {
         Some(point) => named_point(app, cluster, point).await.doing(doing)?,
@@ -277,7 +292,7 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
     let request = StartVerifyRequest {
         vault: vault.clone(),
         point,
-        level: args.level.word().to_owned(),
+        level: level.word().to_owned(),
         ..Default::default()
     };
     let job = cluster.start_verify(request).await.doing(doing)?;
@@ -341,6 +356,7 @@ impl VaultOutput {
                 .map(|verdict| ("data", human::plain(&verdict.summary))),
         );
         pairs.extend(self.key_access().map(|access| ("key access", access)));
+        pairs.extend(self.locks.iter().map(|store| ("locks", store.summary.clone())));
         pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
         pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
         pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));

@@ -4,17 +4,15 @@ use tresor_proto::v1;
 
 use crate::human;
 
-/// The remedy for a versioned bucket, in which deletions free no space.
-const CURE: &str = "add a lifecycle rule that expires noncurrent versions";
+/// What garbage collection needs in a versioned bucket.
+const CURE: &str = "garbage collection purges noncurrent versions if the workers may list and delete them";
 
 /// Warnings to print after a store was added to a vault.
 pub(super) fn warnings(vault: &v1::Vault) -> Vec<String> {
-    let versioned = vault.versioned.iter().map(|url| {
-        format!(
-            "store {} keeps old versions, so deletions free no space there; {CURE}",
-            human::url(url)
-        )
-    });
+    let versioned = vault
+        .versioned
+        .iter()
+        .map(|url| format!("store {} keeps old versions; {CURE}", human::url(url)));
     let expiring = vault.expiring.iter().map(|url| {
         format!(
             "store {} has an expiry rule, which will delete objects that recovery points need; remove the rule",
@@ -29,7 +27,7 @@ pub(super) fn versions_stay(versioned: &[String]) -> Option<String> {
     let urls: Vec<String> = versioned.iter().map(|url| human::url(url)).collect();
     (!urls.is_empty()).then(|| {
         format!(
-            "the old versions stay in {} until a lifecycle rule for noncurrent versions removes them",
+            "the old versions stay in {} until their locks have ended, and garbage collection or a lifecycle rule purges them",
             urls.join(", ")
         )
     })

@@ -9,6 +9,7 @@ pub(crate) mod key_slots;
 mod kit;
 mod lifecycle;
 mod list;
+mod locks;
 mod rebuild;
 mod remove;
 mod replication_wait;
@@ -35,6 +36,20 @@ pub(crate) use remove::check as check_removal;
 pub(crate) use sweep::do_due;
 
 pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
+    let new_file = if let VaultVerb::Key(KeyVerb::Add(args)) = &verb {
+        args.new_key_file.clone().filter(|path| !path.exists())
+    } else {
+        None
+    };
+    Box::pin(dispatch(app, verb)).await.inspect_err(|error| {
+        // The key opens nothing, and its file would stop the approved command.
+        if let Some(path) = new_file.filter(|_| error.needs_approval()) {
+            let _ = std::fs::remove_file(path);
+        }
+    })
+}
+
+async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
     if matches!(verb, VaultVerb::Create(_)) && app.store().is_some_and(|url| url.starts_with("memory:")) {
         return Err(CliError::usage(
             "--store must be a directory or a bucket: a store in memory loses everything when its process ends",

@@ -88,6 +88,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: StoreVerb) -> Result
         StoreVerb::Remove(args) => remove(app, cluster, args).await,
         StoreVerb::Replace(args) => replace(app, cluster, args).await,
         StoreVerb::Verify(args) => verify(app, cluster, args).await,
+        StoreVerb::Set(args) if args.lock.is_some() => Box::pin(super::locks::set(app, cluster, args)).await,
         StoreVerb::Set(args) => set(app, cluster, args).await,
     }
 }
@@ -263,20 +264,11 @@ fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
     confirm(&app.screen, yes, &question)
 }
 
-/// The first instant that a time covers. A date alone means its midnight.
-fn start_time(text: &str, zone: &jiff::tz::TimeZone) -> Option<jiff::Timestamp> {
-    let named = || text.parse::<jiff::Zoned>().ok().map(|time| time.timestamp());
-    text.parse()
-        .ok()
-        .or_else(named)
-        .or_else(|| zone.to_timestamp(text.parse().ok()?).ok())
-}
-
 async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     ask_first(app, args.yes, &vault)?;
     if let Some(at) = &args.at {
-        let at = start_time(at, &jiff::tz::TimeZone::system())
+        let at = human::start_time(at, &jiff::tz::TimeZone::system())
             .ok_or_else(|| CliError::usage("--at must be a time such as 2026-12-24T22:00"))?
             .to_string();
         let request = AddStoreRequest {
@@ -347,7 +339,9 @@ async fn act(app: &App, cluster: &Cluster, args: StoreOfArgs, action: &str) -> R
 
 async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Result<Answer, CliError> {
     if args.role.is_none() && args.read_every.is_none() && args.least.is_none() {
-        return Err(CliError::usage("say what changes: --role, --read-every or --least"));
+        return Err(CliError::usage(
+            "say what changes: --role, --read-every, --lock or --least",
+        ));
     }
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     let request = SetStoreRequest {
@@ -481,12 +475,23 @@ fn named(points: &[PointNamed], count: u64) -> String {
 }
 
 async fn verify(app: &App, cluster: &Cluster, args: StoreVerifyArgs) -> Result<Answer, CliError> {
+    let Some(level) = args.level else {
+        return Box::pin(super::locks::verify(
+            app,
+            cluster,
+            Some(&args.of.name),
+            Some(args.of.store),
+            None,
+            args.detach.detach,
+        ))
+        .await;
+    };
     let vault = of_either(app, cluster, Some(&args.of.name)).await?;
     let doing = || format!("could not verify store {}", human::url(&args.of.store));
     let request = VerifyStoreRequest {
         vault: vault.id,
         store: args.of.store.clone(),
-        level: args.level.word().to_owned(),
+        level: level.word().to_owned(),
         ..Default::default()
     };
     let job = cluster.verify_store(request).await.doing(doing)?;
@@ -627,8 +632,11 @@ mod tests {
     fn a_first_copy_starts_at_the_beginning_of_its_day_or_minute() {
         let zone = jiff::tz::TimeZone::fixed(jiff::tz::offset(1));
         for text in ["2026-12-29", "2026-12-29 00:00", "2026-12-28T23:00:00Z"] {
-            assert_eq!(super::start_time(text, &zone), "2026-12-28T23:00:00Z".parse().ok());
+            assert_eq!(
+                super::human::start_time(text, &zone),
+                "2026-12-28T23:00:00Z".parse().ok()
+            );
         }
-        assert_eq!(super::start_time("soon", &zone), None);
+        assert_eq!(super::human::start_time("soon", &zone), None);
     }
 }

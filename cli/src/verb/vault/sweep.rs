@@ -22,6 +22,9 @@ struct Swept {
     vault: String,
     /// What was freed while this command ran.
     bytes_freed: u64,
+    /// The old versions that this command has purged, if a store keeps versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_purged: Option<u64>,
     space: SpaceOutput,
 }
 
@@ -41,13 +44,20 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> R
         .await
         .doing(|| format!("could not run garbage collection in vault {}", watched.name))?;
     // This run may have been the first to detect bucket versioning.
-    let versioned = cluster.get_vault(&vault.id).await?.versioned;
+    let now = cluster.get_vault(&vault.id).await?;
+    let has_run = action == Action::Now || action == Action::Due && app.is_node_brief();
+    let (bytes_purged, purged) = if has_run {
+        Box::pin(super::locks::purge(app, cluster, &now)).await?
+    } else {
+        Default::default()
+    };
     let shown = Swept {
         vault: vault.name,
         bytes_freed: watched.freed(&sweep),
-        space: SpaceOutput::from(sweep).in_stores(&versioned),
+        space: SpaceOutput::from(sweep).in_stores(&now.versioned),
+        bytes_purged: (!purged.is_empty()).then_some(bytes_purged),
     };
-    Ok(app.screen.answer(&shown, || text(&shown, action, app.now)))
+    Ok(app.screen.answer(&shown, || text(&shown, action, app.now) + &purged))
 }
 
 fn action(args: &VaultSweepArgs) -> Action {
@@ -204,6 +214,7 @@ mod tests {
     fn the_answer_says_what_was_freed_and_what_comes_next() {
         let said = |action, bytes_freed, sweep| {
             let shown = Swept {
+                bytes_purged: None,
                 vault: String::from("main"),
                 bytes_freed,
                 space: SpaceOutput::from(sweep),

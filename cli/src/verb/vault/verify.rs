@@ -96,7 +96,9 @@ pub(super) async fn run(app: &App, args: &VaultVerifyArgs) -> Result<Answer, Cli
     if args.point.is_some() {
         return Err(app.none_chosen("vault verify --point"));
     }
-    let level = args.level;
+    let Some(level) = args.level else {
+        return Box::pin(super::locks::verify_here(app, args)).await;
+    };
     let scope = args
         .pack
         .as_deref()

@@ -8,6 +8,7 @@
 
 mod ended_jobs;
 mod fleet;
+mod intruder;
 mod keys;
 mod metrics_collector;
 mod page;
@@ -216,6 +217,7 @@ impl Metrics {
             state_gauges::show_machines(&page, state, seen.presence, seen.now_ms);
             state_gauges::show_vaults(&page, state, seen.presence, seen.now);
             keys::show_keys(&page, state, seen.presence);
+            intruder::show_intruder(&page, state, seen.now);
             sites::show_plans(
                 &page,
                 &crate::view::sites::all(state, seen.presence, (seen.now, seen.now_ms)),

@@ -143,9 +143,7 @@ impl SiteView<'_> {
         for item in state.items_of(self.vault) {
             let old = state.points_up_to(item, self.now.plus(-plan.keep), PointId([255; 16]));
             let old = old.filter(|id| {
-                state.tag(*id).lineage.is_short
-                    && !kept.contains(id)
-                    && state.points().get(id).is_some_and(|row| row.held.is_none())
+                state.tag(*id).lineage.is_short && !kept.contains(id) && !state.keeps_short(*id, self.now)
             });
             expired.extend(old.filter(|id| {
                 state.newest_point(item) != Some(*id)

@@ -14,6 +14,7 @@ mod dates;
 mod detached;
 mod entries;
 mod golden;
+mod guarded;
 mod hosts;
 mod items;
 mod jobs;
@@ -68,6 +69,8 @@ const DAY: i64 = 24 * HOUR;
 
 /// Tables that a refused command may write to: the marks and the audit trail.
 const WRITTEN_BY_REFUSALS: [u8; 2] = [1, 13];
+/// A guarded command that lacks its approval also records a request in this table.
+const APPROVALS: u8 = 45;
 
 struct Bench {
     state: State,
@@ -302,9 +305,10 @@ impl Bench {
         let changes = self.state.take_changes();
         if let Reply::Refused(refusal) = &reply {
             assert!(!refusal.to_string().is_empty(), "{entry:?}");
+            let is_request = refusal.to_string().contains("needs an approval");
             for change in &changes {
                 assert!(
-                    WRITTEN_BY_REFUSALS.contains(&change.table),
+                    WRITTEN_BY_REFUSALS.contains(&change.table) || is_request && change.table == APPROVALS,
                     "{entry:?} was refused ({refusal}), and wrote to table {}",
                     change.table
                 );

@@ -639,6 +639,10 @@ impl Player {
                     change: self.dice.key_change(),
                 },
             ),
+            98 if self.dice.one_in(3) => {
+                let (vault, kind) = (self.vault(), 86 + u8::from(self.dice.one_in(2)));
+                (PERSON, self.dice.intruder_command(kind, vault))
+            }
             // Whatever, by whomever.
             _ => {
                 let kind = u8::try_from(self.dice.below(u64::from(KINDS))).unwrap();

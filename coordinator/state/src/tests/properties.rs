@@ -91,7 +91,9 @@ fn random_commands_are_taken_often_and_of_every_kind() {
     let (vault, url) = (VAULT, String::new());
     let of_homes = [Command::TurnClockBack { to }, Command::MoveVault { vault, url }].map(|command| command.kind());
     let missing = |taken: &BTreeMap<u8, u32>| -> Vec<u8> {
-        let kinds = (1..KINDS).filter(|kind| !of_homes.contains(kind));
+        // The player makes no suspect backup.
+        let kinds = (1..KINDS)
+            .filter(|kind| !of_homes.contains(kind) && *kind != crate::command::CommandKind::AcceptItem as u8);
         kinds.filter(|kind| !taken.contains_key(kind)).collect()
     };
     // Some are rare: a vault goes only when nothing is left in it. Other games are played for those.

@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 86;
+pub(super) const KINDS: u8 = 89;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -113,6 +113,8 @@ impl Dice {
             took_ms: self.next(),
             chunks_new: self.next(),
             chunks_known: self.next(),
+            bytes_data: 0,
+            bytes_scrambled: 0,
             segments_inherited: self.next(),
             lookups: self.next(),
             packs: self.next(),
@@ -661,6 +663,7 @@ impl Dice {
                 vault,
                 change: self.key_change(),
             },
+            86..89 => self.intruder_command(kind, vault),
             _ => panic!("there are {KINDS} kinds"),
         }
     }

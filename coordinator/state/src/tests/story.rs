@@ -5,6 +5,7 @@ mod copies;
 mod detached;
 mod drills;
 mod hosts;
+mod intruder;
 mod keys;
 mod left_out;
 mod sign_ins;

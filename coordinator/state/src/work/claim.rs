@@ -9,9 +9,9 @@ use super::{
 };
 use crate::State;
 use crate::audit::vault_name;
-use crate::command::{Outcome, VaultClaim, VaultOrigin};
+use crate::command::{Outcome, VaultClaim};
 use crate::reply::Refusal;
-use crate::rows::{Vault, VaultState};
+use crate::rows::VaultState;
 
 pub(super) struct ClaimJob;
 
@@ -81,13 +81,6 @@ impl JobKind for ClaimJob {
         state.sweep_under_claim(vault, list);
         state.find_stores_again(vault, done.inherited);
         Ok(AttemptEnding::Done(Counts::default()))
-    }
-}
-
-impl Vault {
-    /// Whether a claim job creates the vault. A vault that was claimed before exists, so the job takes it over.
-    pub fn is_made_by_claim(&self) -> bool {
-        self.spec.origin == VaultOrigin::Make && !matches!(self.state, VaultState::Ready(_))
     }
 }
 

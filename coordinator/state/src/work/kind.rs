@@ -82,6 +82,8 @@ pub enum StoreRequirement {
     Any,
     /// This store, for this task.
     One(u16, StoreTask),
+    /// This store's versions. ◆ Locks are extended without the key, too.
+    Versions(u16),
 }
 
 impl StoreRequirement {
@@ -89,6 +91,7 @@ impl StoreRequirement {
     pub fn needs_key(self) -> bool {
         match self {
             Self::One(_, StoreTask::Verify(level)) => level.needs_keys(),
+            Self::Versions(_) => false,
             _ => true,
         }
     }

@@ -8,6 +8,7 @@ mod drill;
 mod files;
 mod keys;
 mod kind;
+mod locks;
 mod offer;
 mod restore;
 mod serve;
@@ -27,6 +28,7 @@ pub use files::FilesJob;
 pub use keys::KeysJob;
 pub(crate) use kind::{AttemptEnding, Completed};
 pub use kind::{Grant, JobKind, JobProfile, JobSubjectNames, LeaseError, Mode, Notice, StoreRequirement};
+pub use locks::LocksJob;
 pub use offer::OfferJob;
 pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
 pub use serve::ServeJob;
@@ -50,6 +52,7 @@ pub const WORDS: &[&str] = &[
     "files",
     "drill",
     "recovery",
+    "locks",
 ];
 
 /// The queue order of jobs: the greater one goes first.
@@ -114,6 +117,7 @@ pub enum Work {
     Drill(DrillJob),
     Site(SiteJob),
     Offered(OfferJob),
+    Locks(LocksJob),
 }
 
 impl Work {
@@ -136,6 +140,7 @@ impl Work {
             Self::Drill(job) => job,
             Self::Site(job) => job,
             Self::Offered(job) => job,
+            Self::Locks(job) => job,
         }
     }
 

@@ -5,7 +5,6 @@ use tresor_vocabulary::ids::PointId;
 use super::Explanation;
 use crate::error::{RequestError, found};
 use crate::policy::retained;
-use crate::schedule::plan;
 use crate::state::UNDO_MS;
 use crate::state::entry::Time;
 use crate::state::rows::{Item, Point};
@@ -89,7 +88,7 @@ fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Ve
         )];
     };
     let points: Vec<_> = retained(seen.state, point.item).collect();
-    let verdicts = plan(&points, Some(retention), &ready.zone, seen.now.timestamp());
+    let verdicts = crate::lead::pass::verdicts(seen.state, &points, Some(retention), &ready.zone, seen.now);
     let reasons = verdicts
         .into_iter()
         .find(|verdict| verdict.id == id)

@@ -68,6 +68,7 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Damage, &|said| damage(seen, items, said));
     tell(WarningTopic::Damage, &|said| verified(seen, said));
     tell(WarningTopic::Danger, &|said| stores::dangers(seen, said));
+    tell(WarningTopic::Cluster, &|said| intruders(seen, said));
     tell(WarningTopic::Vault, &|said| many_places(seen, said));
     tell(WarningTopic::Cluster, &|said| clock(seen, said));
     tell(WarningTopic::Vault, &|said| vaults(seen, said));
@@ -163,6 +164,22 @@ fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
                 verified.findings, verified.job
             ));
         }
+    }
+}
+
+fn intruders(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    for alike in crate::intruder::warnings(seen.state, seen.now).chunk_by(|a, b| a.note.thing == b.note.thing) {
+        let (named, rest) = alike.split_at(alike.len().min(NAMED_MAX));
+        said.extend(
+            named
+                .iter()
+                .map(|warning| format!("{}. {}", warning.note.why, warning.note.hint)),
+        );
+        let names = listed(rest.iter().map(|warning| warning.note.name.as_str()));
+        said.extend(
+            rest.first()
+                .map(|next| format!("More {}s have the same warning: {names}", next.note.thing.word())),
+        );
     }
 }
 

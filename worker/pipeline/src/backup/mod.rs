@@ -28,6 +28,7 @@ mod ranges;
 mod read;
 mod refill;
 mod revalidate;
+mod scrambled;
 mod segment;
 mod step;
 mod undeclared;

@@ -125,6 +125,8 @@ async fn make(
     counts.packs = written.packs;
     let (by_others, mut live) = helping.finish();
     counts += by_others;
+    // Zero would mean a worker without the ransomware signal.
+    counts.bytes_data = counts.bytes_data.max(1);
     for lane in &lanes {
         live |= line.check_steady(&lane.context).await?;
     }

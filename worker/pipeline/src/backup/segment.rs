@@ -173,6 +173,7 @@ impl DiskContext {
         self.progress.add_done(bytes);
         self.progress.add_spared(0, bytes);
         counts.segments_inherited += 1;
+        counts.bytes_data += bytes;
         Step::Stored(leaf)
     }
 
@@ -382,6 +383,8 @@ impl DiskContext {
                 return Ok(self.inherited(segment, child, counts));
             }
         }
+        // Count before the lookup, because a failed attempt may have stored these chunks.
+        counts.bytes_scrambled += parents_leaf.map_or(0, |parent| super::scrambled::count(&parent, &leaf.runs));
         // Ask for the leaf together with its chunks: a clone of another disk has all of them.
         let mut ids = vec![leaf.id];
         ids.extend(leaf.runs.iter().filter_map(|run| match run {
@@ -429,6 +432,7 @@ impl DiskContext {
         }
         self.progress.add_done(self.length(segment));
         self.progress.add_spared(holes, known);
+        counts.bytes_data += self.length(segment).saturating_sub(holes);
         Ok(match self.take_over(segment, &leaf, answer_of_leaf).await {
             Some(child) => Step::Stored(child),
             None => Step::New(leaf),

@@ -11,6 +11,7 @@ mod files;
 mod key_slots;
 mod keyless_verify;
 mod keys;
+mod locks;
 mod machine;
 mod provider_restore;
 mod restore;
@@ -102,6 +103,7 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, work))),
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
         Work::Plain(Message::Drill(work)) => (drill::PROFILE, runner(|job| drill::run(job, work))),
+        Work::Plain(Message::Locks(work)) => (locks::PROFILE, runner(|job| locks::run(job, work))),
         // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.
         Work::Plain(
             Message::Backup(_)

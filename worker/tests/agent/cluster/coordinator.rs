@@ -142,6 +142,7 @@ fn unanswered() -> CallError {
 impl Fake {
     pub(crate) fn new(terms: Terms, url: String, key: Key) -> Self {
         let vault = LeaseVault {
+            locks: Default::default(),
             keys: Default::default(),
             id: VaultId::random(),
             name: String::from("main"),

@@ -55,6 +55,26 @@ pub(super) fn vault_for(state: &State, name: &str) -> Answer<VaultId> {
 }
 
 impl Services {
+    pub(crate) async fn accept_item(&self, caller: &Caller, message: v1::AcceptItemRequest) -> Answer<v1::Item> {
+        let build = |state: &State| {
+            let item = resolve::item(state, &message.name, &message.vault)?;
+            let suspect = state.suspect(item).ok_or_else(|| {
+                Refused::held(
+                    "the item has no suspect change",
+                    "`tresor status` names the items that have one",
+                )
+            })?;
+            Ok(Command::AcceptItem {
+                item,
+                clean: suspect.clean,
+            })
+        };
+        self.item_of(
+            self.change(caller, Kind::AcceptItem, &message.idempotency_key, build)
+                .await?,
+        )
+    }
+
     /// Protects an item. Without a policy it gets `default`, if that exists; otherwise the response says that it has no schedule.
     pub(crate) async fn protect_item(&self, caller: &Caller, message: v1::ProtectItemRequest) -> Answer<v1::Item> {
         let key = fields::key(&message.idempotency_key)?;

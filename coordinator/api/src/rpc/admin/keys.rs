@@ -351,10 +351,15 @@ impl Services {
         })?;
         let what = work.change.iter().map(|change| {
             format!(
-                "{} {}key slot {}",
+                "{} {}key slot {}{}",
                 change.action,
                 if change.compromised { "compromised " } else { "" },
-                change.slot
+                change.slot,
+                if change.action == "add" {
+                    format!(" ({}, {})", change.kind, change.grant)
+                } else {
+                    String::new()
+                }
             )
         });
         let job = KeysJob {

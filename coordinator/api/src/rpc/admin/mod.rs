@@ -3,6 +3,7 @@
 //! The gate authenticates and authorises each call first. A mutating handler validates the message, and resolves names after a read barrier.
 //! It then proposes one command under the caller's idempotency key, and responds from the state. A retry applies nothing, and gets the first result.
 
+mod approvals;
 mod audit;
 mod backup;
 mod channels;
@@ -14,6 +15,7 @@ mod jobs;
 mod keys;
 mod lending;
 mod limits;
+mod locks;
 mod machines;
 mod nodes;
 mod overview;

@@ -167,6 +167,14 @@ impl Services {
                 ));
             }
             let standing = self.handle.standing().await?;
+            let command = Command::RemoveMember { member };
+            if self
+                .handle
+                .read(|state| self.lacks_approval(state, caller, command.clone()))
+            {
+                // This records the request, and fails unless the approval has just come.
+                self.change(caller, Kind::RemoveMember, &key, |_| Ok(command)).await?;
+            }
             if standing.members.iter().any(|known| known.member == member) {
                 self.handle.membership(Membership::Remove { member }).await?;
             }

@@ -22,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 impl Services {
     /// Asks the worker that would run the restore for its plan.
     pub(crate) async fn plan_restore(&self, _: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
+        let named = message.point.clone();
         let target = restore_target(&message)?;
         let machine = message.machine.clone();
         let seen = (self.presence(), self.clock.monotonic_ms());
@@ -70,6 +71,9 @@ impl Services {
                 plan.key_access = String::from(if failures.is_empty() { "OK" } else { "WARNING" });
             }
             plan.warnings.extend(failures.iter().map(ToString::to_string));
+            let point = super::points::point_named(state, &named).ok();
+            plan.warnings
+                .extend(point.and_then(|point| crate::view::intruder::suspect_point(state, point)));
         });
         Ok(within(plan, message.limit.and_then(|limit| limit.download)))
     }

@@ -179,7 +179,23 @@ impl Services {
         if message.dry_run {
             return self.look(|state| try_removal(state, &message, found)).await;
         }
-        self.note_damaged(&checked, &damaged).await?;
+        let only_asks = self.handle.read(|state| {
+            let vault = resolve::vault(state, &message.vault).ok()?;
+            let store = resolve::store(state, vault, &message.store).ok()?;
+            Some(self.lacks_approval(
+                state,
+                caller,
+                Command::RemoveStore {
+                    vault,
+                    store,
+                    deletes,
+                    is_lost,
+                },
+            ))
+        });
+        if only_asks != Some(true) {
+            self.note_damaged(&checked, &damaged).await?;
+        }
         let (mut given_up, mut named, mut taken) = (0, Vec::new(), None);
         let mut removes = |state: &State| -> Answer<Command> {
             let vault = resolve::vault(state, &message.vault)?;

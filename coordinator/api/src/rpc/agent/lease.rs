@@ -108,6 +108,18 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
         cycle: lists.cycle,
         lists_uncounted: lists.uncounted,
         stores: stores::of_lease(state, id, None),
+        locks: state
+            .locks_of(id)
+            .filter_map(|(_, url, row)| {
+                Some((
+                    url.to_owned(),
+                    v1::LockPolicy {
+                        period_seconds: row.policy?.period,
+                        governance: row.policy?.is_governance,
+                    },
+                ))
+            })
+            .collect(),
         ..Default::default()
     }
 }

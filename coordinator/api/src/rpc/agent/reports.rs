@@ -5,17 +5,21 @@
 
 use prost::Message;
 use tresor_proto::{attempt_log, v1};
+use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused, fenced};
 use super::{ASKED, AgentService, own_attempt, report_parsing, stores};
+use crate::lead::capabilities::Capabilities;
 use crate::lead::retries;
 use crate::node::NodeError;
 use crate::state::State;
 use crate::state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
-use crate::state::entry::{Actor, IdempotencyKey};
+use crate::state::entry::{Actor, IdempotencyKey, Time};
+use crate::state::locks::LockResult;
 use crate::state::reply::Reply;
+use crate::state::signal::Sample;
 use crate::state::work::{StoreJob, SweepJob};
 
 /// Points that one entry of the log adopts.
@@ -48,6 +52,39 @@ fn report_key(what: &str, worker: WorkerId, (job, epoch): (JobId, Epoch), conten
     }
     hasher.update(content);
     *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+fn lock_result(report: &v1::LocksReport) -> LockResult {
+    LockResult {
+        until: Time(report.until.saturating_mul(1000)),
+        header_until: Time(report.header_until.saturating_mul(1000)),
+        bytes_retained: report.bytes_retained,
+        foreign: report.foreign,
+        first_foreign: report_parsing::cut(&report.first_foreign),
+        is_keyed: report.keyed,
+    }
+}
+
+/// Takes the signal's numbers out of the counts, where the log does not store them. Older workers report none.
+fn take_samples(outcome: &mut Outcome) -> Vec<(PointId, Sample)> {
+    let take = |counts: &mut Counts| Sample {
+        data: std::mem::take(&mut counts.bytes_data),
+        stored: counts.bytes_stored,
+        scrambled: std::mem::take(&mut counts.bytes_scrambled),
+    };
+    let points = match outcome {
+        Outcome::Backup(point) => vec![point],
+        Outcome::Machines(done) => {
+            take(&mut done.counts);
+            done.made.iter_mut().map(|made| &mut made.point).collect()
+        }
+        _ => Vec::new(),
+    };
+    points
+        .into_iter()
+        .map(|made| (made.point, take(&mut made.counts)))
+        .filter(|(_, sample)| sample.data > 0)
+        .collect()
 }
 
 impl AgentService {
@@ -109,9 +146,19 @@ impl AgentService {
                     .min()
             });
         }
+        if let (Outcome::Done { counts }, Some(locks)) = (
+            &completion.outcome,
+            report.as_ref().and_then(|report| report.locks.as_ref()),
+        ) {
+            completion.outcome = Outcome::Locks(*counts, lock_result(locks));
+        }
+        let samples = take_samples(&mut completion.outcome);
         if let Some(placed) = placed {
             let outcome = Box::new(completion.outcome);
             completion.outcome = Outcome::Placed { outcome, placed };
+        }
+        if !samples.is_empty() && self.services.known().behind(Capabilities::ALL).next().is_none() {
+            completion.outcome = Outcome::Measured(Box::new(completion.outcome), samples);
         }
         if let Some(report) = report {
             // Store this before the log marks the job as done, because waiting clients fetch it at once. Reports of rejected attempts are never read.

@@ -16,12 +16,12 @@ use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::contents::MessageStream;
-use super::lease::lists;
-use super::{AgentService, denied, report_parsing, slot_map, stores};
+use super::lease::vault_message;
+use super::{AgentService, denied, report_parsing, slot_map};
 use crate::lead::limits::{LimitPlans, is_host_of, running};
 use crate::lead::placement::reaches_store;
 use crate::node::{Leadership, NodeError};
-use crate::state::command::{Command, VaultClaim};
+use crate::state::command::Command;
 use crate::state::entry::{Actor, IdempotencyKey, Time};
 use crate::state::limits::{LimitRates, LimitSubject};
 use crate::state::rows::{Vault, VaultState};
@@ -246,8 +246,8 @@ impl AgentService {
                 row.is_none_or(|row| reaches_store(row, url))
             };
             let ready = |(id, row): (&VaultId, &Vault)| match row.state {
-                VaultState::Ready(claim) if has_slots => {
-                    let told = index_vault(state, *id, row, claim);
+                VaultState::Ready(_) if has_slots => {
+                    let told = index_vault(state, *id, row);
                     Some((*id, row.spec.key.clone(), told, state.known_damage(*id)))
                 }
                 _ => None,
@@ -280,23 +280,12 @@ impl AgentService {
 }
 
 /// A vault's details for the index, without its key and damage.
-fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1::LeaseVault {
-    let lists = lists(state, id);
+/// ◆ Helpers put packs with it, so it has all else that a lease has, including the locks.
+fn index_vault(state: &State, id: VaultId, row: &Vault) -> v1::LeaseVault {
     v1::LeaseVault {
-        id: id.0.to_vec().into(),
-        name: row.spec.name.clone(),
-        url: row.spec.url.clone(),
-        region: row.spec.region.clone(),
-        profile: row.spec.profile.clone(),
-        claim: claim.n,
-        cluster: claim.cluster,
-        header: claim.header.to_vec().into(),
-        list: lists.newest,
-        lists_known: lists.known,
-        cycle: lists.cycle,
-        lists_uncounted: lists.uncounted,
-        stores: stores::of_lease(state, id, None),
-        ..Default::default()
+        damage: Default::default(),
+        evicted: Default::default(),
+        ..vault_message(state, id, row)
     }
 }
 

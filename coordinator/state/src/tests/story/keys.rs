@@ -82,6 +82,7 @@ pub(in super::super) fn keys() -> (Vec<Entry>, Bench) {
     };
     bench.does(Command::Keys { vault, change });
     providers(&mut bench, worker);
+    super::intruder::intruder(&mut bench);
     (bench.log.take().unwrap(), bench)
 }
 
@@ -116,6 +117,10 @@ fn providers(bench: &mut Bench, worker: WorkerId) {
 #[test]
 fn the_secret_of_a_killed_rotation_stays_for_its_late_write_and_a_rolled_back_store_drops_none() {
     let (_, mut bench) = keys();
+    bench.by(
+        Actor::Cluster,
+        Command::Approval(crate::approvals::ApprovalChange::Require(None)),
+    );
     let worker = bench.state.worker_named("keys").unwrap();
     for (new, found, kept) in [(Some(3), 2, &[3, 2][..]), (None, 1, &[3, 2]), (None, 3, &[3])] {
         rotate(&mut bench, worker, new, found);

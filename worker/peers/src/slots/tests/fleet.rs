@@ -82,6 +82,7 @@ const SHUT: VaultId = VaultId([0; 16]);
 
 fn lease_vault(id: VaultId) -> LeaseVault {
     LeaseVault {
+        locks: Default::default(),
         id,
         keys: Default::default(),
         name: String::from("main"),

@@ -1,14 +1,12 @@
 //! The log's records of the stores of a replicated vault. `store_membership` changes them, `store_roles` chooses the ones that backups
 //! write to, and `backlog` tracks what each still lacks.
 //!
-//! A vault with one store has only [`VaultSpec::url`](super::command::VaultSpec::url). The first [`Command::AddStore`] creates its row here.
+//! A vault with one store has only `VaultSpec::url`. The first `Command::AddStore` creates its row here.
 //!
 //! - Backups write to synchronous (**direct**) stores. Copy jobs replicate the backlog to the asynchronous ones, which **follow**.
 //! - A store is trusted (it **counts**) while the log's records of it are reliable. ◆ A store that is new or may have lost data is
 //!   **doubted**. No point is complete there until a resync has compared it with the others.
 //! - The **main** store is the one whose URL is in the vault's row. Programs and messages that know only one store use it.
-//!
-//! [`Command::AddStore`]: super::command::Command::AddStore
 
 use std::collections::BTreeMap;
 
@@ -17,9 +15,9 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
 
-use super::entry::Time;
+use super::Time;
 use super::rows::JobFailure;
-use super::verify_results::VerifyRecord;
+use super::rows::VerifyRecord;
 
 /// The first log version with replication.
 pub const STORES_FORM: u16 = 7;
@@ -149,7 +147,7 @@ pub struct Store {
 }
 
 impl Store {
-    pub(super) fn new(spec: &StoreSpec, standing: ReplicaState, index: u64, now: Time) -> Self {
+    pub fn new(spec: &StoreSpec, standing: ReplicaState, index: u64, now: Time) -> Self {
         Self {
             url: spec.url.clone(),
             region: spec.region.clone(),
@@ -280,7 +278,7 @@ impl Stores {
     }
 
     /// Clamps all times to `to` when the cluster's clock is set back.
-    pub(super) fn turn_back(&mut self, to: Time) {
+    pub fn turn_back(&mut self, to: Time) {
         for store in self.stores.values_mut() {
             let doubted = match &mut store.standing {
                 ReplicaState::Doubted { since, .. } => Some(since),

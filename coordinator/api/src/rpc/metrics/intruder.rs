@@ -1,0 +1,57 @@
+//! Metrics of object locks, approvals and the ransomware signal.
+
+use super::page::{Page, fact};
+use crate::state::State;
+use crate::state::entry::Time;
+use crate::state::locks::StoreLocks;
+
+pub(super) fn show_intruder(page: &Page, state: &State, now: Time) {
+    let sum = |name, help, value: &dyn Fn(&StoreLocks) -> f64| {
+        let of = |vault| state.locks_of(vault).fold(0.0, |sum, (.., row)| sum + value(row));
+        page.gauges(
+            name,
+            help,
+            ["vault"],
+            state.vaults_by_name().map(|(name, id)| ([name], of(id))),
+        );
+    };
+    sum(
+        "tresor_coordinator_vault_locks_behind",
+        "Locked stores whose points are immutable for less than the lock period.",
+        &|row| fact(row.is_behind(now)),
+    );
+    sum(
+        "tresor_coordinator_vault_objects_tampered",
+        "Needed objects that somebody else has deleted or overwritten.",
+        &|row| row.last.foreign as f64,
+    );
+    sum(
+        "tresor_coordinator_vault_retained_bytes",
+        "Deleted objects whose versions remain in the stores.",
+        &|row| row.last.bytes_retained as f64,
+    );
+    let floor = |vault| {
+        state
+            .locks_of(vault)
+            .filter_map(|(.., row)| row.floor())
+            .min()
+            .map_or(0, |floor| floor.since(now) / 1000)
+    };
+    page.gauges(
+        "tresor_coordinator_vault_immutable_seconds",
+        "How long the points in the vault's locked stores stay immutable; 0 without locks.",
+        ["vault"],
+        state.vaults_by_name().map(|(name, id)| ([name], floor(id) as f64)),
+    );
+    page.gauge(
+        "tresor_coordinator_items_suspect",
+        "Items with a change that may be ransomware.",
+        state.suspects().count() as f64,
+    );
+    let requests = state.approvals().map_or(0, |row| row.open(now).count());
+    page.gauge(
+        "tresor_coordinator_approval_requests",
+        "Open requests of the two-person rule.",
+        requests as f64,
+    );
+}

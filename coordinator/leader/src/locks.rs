@@ -1,0 +1,84 @@
+//! Schedules the rounds of locked stores, and a purge after each garbage collection in other versioned stores. Pure.
+
+use tresor_vocabulary::ids::{JobId, VaultId};
+
+use super::capabilities::Capabilities;
+use super::presence::Presence;
+use crate::state::State;
+use crate::state::command::{Command, JobSpec, Work};
+use crate::state::entry::Time;
+use crate::state::locks::LockTask;
+use crate::state::work::LocksJob;
+
+/// The open round of a store.
+pub fn open_round(state: &State, vault: VaultId, store: u16) -> Option<JobId> {
+    let is_round = |spec: &JobSpec| {
+        spec.vault == vault
+            && matches!(spec.work, Work::Locks(LocksJob { store: of, task: LockTask::Round(_) }) if of == store)
+    };
+    state
+        .open_jobs()
+        .find(|id| state.jobs().get(id).is_some_and(|job| is_round(&job.spec)))
+}
+
+/// The shares that a store's next round should extend, if one is due.
+fn due_shares(state: &State, presence: &Presence, (vault, store): (VaultId, u16), now: Time) -> Option<u8> {
+    let row = state.store_locks(vault, store);
+    if let Some(row) = row.filter(|row| row.policy.is_some()) {
+        // While the store is behind its list, a round would lock garbage again.
+        let shares = match presence.is_of_one_command() {
+            true => row.due(now, false, 20),
+            false => row.due(now, state.applied_list(vault, store).1, 0),
+        };
+        return (shares != 0).then_some(shares);
+    }
+    state
+        .condition(vault, store)
+        .filter(|known| known.lifecycle.has_versions)?;
+    let (list, is_behind) = state.applied_list(vault, store);
+    let is_due = row.is_none_or(|row| list.is_some_and(|list| row.purged < list.counted));
+    let is_upgraded = || {
+        let mut workers = state
+            .workers()
+            .iter()
+            .filter(|(id, row)| !row.removed && presence.heard(**id).is_some());
+        presence.behind(Capabilities::ALL).next().is_none()
+            && workers.all(|(id, _)| presence.skills_of(state, *id).keys)
+    };
+    (is_due && !is_behind && !presence.lacks_key(state, vault) && is_upgraded()).then_some(0)
+}
+
+/// A failed round is repeated after a 24th of its interval.
+pub(super) fn due(
+    state: &State,
+    presence: &mut Presence,
+    (vault, store): (VaultId, u16),
+    now: Time,
+) -> Option<Command> {
+    let row = state.store_locks(vault, store);
+    let pause = row
+        .and_then(|row| row.policy)
+        .map_or(3600, |policy| policy.interval() / 24)
+        .max(1)
+        * 1000;
+    let version = row.map_or(0, |row| row.since.0.max(row.purged));
+    if presence
+        .checks
+        .rounds
+        .get(&(vault, store))
+        .is_some_and(|(at, of)| now.since(*at) < pause && *of == version)
+    {
+        return None;
+    }
+    let task = LockTask::Round(due_shares(state, presence, (vault, store), now)?);
+    // Backups must not starve it.
+    let spec = JobSpec {
+        priority: i32::from(task != LockTask::Round(0)) * 1_000_000,
+        ..JobSpec::at_once(vault, Work::Locks(LocksJob { store, task }), now)
+    };
+    spec.work.kind().admit(state, &spec).ok()?;
+    presence.checks.rounds.insert((vault, store), (now, version));
+    open_round(state, vault, store)
+        .is_none()
+        .then_some(Command::Enqueue(spec))
+}

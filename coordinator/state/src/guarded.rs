@@ -1,0 +1,227 @@
+//! Says which commands need an approval under the two-person rule. Pure.
+
+use serde::Serialize;
+use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::State;
+use super::approvals::{ApprovalChange, keeps_less};
+use super::command::{Command, ItemSpec, MachineSpec, PolicySpec, StoreTask, SweepKind, Work};
+use super::entry::{Actor, Entry, Time};
+use super::key_slots::{CHECK, KeyChange};
+use super::locks::LockTask;
+use super::rows::VaultState;
+use super::site::SiteChange;
+
+/// The ids and values of a guarded command, and those that its audit text lacks. Both omit what differs in each repetition.
+pub(super) type Guarded = (Vec<u8>, String);
+
+fn guarded(values: &impl Serialize, detail: impl Into<String>) -> Guarded {
+    (
+        postcard::to_extend(values, Vec::new()).expect("commands are plain data"),
+        detail.into(),
+    )
+}
+
+/// ◆ A faster schedule fills `last` sooner. Windows and zones change the pace, too, so every change of them counts.
+fn weakens(before: &PolicySpec, after: &PolicySpec) -> Option<String> {
+    let is_rescheduled =
+        (&before.schedule, &before.windows, &before.zone) != (&after.schedule, &after.windows, &after.zone);
+    let words = |spec: &PolicySpec| {
+        let kept = if spec.retention.is_empty() {
+            "everything"
+        } else {
+            &spec.retention
+        };
+        format!(
+            "[{} {}{}, keeps {kept}]",
+            spec.schedule,
+            spec.zone,
+            String::from_iter(spec.windows.iter().flat_map(|window| [", ", window]))
+        )
+    };
+    (keeps_less(&before.retention, &after.retention)
+        || is_rescheduled && !after.retention.is_empty() && holds(Rule::Faster))
+    .then(|| format!("from {} to {}", words(before), words(after)))
+}
+
+fn work(work: &Work) -> Option<Guarded> {
+    match work {
+        Work::Delete => Some(guarded(work, "")),
+        Work::Keys(job) => (job.revision != CHECK).then(|| guarded(&job.what, "")),
+        Work::Store(job) => (job.task == StoreTask::Empty).then(|| guarded(work, "")),
+        Work::Locks(job) => matches!(job.task, LockTask::Lock(..)).then(|| guarded(work, "")),
+        Work::Backup(_) | Work::Together(_) | Work::Offered(_) | Work::Verify(_) | Work::Claim | Work::Catalogue => {
+            None
+        }
+        Work::Restore(_) | Work::RestoreMachine(_) | Work::StartMachine(_) | Work::Serve(_) | Work::Files(_) => None,
+        Work::Sweep(_) | Work::Drill(_) | Work::Site(_) => None,
+    }
+}
+
+impl State {
+    /// ◆ With another source, scheduled backups of junk would push the real points out.
+    fn changes_item(&self, item: ItemId, new: &ItemSpec, machine: Option<&MachineSpec>) -> Option<Guarded> {
+        let policy = |spec: &ItemSpec| Some(&self.policies.get(&spec.policy?)?.spec);
+        let (old, after) = (
+            &self
+                .items
+                .get(&item)
+                .filter(|_| self.points_of(item).next().is_some())?
+                .spec,
+            policy(new)?,
+        );
+        let at = machine.map(|machine| &machine.at);
+        let has_other_source = self.machines.get(&item).map(|row| &row.spec.at) != at
+            || at.is_none() && (&old.host, &old.disks) != (&new.host, &new.disks);
+        let source =
+            (has_other_source && !after.retention.is_empty()).then(|| String::from("to other disks or another VM"));
+        let detail = source
+            .into_iter()
+            .chain(weakens(policy(old).unwrap_or(&PolicySpec::default()), after))
+            .reduce(|a, b| format!("{a}, and {b}"))?;
+        Some(guarded(
+            &(item, new, at, after),
+            format!("{} ({item}) goes {detail}", old.name),
+        ))
+    }
+
+    /// `None` for a harmless command. The match has no wildcard, so somebody must decide about each new command.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn guard(&self, entry: &Entry) -> Option<Guarded> {
+        use Command as C;
+        let whole = |is_guarded: bool| is_guarded.then(|| guarded(&entry.command, ""));
+        let minutes = |expires: Time| expires.since(entry.now).saturating_add(30_000) / 60_000;
+        match &entry.command {
+            C::HidePoints { points, .. }
+            | C::ForgetPoints { points, .. }
+            | C::GiveUpPoints { points }
+            | C::LosePoints { points, .. } => {
+                let first = points.first().and_then(|point| self.points.get(point));
+                Some(guarded(
+                    &entry.command,
+                    first
+                        .map(|row| format!("made at {:.0}", row.time.timestamp()))
+                        .unwrap_or_default(),
+                ))
+            }
+            C::Release { .. } | C::AcceptItem { .. } | C::RemoveChannel { .. } | C::RemoveMember { .. } => whole(true),
+            C::SetStore { .. } | C::RemoveStore { .. } | C::TurnStores { .. } | C::SetLock { .. } => whole(true),
+            // After the removal of a store, the quorum follows the stores that are left.
+            C::SetLeast { vault, least } => {
+                whole(usize::from(*least) < self.stores.get(vault)?.written(|_, store| !store.follows))
+            }
+            C::AddStore { vault, spec } | C::AddStoreAt { vault, spec, .. } => {
+                let replaced = spec
+                    .replaces
+                    .map(|store| format!("it replaces {}", super::audit::store_name(self, *vault, store)));
+                Some(guarded(&entry.command, replaced.unwrap_or_default()))
+            }
+            // A home confirms its clock by itself.
+            C::ConfirmClock => whole(!matches!(entry.actor, Actor::Local { .. })),
+            C::Approval(change) => whole(matches!(change, ApprovalChange::Require(_))),
+            // The commit of a failover releases holds by their reason.
+            C::Hold { point, reason } => whole(self.points.get(point)?.held.as_deref()? != reason),
+            C::RemoveVault { vault } => whole(!matches!(
+                self.vaults.get(vault)?.state,
+                VaultState::Removing | VaultState::Deleting { .. }
+            )),
+            C::SetSweeping { paused, min_age, .. } => whole(*paused != Some(true) || min_age.is_some()),
+            C::BeginSweep { vault, spec } => (spec.kind != SweepKind::Dry)
+                .then(|| guarded(vault, "it deletes unneeded data without the grace period")),
+            C::UpdatePolicy { policy, spec, .. }
+            | C::SetTogether { policy, spec, .. }
+            | C::SetPolicy { policy, spec, .. } => {
+                let before = &self.policies.get(policy)?.spec;
+                Some(guarded(
+                    &(policy, spec),
+                    format!("{} goes {}", before.name, weakens(before, spec)?),
+                ))
+            }
+            C::UpdateItem { item, spec, .. } => {
+                self.changes_item(*item, spec, self.machines.get(item).map(|row| &row.spec))
+            }
+            C::SetMachine {
+                item, spec, machine, ..
+            } => self.changes_item(*item, spec, Some(machine)),
+            C::Protect { spec, .. } => self.changes_item(self.former_item(&spec.name, spec.vault, None)?, spec, None),
+            C::ProtectMachine { spec, machine, .. } => self.changes_item(
+                self.former_item(&spec.name, spec.vault, Some(machine))?,
+                spec,
+                Some(machine),
+            ),
+            // A rule may protect a former item under another policy.
+            C::AddRule { .. } => whole(true),
+            C::Site {
+                vault,
+                change: SiteChange::Apply(plan, _),
+            } => {
+                let (before, detail) = (
+                    self.recovery_plan(*vault)?,
+                    format!("it keeps short points for {} minutes", plan.keep / 60_000),
+                );
+                (plan.keep < before.keep || plan.deletes_replicas && !before.deletes_replicas)
+                    .then(|| guarded(&entry.command, detail))
+            }
+            C::Site { change, .. } => whole(matches!(change, SiteChange::Remove | SiteChange::Expire(_))),
+            C::Enqueue(spec) | C::QueueForSite { spec, .. } => Some(guarded(&(spec.vault, work(&spec.work)?), "")),
+            C::Retry { job } => whole(work(&self.jobs.get(job)?.spec.work).is_some()),
+            C::Keys {
+                vault,
+                change: KeyChange::Job(job, secrets),
+            } => {
+                let managers = Vec::from_iter(secrets.iter().map(|secret| secret.manager.as_str())).join(" ");
+                (job.revision != CHECK).then(|| guarded(&(vault, &job.what, managers.trim()), managers.trim()))
+            }
+            C::Keys {
+                vault,
+                change: KeyChange::Import(secrets),
+            } => Some(guarded(
+                &(vault, Vec::from_iter(secrets.iter().map(|secret| secret.id))),
+                "",
+            )),
+            C::Keys { change, .. } => whole(matches!(change, KeyChange::AllowSingle)),
+            C::CreateApiToken(spec) => {
+                (spec.role == "admin").then(|| guarded(&(&spec.name, spec.expires.map(minutes)), ""))
+            }
+            // ◆ A new coordinator gets the cluster key, and can pass as anybody.
+            C::CreateJoinToken(spec) => holds(Rule::JoinTokens).then(|| {
+                guarded(
+                    &(&spec.role, spec.uses, minutes(spec.expires)),
+                    format!("for {} hosts", spec.uses),
+                )
+            }),
+
+            // These destroy nothing. A stolen token or worker must be revoked without waiting.
+            C::RevokeToken { .. }
+            | C::RemoveWorker { .. }
+            | C::Drain { .. }
+            | C::Cancel { .. }
+            | C::ShowPoint { .. } => None,
+            C::AddVault(_)
+            | C::AddStandby(_)
+            | C::MoveVault { .. }
+            | C::CreatePolicy { .. }
+            | C::RemovePolicy { .. } => None,
+            C::Unprotect { .. } | C::DeclineMachine { .. } | C::RemoveRule { .. } | C::SetItemDrills { .. } => None,
+            C::SetLimit { .. } | C::RemoveLimit { .. } | C::AddChannel(_) | C::NoteTested { .. } | C::Note { .. } => {
+                None
+            }
+            C::StartVisit(_) | C::EndVisit { .. } | C::ConfirmKeyCopy | C::DoubtStore { .. } => None,
+            // Only the cluster and its nodes issue these.
+            C::Found(_) | C::RaiseVersion { .. } | C::StopExpiry { .. } | C::TurnClockBack { .. } | C::BelieveClock => {
+                None
+            }
+            C::AddMember(_)
+            | C::AddWorker(_)
+            | C::Register { .. }
+            | C::GrantSlots { .. }
+            | C::NoteCertificates { .. } => None,
+            C::Lease { .. } | C::ExpireLease { .. } | C::Complete(_) | C::Fail { .. } | C::KeepLog { .. } => None,
+            C::AdoptPoints { .. } | C::AdoptTagged { .. } | C::DatePoints { .. } | C::ReportFindings { .. } => None,
+            C::EndSweep { .. } | C::CountList { .. } | C::DropGivenUp { .. } | C::Tell(_) | C::NoteSent { .. } => None,
+            C::NoteCopied { .. } | C::NoteDeleted { .. } | C::LeaveOut { .. } | C::NoteStore { .. } => None,
+            C::NoteHosts { .. } | C::RecordDrill { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Somebody has decided about every command whether it needs an approval.
+
+use strum::VariantArray as _;
+
+use super::samples::Dice;
+use super::*;
+use crate::command::CommandKind;
+
+const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock CreateJoinToken ForgetPoints GiveUpPoints \
+    HidePoints LosePoints Release RemoveChannel RemoveMember RemoveStore SetLock SetStore \
+    TurnStores";
+
+/// Their values or the state decide. The leader's tests have the cases.
+const GUARDED_AT_TIMES: &str = "Approval BeginSweep CreateApiToken Enqueue Hold Keys Protect ProtectMachine QueueForSite \
+    RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
+
+const HARMLESS: &str = "AddChannel AddMember AddStandby AddVault AddWorker AdoptPoints AdoptTagged BelieveClock Cancel \
+    Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine DoubtStore Drain \
+    DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
+    MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
+    RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
+    ReportFindings RevokeToken SetItemDrills SetLimit ShowPoint StartVisit StopExpiry Tell \
+    TurnClockBack Unprotect";
+
+#[test]
+fn every_command_is_marked_as_guarded_or_harmless() {
+    let ((bench, _), mut dice) = (Bench::with_points(1), Dice(1));
+    for kind in CommandKind::VARIANTS {
+        let marks =
+            [GUARDED, GUARDED_AT_TIMES, HARMLESS].map(|list| list.split(' ').any(|name| name == format!("{kind:?}")));
+        assert_eq!(
+            marks.iter().filter(|mark| **mark).count(),
+            1,
+            "mark {kind:?} here, and in `State::guard`"
+        );
+        for _ in 0..20 {
+            let entry = Entry {
+                now: bench.now,
+                actor: Actor::Founder,
+                key: None,
+                command: dice.command(*kind as u8),
+            };
+            assert!(marks[1] || bench.state.guard(&entry).is_some() == marks[0], "{entry:?}");
+        }
+    }
+}

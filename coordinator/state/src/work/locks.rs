@@ -1,0 +1,196 @@
+//! Extends, proves or repairs the locks of one store, and purges its old versions.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::{
+    AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
+    Work,
+};
+use crate::State;
+use crate::audit::{point_name, store_name};
+use crate::command::Outcome;
+use crate::locks::{Extension, LOCKS_FORM, LockTask};
+use crate::reply::Refusal;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LocksJob {
+    pub store: u16,
+    pub task: LockTask,
+}
+
+/// Whether a key job has run during this attempt. It deletes the revision that the attempt has opened.
+fn has_key_job(state: &State, done: &Completed<'_>) -> bool {
+    let jobs = state
+        .ended_since(done.started)
+        .map(|(_, job)| job)
+        .chain(state.open_jobs());
+    jobs.filter_map(|job| state.jobs.get(&job))
+        .any(|job| job.spec.vault == done.vault && matches!(job.spec.work, Work::Keys(_)))
+}
+
+impl JobKind for LocksJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "locks",
+            log_version: LOCKS_FORM,
+            mode: Mode::Background,
+            host: None,
+            reach: StoreRequirement::Versions(self.store),
+            point: if let LockTask::Lock(point, _) | LockTask::Prove(Some(point)) = self.task {
+                Some(point)
+            } else {
+                None
+            },
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.store_url(spec.vault, self.store)?;
+        let row = state
+            .store_locks(spec.vault, self.store)
+            .filter(|row| row.policy.is_some());
+        let writes = |work: &Work| work.writes_packs() || matches!(work, Work::Store(_) | Work::Keys(_));
+        match (self.task, row) {
+            (LockTask::Lock(..) | LockTask::Round(1..), None) => Err(Refusal::held("the store has no locks")),
+            (LockTask::Lock(point, _), _) if state.points.known("point", &point)?.hidden.is_some() => {
+                Err(Refusal::held("the point is removed; undelete it first"))
+            }
+            // ◆ An older lease puts unlocked objects, which the round's listing would miss.
+            (LockTask::Round(1..), Some(row)) if holds(Rule::LockRound) => {
+                let mut older = state
+                    .sessions
+                    .iter()
+                    .filter(|(id, session)| id.0 < row.since.0 && session.vault == spec.vault);
+                let older =
+                    older.find(|(_, session)| state.jobs.get(&session.job).is_some_and(|job| writes(&job.spec.work)));
+                older.map_or(Ok(()), |(_, session)| {
+                    Err(Refusal::held(format!(
+                        "the first round starts when job {} has ended",
+                        session.job
+                    )))
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        let store = store_name(state, vault, self.store);
+        match self.task {
+            LockTask::Lock(point, until) => (
+                "lock point",
+                format!("{} until {until} in {store}", point_name(state, point)),
+            ),
+            LockTask::Round(_) => ("maintain versions", store),
+            LockTask::Repair => ("repair versions", store),
+            LockTask::Probe(_) | LockTask::Prove(_) => ("check locks", store),
+        }
+    }
+
+    fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
+        let does = match self.task {
+            LockTask::Round(0) => "purges old versions",
+            LockTask::Round(_) | LockTask::Lock(..) => "extends locks",
+            _ => "checks locks",
+        };
+        format!("{does} in store {} of vault {}", self.store, names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let (state, vault) = (grant.state, grant.vault_id);
+        let (list, is_behind) = state.applied_list(vault, self.store);
+        let behind = is_behind && holds(Rule::LockList);
+        let policy = state.store_locks(vault, self.store).and_then(|row| row.policy);
+        let (task, shares, until, governance) = match self.task {
+            LockTask::Probe(policy) => ("probe", 0, policy.period, policy.is_governance),
+            LockTask::Round(shares) => ("round", shares.into(), 0, false),
+            LockTask::Prove(_) => ("prove", 0, 0, false),
+            LockTask::Repair => ("repair", 0, 0, false),
+            LockTask::Lock(_, until) => (
+                "lock",
+                0,
+                until.0 / 1000,
+                policy.is_none_or(|policy| policy.is_governance),
+            ),
+        };
+        let owed = state
+            .owed_to(vault, self.store, 0)
+            .flat_map(|(_, row)| &row.points)
+            .take(crate::BATCH_MAX);
+        Ok(Message::Locks(v1::LocksWork {
+            // If the store was removed meanwhile, the worker fails the job.
+            url: state.store_url(vault, self.store).unwrap_or_default().to_owned(),
+            task: task.into(),
+            list: list.filter(|_| !behind).map(|list| v1::ListName {
+                cluster: list.name.cluster,
+                begin: list.name.begin,
+                session: list.name.session.0,
+                ..Default::default()
+            }),
+            point: self
+                .profile()
+                .point
+                .map(|point| point.0.to_vec().into())
+                .unwrap_or_default(),
+            pending: owed
+                .filter(|point| !state.is_whole_in(vault, self.store, **point))
+                .map(|point| point.0.to_vec().into())
+                .collect(),
+            shares,
+            behind,
+            until,
+            governance,
+        }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
+        let Outcome::Locks(counts, result) = done.outcome else {
+            return Err(Completed::mismatch());
+        };
+        let url = state.store_url(done.vault, self.store)?.to_owned();
+        if let LockTask::Lock(point, until) = self.task {
+            let mut locks = state.point_locks.remove(&point).unwrap_or_default();
+            locks
+                .entry(url)
+                .and_modify(|known| *known = until.max(*known))
+                .or_insert(until);
+            state.point_locks.insert(point, locks);
+            state.change_point(point, |row| {
+                (row.keep_until, row.hidden) = (row.keep_until.max(Some(until)), None);
+            });
+        } else if self.profile().point.is_none() {
+            // Deletions that began during the job look foreign to it. Without key or list, it finds only some foreign ones.
+            let (list, is_behind) = state.applied_list(done.vault, self.store);
+            let is_overtaken = list.is_some_and(|list| list.counted > done.session.0)
+                || state.precedes_eviction(done.vault, done.session)
+                || result.foreign == 1 && result.first_foreign.starts_with("keys/") && has_key_job(state, done);
+            state.change_locks(done.vault, url, |row| {
+                let before = std::mem::replace(&mut row.last, result.clone());
+                if is_overtaken || result.foreign == 0 && (is_behind || !result.is_keyed) {
+                    (row.last.foreign, row.last.first_foreign) = (before.foreign, before.first_foreign);
+                }
+                if let LockTask::Probe(policy) = self.task {
+                    row.probed = Some(policy);
+                }
+                if let LockTask::Round(shares) = self.task
+                    && done.job.0 > row.since.0
+                {
+                    row.purged = done.session.0;
+                    row.extend(
+                        shares,
+                        Extension {
+                            at: done.started,
+                            until: result.until,
+                        },
+                    );
+                }
+            });
+        }
+        Ok(AttemptEnding::Done(*counts))
+    }
+}

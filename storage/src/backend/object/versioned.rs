@@ -1,0 +1,126 @@
+//! The versions and locks of a real bucket.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use tresor_vocabulary::lock::{LockPolicy, StoreTime};
+
+use super::ObjectBackend;
+use crate::backend::version_dialect::{Call, Dialect};
+use crate::backend::{Backend, BackendError, Bounded, FlightBounds, Lock, PageToken, Retrying, Version, Versions};
+use crate::vault::names;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl ObjectBackend {
+    fn dialect(&self) -> Dialect {
+        self.client.stores().versions.dialect
+    }
+
+    fn retrying(self) -> impl Backend {
+        let policy = self.patience.policy;
+        Retrying::new(Bounded::new(self, FlightBounds::default()), policy)
+    }
+
+    /// Without `name`, the call is for the bucket.
+    async fn call(
+        &self,
+        operation: &'static str,
+        name: Option<&str>,
+        call: Call,
+    ) -> Result<(HeaderMap, String), BackendError> {
+        let key = name.map(|name| format!("{}{name}", self.prefix)).unwrap_or_default();
+        let (name, mut tries) = (name.unwrap_or("versions"), self.patience.tries());
+        loop {
+            let client = self.client.stores().versions;
+            self.counters.count_call(&call.method);
+            let error = match tokio::time::timeout(CALL_TIMEOUT, client.send(&key, &call)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => self.refine(operation, name, 0, &error),
+                Err(elapsed) => BackendError::unavailable(operation, name, elapsed),
+            };
+            tries.again(error).await?;
+        }
+    }
+}
+
+#[async_trait]
+impl Versions for ObjectBackend {
+    /// Every job reads the vault's header first, so this seldom needs a request.
+    async fn now(&self) -> Result<StoreTime, BackendError> {
+        if self.counters.store_time().is_none() {
+            self.page(names::HEADER, &PageToken::default()).await?;
+        }
+        self.counters
+            .store_time()
+            .ok_or_else(|| BackendError::refused("tell", "its time", "its answers have no Date header"))
+    }
+
+    async fn page(&self, prefix: &str, token: &PageToken) -> Result<(Vec<Version>, Option<PageToken>), BackendError> {
+        let (_, page) = self
+            .call(
+                "list",
+                None,
+                self.dialect().list(&format!("{}{prefix}", self.prefix), token),
+            )
+            .await?;
+        let page = self.dialect().parse_page(&page, &self.prefix);
+        page.ok_or_else(|| BackendError::refused("list", "versions", "its answer is no listing of versions"))
+    }
+
+    async fn read_version(&self, version: &Version, range: Range<u64>) -> Result<Bytes, BackendError> {
+        if range.end > version.length {
+            return Err(BackendError::Range(version.name.clone(), range.end));
+        }
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let view = Self {
+            version: Some(version.id.clone()).filter(|id| !id.is_empty()),
+            ..self.clone()
+        };
+        view.retrying().read_range(&version.name, range).await
+    }
+
+    async fn put_version(&self, name: &str, bytes: Bytes, lock: Option<LockPolicy>) -> Result<(), BackendError> {
+        Self { lock, ..self.clone() }.retrying().overwrite(name, &[bytes]).await
+    }
+
+    async fn delete_version(&self, version: &Version) -> Result<(), BackendError> {
+        match self
+            .call(
+                "delete",
+                Some(&version.name),
+                self.dialect().on_version(Method::DELETE, version),
+            )
+            .await
+        {
+            Ok(_) | Err(BackendError::NotFound(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn lock_of(&self, version: &Version) -> Result<Option<Lock>, BackendError> {
+        let (headers, _) = self
+            .call(
+                "read the lock of",
+                Some(&version.name),
+                self.dialect().on_version(Method::HEAD, version),
+            )
+            .await?;
+        Ok(self.dialect().parse_lock(&headers))
+    }
+
+    async fn set_lock(&self, version: &Version, mut lock: Lock) -> Result<(), BackendError> {
+        // ◆ Azure shortens an unlocked policy without any error.
+        if self.dialect() == Dialect::Azure {
+            lock = self.lock_of(version).await?.map_or(lock, |present| present.with(lock));
+        }
+        self.call("lock", Some(&version.name), self.dialect().set_lock(version, lock))
+            .await
+            .map(drop)
+    }
+}

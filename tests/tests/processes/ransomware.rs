@@ -1,0 +1,43 @@
+//! Locks, approvals and the signal, with the real program. The cases are in `tests/ransomware`.
+
+use super::providers::run_case;
+
+#[test]
+fn an_encrypted_disk_holds_the_last_clean_point() {
+    run_case("ransomware/patterns.py", "story");
+}
+
+#[test]
+fn a_home_delays_destructive_commands() {
+    run_case("ransomware/people.py", "home");
+}
+
+#[test]
+fn long_a_second_person_approves_each_kind_of_change() {
+    run_case("ransomware/people.py", "long_cluster");
+}
+
+#[test]
+fn long_all_points_restore_after_the_bucket_is_destroyed() {
+    run_case("ransomware/locks.py", "long_day_after");
+}
+
+#[test]
+fn long_a_versioned_bucket_shrinks() {
+    run_case("ransomware/locks.py", "long_versions");
+}
+
+#[test]
+fn long_rounds_extend_purge_and_raise_alarms() {
+    run_case("ransomware/locks.py", "long_rounds");
+}
+
+#[test]
+fn long_the_signal_finds_all_patterns_on_ext4() {
+    run_case("ransomware/patterns.py", "long_ext4");
+}
+
+#[test]
+fn long_the_signal_finds_all_patterns_on_ntfs() {
+    run_case("ransomware/patterns.py", "long_ntfs");
+}

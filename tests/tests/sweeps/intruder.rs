@@ -1,0 +1,209 @@
+//! An intruder has the credentials of a locked store. Every promised point survives, and one is lost without each rule.
+
+use tresor_coordinator::lead::capabilities::Capabilities;
+use tresor_coordinator::state::locks::LockTask;
+use tresor_storage::vault::names::{PACKS, POINTS};
+use tresor_tests::random::{Random, Replay, seed};
+use tresor_tests::sweeps::{Cluster, How, Locked, PERIOD_DAYS, STILL};
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::Rule;
+
+use super::{MOVING, disk, forget, make_small_packs, needs, run, write_somewhere};
+
+/// After so many days, a lock that nobody extends has ended.
+const LAPSE: i64 = PERIOD_DAYS + 9;
+
+async fn back_up(cluster: &std::sync::Arc<Cluster>, number: u64) -> PointId {
+    cluster
+        .backs_up(cluster.protects(), &disk(number), How::default())
+        .await
+}
+
+async fn before_first_round(ignores_locks: bool) -> Locked {
+    let cluster = Cluster::new().await;
+    back_up(&cluster, 1).await;
+    make_small_packs(&cluster).await;
+    Locked::new(&cluster, 0, ignores_locks).await
+}
+
+async fn locked() -> Locked {
+    let mut store = before_first_round(false).await;
+    store.waits(1).await;
+    assert_eq!(store.promised().len(), 4);
+    store
+}
+
+#[test]
+fn condemned_packs_stay_locked() {
+    needs(Rule::LockAll, async || {
+        let mut store = locked().await;
+        store.cluster.frees_space(MOVING).await;
+        store.waits(LAPSE).await;
+        store.loses().await
+    });
+}
+
+#[test]
+fn an_overwritten_pack_stays_locked() {
+    needs(Rule::LockVersion, async || {
+        let mut store = locked().await;
+        store.suffers(PACKS, true);
+        store.waits(LAPSE).await;
+        assert_eq!(store.report.foreign, 4);
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_lagging_store_keeps_packs_that_have_moved() {
+    needs(Rule::LockList, async || {
+        let cluster = Cluster::new().await;
+        let second = cluster.adds_store(true).await;
+        back_up(&cluster, 1).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(MOVING).await;
+        super::stores::fill(&cluster, second).await;
+        let mut store = Locked::new(&cluster, second, false).await;
+        store.waits(1).await;
+        cluster.frees_space(MOVING).await;
+        store.suffers(PACKS, false);
+        store.waits(LAPSE).await;
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_disabled_key_ends_no_lock() {
+    needs(Rule::LockKeyless, async || {
+        let mut store = locked().await;
+        store.has_key = false;
+        store.suffers(PACKS, false);
+        store.waits(LAPSE).await;
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_lost_permission_promises_nothing() {
+    needs(Rule::LockRefusal, async || {
+        let mut store = locked().await;
+        store.denies_extensions();
+        store.waits(LAPSE).await;
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_store_that_ignores_locks_promises_nothing() {
+    needs(Rule::LockProbe, async || {
+        let mut store = before_first_round(true).await;
+        store.waits(1).await;
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_part_of_a_round_promises_nothing() {
+    needs(Rule::LockRound, async || {
+        let mut store = before_first_round(false).await;
+        store.runs(LockTask::Round(1)).await.unwrap();
+        store.loses().await
+    });
+}
+
+#[test]
+fn the_first_round_waits_for_older_leases() {
+    needs(Rule::LockRound, async || {
+        let cluster = Cluster::new().await;
+        let backup = cluster
+            .begins(cluster.protects(), &disk(1), How::default())
+            .await
+            .unwrap();
+        let mut store = Locked::new(&cluster, 0, false).await;
+        store.waits(1).await;
+        backup.goes_on().await.unwrap();
+        store.mirrors(false);
+        store.loses().await
+    });
+}
+
+#[test]
+fn a_slow_clock_shortens_no_lock() {
+    needs(Rule::LockDate, async || locked().await.loses().await);
+}
+
+#[test]
+fn an_older_worker_gets_no_lease() {
+    needs(Rule::LockWorkers, async || {
+        let mut store = locked().await;
+        let older = Capabilities {
+            keys: false,
+            ..Capabilities::ALL
+        };
+        back_up(&store.cluster, 2).await;
+        store.mirrors(!older.covers(store.cluster.log.read(Capabilities::used)));
+        store.loses().await
+    });
+}
+
+#[test]
+fn each_object_is_extended_once_a_week_and_garbage_is_purged() {
+    run(Box::pin(async {
+        let mut store = locked().await;
+        let garbage = back_up(&store.cluster, 2).await;
+        store.waits(7).await;
+        forget(&store.cluster, garbage);
+        for _ in 0..2 {
+            store.cluster.frees_space(STILL).await;
+        }
+        store.waits(1).await;
+        assert!(store.report.bytes_retained > 256 << 10);
+        store.extensions();
+        store.waits(21).await;
+        let counts = store
+            .extensions()
+            .into_iter()
+            .filter(|(name, _)| name.starts_with(PACKS) || name.starts_with(POINTS));
+        assert_eq!(Vec::from_iter(counts.map(|(_, count)| count)), [3; 8]);
+        assert_eq!((store.report.bytes_retained, store.report.foreign), (0, 0));
+    }));
+}
+
+#[test]
+fn a_repair_undoes_foreign_changes() {
+    run(Box::pin(async {
+        let mut store = locked().await;
+        store.suffers(PACKS, true);
+        store.suffers(POINTS, false);
+        store.runs(LockTask::Repair).await.unwrap();
+        assert_eq!((store.report.repaired, store.report.foreign), (8, 0));
+    }));
+}
+
+#[test]
+fn promised_points_survive_random_months() {
+    for seed in (0..4).map(seed) {
+        let (_replay, mut random) = (Replay(seed), Random::seeded(seed));
+        run(Box::pin(async {
+            let mut store = locked().await;
+            let (cluster, mut points) = (store.cluster.clone(), Vec::new());
+            let mut disks = [2, 3].map(|number| (cluster.protects(), disk(number)));
+            for step in 0..40 {
+                match random.below(6) {
+                    0 if !points.is_empty() => forget(&cluster, points.swap_remove(random.place(points.len()))),
+                    1 | 2 => cluster.frees_space(MOVING).await,
+                    3 if step > 25 => store.suffers(["", PACKS, POINTS, "moved/"][random.place(4)], random.one_in(2)),
+                    _ => {
+                        let at = write_somewhere(&mut random, &mut disks);
+                        points.push(cluster.backs_up(disks[at].0, &disks[at].1, How::default()).await);
+                    }
+                }
+                store.waits(random.below(4).cast_signed()).await;
+                assert!(step > 25 || store.report.foreign == 0, "{:?}", store.report);
+            }
+            assert_eq!(store.promised().len(), cluster.points().len());
+            store.proves().await;
+            assert_eq!(store.loses().await, None);
+        }));
+    }
+}

@@ -1,0 +1,129 @@
+//! Runs a lease's work on the versions and locks of a store. [`tresor_storage::locks`] has the rules.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tresor_proto::v1;
+use tresor_storage::Result;
+use tresor_storage::ids::{ClusterId, ListId};
+use tresor_storage::locks::{Needs, Prover, Round, probe};
+use tresor_storage::sweep::read_list;
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
+use tresor_vocabulary::lock::LockPolicy;
+
+use crate::control::manifests;
+use crate::damage::is_in;
+use crate::port::{LeaseVault, LoggedPoint};
+
+/// `keys` names the newest key revision.
+pub async fn needs(
+    lease: &LeaseVault,
+    work: &v1::LocksWork,
+    vault: Arc<Vault>,
+    keys: String,
+    points: &[LoggedPoint],
+) -> Result<Needs> {
+    let list = match &work.list {
+        Some(name) => Some(
+            read_list(
+                &vault,
+                ListId {
+                    cluster: ClusterId(name.cluster),
+                    begin: name.begin,
+                    session: SessionId(name.session),
+                },
+            )
+            .await?,
+        ),
+        None => None,
+    };
+    let damage = Arc::clone(&lease.damage);
+    Ok(Needs {
+        vault,
+        writers: list
+            .iter()
+            .flat_map(|list| list.good().chain(list.struck().map(|(_, pack)| pack)))
+            .map(|pack| pack.writer)
+            .collect(),
+        list,
+        is_behind: work.behind,
+        points: points
+            .iter()
+            .map(|logged| (logged.point, logged.given_up.is_none()))
+            .collect(),
+        keys,
+        claim: lease.claim.map(|claim| claim.object_name()).unwrap_or_default(),
+        is_damaged: Box::new(move |pack| is_in(&damage, pack)),
+    })
+}
+
+/// Probes, extends, purges or repairs, and surveys the store in any case.
+pub async fn maintain(round: &Round, work: &v1::LocksWork) -> Result<v1::LocksReport> {
+    if work.task == "probe" {
+        probe(
+            &*round.store,
+            LockPolicy {
+                period: work.until,
+                is_governance: work.governance,
+            },
+        )
+        .await?;
+    }
+    let repaired = if work.task == "repair" {
+        round.repair().await?
+    } else {
+        0
+    };
+    let survey = round.survey().await?;
+    let totals = if work.task == "round" {
+        round.run(&survey, work.shares as u8).await?
+    } else {
+        Default::default()
+    };
+    Ok(v1::LocksReport {
+        objects: survey.objects,
+        bytes: survey.bytes,
+        until: totals.until.map_or(0, |until| until.as_second()),
+        extended: totals.extended,
+        bytes_purged: totals.bytes_purged,
+        bytes_retained: survey.bytes_deleted.saturating_sub(totals.bytes_purged),
+        foreign: survey.foreign,
+        first_foreign: survey.first_foreign,
+        repaired,
+        header_until: survey.header.map_or(0, |lock| lock.until.as_second()),
+        keyed: round.needs.is_some(),
+        now: round.began.as_second(),
+        ..Default::default()
+    })
+}
+
+/// The earliest lock of each point, in that order. A point that the store cannot restore has none.
+pub async fn prove(
+    prover: &mut Prover,
+    here: &Vault,
+    points: Vec<(ItemId, PointId)>,
+    spill: &Path,
+) -> Result<Vec<v1::PointLock>> {
+    let mut locks = Vec::new();
+    for (item, point) in points {
+        let mut lock = v1::PointLock {
+            point: point.to_string(),
+            ..Default::default()
+        };
+        let walk = async {
+            let (manifest, _) = manifests::read(here, &names::point(item, point)).await?;
+            (lock.item_name, lock.time) = (manifest.item_name.clone(), manifest.time.clone());
+            prover.earliest(here, &manifest, spill).await
+        };
+        (lock.until, lock.object) = match Box::pin(walk).await {
+            Ok((until, object)) => (until.map_or(0, |until| until.as_second()), object),
+            Err(error) if error.is_lost() => (0, chain(&error)),
+            Err(error) => return Err(error),
+        };
+        locks.push(lock);
+    }
+    locks.sort_by_key(|lock| lock.until);
+    Ok(locks)
+}

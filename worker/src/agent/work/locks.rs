@@ -1,0 +1,115 @@
+//! Extends, proves or repairs the locks of one store, and purges its old versions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tresor_proto::v1;
+use tresor_storage::backend::{BackendError, Lock, OpenStore};
+use tresor_storage::locks::{Needs, Prover, Round};
+use tresor_storage::vault::claim::check_standing;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::lock::StoreTime;
+
+use super::{AttemptSuccess, JobProfile, Mode};
+use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
+use crate::agent::port::{LoggedPoint, Outcome};
+use crate::agent::progress::Stage;
+use crate::locks;
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("locks", Mode::NeedsLease);
+
+const POINTS_REPORTED: usize = 1000;
+
+async fn logged(job: &Job) -> Result<Vec<LoggedPoint>, JobError> {
+    job.ask("list the points", || job.coordinator.points(job.lease.id, None))
+        .await
+}
+
+async fn needs(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Needs, JobError> {
+    let vault = job.open_vault().await?;
+    // ◆ Our log does not know what another holder needs.
+    check_standing(store.backend.as_ref(), vault.vault.id, job.claim()?).await?;
+    let keys = vault.keys.revision.object_name();
+    Ok(locks::needs(&job.lease.vault, work, vault.vault, keys, &logged(job).await?).await?)
+}
+
+async fn prove(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Vec<v1::PointLock>, JobError> {
+    let (vault, pending) = (
+        job.open_vault().await?,
+        BTreeSet::from_iter(work.pending.iter().map(|id| &id[..])),
+    );
+    let mut points = logged(job).await?;
+    points.retain(|logged| {
+        logged.given_up.is_none()
+            && (work.point[..] == logged.point.0 || work.point.is_empty() && !pending.contains(&logged.point.0[..]))
+    });
+    let until = jiff::Timestamp::from_second(work.until)
+        .ok()
+        .filter(|_| work.task == "lock");
+    let wanted = until.map(|until| Lock {
+        until: StoreTime(until),
+        is_governance: work.governance,
+    });
+    let mut prover = Prover::new(store.versions()?, vault.keys.revision.object_name(), wanted);
+    let (here, points) = (
+        vault.vault.in_store(Arc::clone(&store.backend)),
+        points.iter().map(|logged| (logged.item, logged.point)).collect(),
+    );
+    job.enter(Stage::Verifying);
+    let proven = locks::prove(&mut prover, &here, points, &job.vaults.spill_folder()).await?;
+    let first = proven.first().cloned().unwrap_or_default();
+    if first.until < work.until {
+        return Err(BackendError::Refused("lock", String::from("the whole point"), first.object.into()).into());
+    }
+    Ok(proven)
+}
+
+async fn report(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<v1::LocksReport, JobError> {
+    let (versions, vault) = (store.versions()?, &job.lease.vault);
+    let began = versions.now().await?;
+    let mut report = v1::LocksReport {
+        now: began.as_second(),
+        ..Default::default()
+    };
+    if work.point.is_empty() {
+        let needs = Box::pin(needs(job, work, store)).await.inspect_err(|error| {
+            tracing::warn!(
+                error = chain(error),
+                "cannot tell which deleted objects are needed, so all their versions stay"
+            );
+        });
+        job.enter(Stage::Verifying);
+        let round = Round {
+            store: versions,
+            vault: vault.id,
+            policy: vault.locks.get(&work.url).copied(),
+            needs: needs.ok(),
+            began,
+        };
+        report = Box::pin(locks::maintain(&round, work)).await?;
+    }
+    if !matches!(&*work.task, "probe" | "round") {
+        report.points = Box::pin(prove(job, work, store)).await?;
+        report.points_more = report.points.len().saturating_sub(POINTS_REPORTED) as u64;
+        report.points.truncate(POINTS_REPORTED);
+    }
+    Ok(report)
+}
+
+pub(super) async fn run(job: &Job, work: &v1::LocksWork) -> Result<AttemptSuccess, JobError> {
+    let store = job.vaults.opened_for(job.lease.id.job, &work.url, false).await?;
+    let locks = Some(job.unless_stopped(Box::pin(report(job, work, &store))).await?);
+    Ok(AttemptSuccess::Report {
+        outcome: Outcome::Nothing,
+        counts: Counts {
+            requests: store.counters.snapshot().into(),
+            ..Counts::default()
+        },
+        report: Some(v1::Report {
+            locks,
+            ..Default::default()
+        }),
+    })
+}
