@@ -100,6 +100,7 @@ def long_day_after():
     tresor(*lock, "governance")
     fails("only the bucket's owner", *lock, "compliance")
     assert tresor("point", "show", "web")["immutable_until"] == {"0": floor} and floor > in_seconds(37 * 86400)
+    fails("locks of this length", "point", "lock", "web", "--until", "2099-12-31", "--yes")
     assert free(points.pop(0)[0])["bytes_purged"] < MIB and not warns("Somebody else")
     for options in [], ["--store", URL, "--recovery-kit", "kit"]:
         proven = tresor("vault", "verify", "--level", "locks", *options)["stores"][0]["points"]
@@ -122,7 +123,7 @@ def long_versions():
     start_minio("--with-versioning")
     tresor("vault", "create", "main", "--store", URL)
     old, new = back_up(1), back_up(2)
-    fails("could not set the locks", "vault", "store", "set", "main", 0, "--lock", "30d", "--yes")
+    fails("needs object lock", "vault", "store", "set", "main", 0, "--lock", "30d", "--yes")
     assert size() > 7 * MIB and free(old[0])["bytes_purged"] > 3 * MIB and size() < 5 * MIB
     assert list(restored(new[0]).values()) == [new[1]]
     back_up(3)

@@ -39,6 +39,8 @@ def story():
     write(disk, [(0, noise(8 * MIB))])
     tresor("backup", disk)
     assert clean in suspect() and clean in sh("tresor", "status")
+    assert "ransomware may have encrypted 1 item" in sh("tresor", "status", "--check", code=1)
+    fails("item accept", "point", "remove", clean)
     assert clean in sh("sh", "-c", "tresor restore web --to back.img 2>&1")
     fails("item accept", "point", "release", clean)
     tresor("item", "accept", "web")

@@ -23,6 +23,11 @@ pub async fn run(app: &App, verb: ApprovalVerb) -> Result<Answer, CliError> {
     };
     match verb {
         ApprovalVerb::Require { people, delay } => {
+            if delay == "never" && people.len() == 2 {
+                app.screen.say(
+                    "warning: with two people and no delay, one lost token blocks every guarded command; name three",
+                );
+            }
             _ = require(v1::RequireApprovalRequest {
                 people,
                 delay,

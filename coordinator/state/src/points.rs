@@ -73,7 +73,12 @@ impl State {
                 }
                 self.check_not_locked(id)?;
                 if let Some(reason) = &self.point(id)?.held {
-                    let why = format!("point {id} is held ({reason}); release it first");
+                    let cure = if self.is_last_clean(id) {
+                        "only `tresor item accept` ends that"
+                    } else {
+                        "release it first"
+                    };
+                    let why = format!("point {id} is held ({reason}); {cure}");
                     return Err(Refusal::held(why));
                 }
             }

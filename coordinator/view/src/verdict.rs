@@ -1,6 +1,6 @@
 //! The one answer to "is it safe?". The console, `status`, reports, metrics and notifications all show what [`verdict`] says. Pure.
 //!
-//! Damage comes first. Then come items without a current point or drill, and stores at risk. Warnings about the cluster itself, such as an offline
+//! Damage comes first. Then come items without a current point or drill, suspect items, and stores at risk. Warnings about the cluster itself, such as an offline
 //! worker, change the verdict only when an item becomes late.
 
 use tresor_proto::v1;
@@ -82,8 +82,14 @@ pub(crate) fn is_damaged(state: &State, id: VaultId) -> bool {
 
 /// The verdict on some vaults, and on their items.
 pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1::ItemCounts) -> v1::Verdict {
-    let (mut points, mut damaged, mut stores) = (0, 0, 0);
+    let (mut points, mut damaged, mut stores, mut suspects) = (0, 0, 0, 0);
+    let suspect_in = Vec::from_iter(
+        state
+            .suspects()
+            .filter_map(|(item, _)| Some(state.items().get(&item)?.spec.vault)),
+    );
     for id in vaults {
+        suspects += suspect_in.iter().filter(|vault| **vault == id).count();
         points += state.points_in(id).harmed as usize;
         damaged += usize::from(is_damaged(state, id));
         stores += dangers(state, id).len();
@@ -110,6 +116,12 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
             human::count(all),
             are(count as usize)
         )),
+    }
+    if suspects > 0 {
+        parts.push(format!(
+            "ransomware may have encrypted {}",
+            human::many(suspects, "item")
+        ));
     }
     if stores > 0 {
         parts.push(format!("{} {} in danger", human::many(stores, "store"), are(stores)));

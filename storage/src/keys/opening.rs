@@ -440,7 +440,9 @@ fn nothing_opened(vault: VaultId, unlock: &Unlock, none_unfit: bool, ignored: &[
         Some(first) if none_unfit => KeyError::Revisions(vault.to_string(), first.name.clone(), first.why.clone()),
         None if none_unfit => KeyError::None(
             vault.to_string(),
-            String::from("the vault holds no key revision of its own"),
+            String::from(
+                "the vault holds no key revision of its own; if somebody has deleted it from a versioned bucket, --as-of reads it",
+            ),
         ),
         _ => KeyError::Wrong(unlock.describe().to_owned(), vault.to_string()),
     }

@@ -90,7 +90,11 @@ impl AsOf {
         self.choose(History::of(&*self.store, name).await?)
             .await?
             .ok_or_else(|| match name {
-                names::HEADER => BackendError::refused("read", name, format!("it had no vault at {}", self.time)),
+                names::HEADER => BackendError::refused(
+                    "read",
+                    name,
+                    format!("it had no vault at {}; choose a later time", self.time),
+                ),
                 _ => BackendError::NotFound(name.into()),
             })
     }

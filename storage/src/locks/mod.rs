@@ -112,6 +112,17 @@ async fn extend(store: &dyn Versions, version: &Version, lock: Lock) -> Result<(
     }
 }
 
+/// Puts the likely cause in front of a store's refusal.
+fn because(result: Result<(), BackendError>, name: &str, cause: &str) -> Result<(), BackendError> {
+    result.map_err(|error| match error {
+        BackendError::Denied(..) | BackendError::Refused(..) => {
+            let why = format!("{cause} ({})", tresor_vocabulary::causes::innermost(&error));
+            BackendError::refused("lock", name, why)
+        }
+        other => other,
+    })
+}
+
 /// ◆ Checks that the store locks a put, extends that lock, and then refuses a deletion. Some stores ignore the headers.
 /// Only a governance lock tests the full period, so that the bucket's owner can always delete the probe's objects soon.
 pub async fn probe(store: &dyn Versions, policy: LockPolicy) -> Result<(), BackendError> {
@@ -160,7 +171,7 @@ async fn probe_lock(
             .then_some(())
             .ok_or_else(|| BackendError::refused("lock", &name, why))
     };
-    store
+    let put = store
         .put_version(
             &name,
             Bytes::from_static(b"lock"),
@@ -169,7 +180,12 @@ async fn probe_lock(
                 is_governance,
             }),
         )
-        .await?;
+        .await;
+    because(
+        put,
+        &name,
+        "the bucket needs object lock, and workers must be allowed to set locks",
+    )?;
     let (now, history) = (store.now().await?, History::of(store, &name).await?);
     let version = history.current().ok_or_else(|| BackendError::NotFound(name.clone()))?;
     let at_put = store.lock_of(version).await?;
@@ -178,13 +194,7 @@ async fn probe_lock(
         "it shows no lock; the bucket needs object lock, and workers must be allowed to read locks",
     )?;
     let lock = Lock::at(now, policy);
-    match extend(store, version, lock).await {
-        Err(error @ (BackendError::Denied(..) | BackendError::Refused(..))) => check(
-            false,
-            &format!("{cause} ({})", tresor_vocabulary::causes::innermost(&error)),
-        )?,
-        extended => extended?,
-    }
+    because(extend(store, version, lock).await, &name, cause)?;
     check(
         store
             .lock_of(version)

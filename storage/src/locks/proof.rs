@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Mutex;
 use tresor_vocabulary::lock::StoreTime;
 
-use super::{AsOf, IN_FLIGHT, extend};
+use super::{AsOf, IN_FLIGHT, because, extend};
 use crate::backend::{Backend, BackendError, ListedObject, Lock, Versions};
 use crate::copy::NeededPacks;
 use crate::error::Result;
@@ -43,7 +43,8 @@ impl Prover {
     async fn ask(&self, name: String) -> Result<(String, Option<Lock>), BackendError> {
         let version = self.originals.find(&name).await?;
         if let Some(lock) = self.wanted {
-            extend(&*self.store, &version, lock).await?;
+            let extended = extend(&*self.store, &version, lock).await;
+            because(extended, &name, "the bucket policy must allow locks of this length")?;
         }
         Ok((name, self.store.lock_of(&version).await?))
     }

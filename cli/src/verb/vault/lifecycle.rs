@@ -27,7 +27,7 @@ pub(super) fn versions_stay(versioned: &[String]) -> Option<String> {
     let urls: Vec<String> = versioned.iter().map(|url| human::url(url)).collect();
     (!urls.is_empty()).then(|| {
         format!(
-            "the old versions stay in {} until their locks have ended, and garbage collection or a lifecycle rule purges them",
+            "the old versions stay in {} until garbage collection or a lifecycle rule purges them",
             urls.join(", ")
         )
     })

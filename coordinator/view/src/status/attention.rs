@@ -68,7 +68,8 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Damage, &|said| damage(seen, items, said));
     tell(WarningTopic::Damage, &|said| verified(seen, said));
     tell(WarningTopic::Danger, &|said| stores::dangers(seen, said));
-    tell(WarningTopic::Cluster, &|said| intruders(seen, said));
+    tell(WarningTopic::Damage, &|said| intruders(seen, true, said));
+    tell(WarningTopic::Cluster, &|said| intruders(seen, false, said));
     tell(WarningTopic::Vault, &|said| many_places(seen, said));
     tell(WarningTopic::Cluster, &|said| clock(seen, said));
     tell(WarningTopic::Vault, &|said| vaults(seen, said));
@@ -167,8 +168,11 @@ fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
     }
 }
 
-fn intruders(seen: ClusterView<'_>, said: &mut Vec<String>) {
-    for alike in crate::intruder::warnings(seen.state, seen.now).chunk_by(|a, b| a.note.thing == b.note.thing) {
+/// The warnings about suspect items, or all others.
+fn intruders(seen: ClusterView<'_>, of_items: bool, said: &mut Vec<String>) {
+    let mut warnings = crate::intruder::warnings(seen.state, seen.now);
+    warnings.retain(|warning| matches!(warning.key, crate::state::channels::ReportKey::Suspect(_)) == of_items);
+    for alike in warnings.chunk_by(|a, b| a.note.thing == b.note.thing) {
         let (named, rest) = alike.split_at(alike.len().min(NAMED_MAX));
         said.extend(
             named

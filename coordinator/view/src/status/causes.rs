@@ -188,6 +188,8 @@ impl<'s> Causes<'s> {
         let has_waiting = groups.iter().any(|(why, _)| matches!(why, CauseKey::Waits(_)));
         let vaults = self.seen.state.vaults_by_name();
         let mut told: Vec<v1::Cause> = vaults.filter_map(|(name, id)| self.damage(name, id)).collect();
+        let state = self.seen.state;
+        told.extend(state.suspects().take(OWN_MAX).map(|(id, _)| suspect(state, id)));
         let dangers = warnings.iter().filter(|(about, _)| *about == WarningTopic::Danger);
         told.extend(dangers.map(|(_, sentence)| v1::Cause {
             kind: String::from("store"),
@@ -413,6 +415,23 @@ impl<'s> Causes<'s> {
             hint: waiting.map_or_else(String::new, |(job, _)| format!("tresor explain job {job}")),
             ..v1::Cause::default()
         }
+    }
+}
+
+fn suspect(state: &State, id: ItemId) -> v1::Cause {
+    let name = convert::item_name(state, id);
+    v1::Cause {
+        kind: String::from("item"),
+        state: ItemState::Failing.text().to_owned(),
+        what: format!("Ransomware may have encrypted {name}"),
+        why: crate::intruder::suspect(state, id).unwrap_or_default(),
+        items: 1,
+        which: Some(v1::ListItemsRequest {
+            text: name.clone(),
+            ..Default::default()
+        }),
+        hint: format!("tresor item show {}", shell::word(&name)),
+        name,
     }
 }
 
