@@ -111,6 +111,7 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
     let job = first_of(browser, console, "/jobs");
     let pages = [
         "/",
+        "/approvals",
         "/audit",
         "/cluster",
         "/find?q=a",
