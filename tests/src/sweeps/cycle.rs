@@ -479,6 +479,11 @@ impl Part {
         match task.await.unwrap() {
             Ok(done) => {
                 let told = cluster.ends(lease, placed(&vault, Outcome::Swept(said(done))));
+                // A worker whose report is refused sends no more heartbeats, so its lease expires.
+                let is_held = |state: &State| state.leases().any(|job| job == lease.job);
+                if told.is_err() && cluster.log.read(is_held) {
+                    cluster.runs_out(lease.job, lease.epoch);
+                }
                 told.map(|_| ()).map_err(|refused| refused.why)
             }
             Err(error) => Err(cluster.hears_of_failure(lease, &error)),

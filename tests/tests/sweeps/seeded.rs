@@ -413,3 +413,8 @@ fn what_counts_stays_whatever_happens() {
 fn what_has_a_whole_copy_stays_although_packs_are_damaged() {
     live_all(true);
 }
+
+#[test]
+fn a_part_that_outlives_its_cycle_does_not_block_the_next_one() {
+    run(Box::pin(live(1_798_503_798_000_012, true)));
+}
