@@ -34,10 +34,24 @@ fn main() -> Result<(), Box<dyn Error>> {
         "KeyAccess",
         "ApplyRecoveryPlanResponse",
     ];
+    // The entries of a configuration file are these messages.
+    let filed = [
+        "PolicySpec",
+        "DrillSchedule",
+        "DrillChecks",
+        "ItemSpec",
+        "AdminDisk",
+        "MachineSpec",
+        "Rule",
+        "LimitRule",
+    ];
+    let in_file = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, deny_unknown_fields)]";
+    let printed = printed.map(|name| (name, "#[derive(serde::Serialize)]"));
     printed
         .into_iter()
-        .fold(tonic_prost_build::configure(), |builder, name| {
-            builder.type_attribute(format!(".tresor.v1.{name}"), "#[derive(serde::Serialize)]")
+        .chain(filed.map(|name| (name, in_file)))
+        .fold(tonic_prost_build::configure(), |builder, (name, derive)| {
+            builder.type_attribute(format!(".tresor.v1.{name}"), derive)
         })
         .btree_map(".")
         .bytes(".")

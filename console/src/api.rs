@@ -129,6 +129,12 @@ impl From<Status> for PageError {
             Kind::Retry | Kind::Lost => Self::Away(message),
             Kind::Denied => Self::Denied(message),
             Kind::Missing => Self::Missing(message),
+            // The form was sent twice, and a computed part of it differs by now.
+            Kind::Fenced if info.field == "idempotency_key" => Self::refused(
+                Kind::Fenced,
+                "this form was sent before, and its first result stands",
+                "see Jobs",
+            ),
             kind => Self::Refused {
                 kind,
                 field: info.field,

@@ -66,6 +66,10 @@ impl Section {
 pub(crate) struct CurrentUser {
     pub(crate) name: String,
     pub(crate) role: String,
+    /// The role covers only some vaults or labels.
+    pub(crate) is_limited: bool,
+    /// A restore may overwrite only the disks of its own item.
+    pub(crate) own_disks_only: bool,
     /// Denied methods, each with the roles that may call it.
     denied: BTreeMap<String, String>,
 }
@@ -76,6 +80,8 @@ impl CurrentUser {
         Self {
             name: answer.name.clone(),
             role: answer.role.clone(),
+            is_limited: answer.scope.as_ref().is_some_and(|scope| !scope.limits().is_empty()),
+            own_disks_only: answer.scope.as_ref().is_some_and(|scope| !scope.overwrite_any),
             denied: denied
                 .map(|denied| (denied.method.clone(), denied.holders.clone()))
                 .collect(),
@@ -127,6 +133,11 @@ impl Frame {
             0 => format!("{} · {}", self.title, self.cluster),
             not_safe => format!("({}) {} · {}", count(not_safe), self.title, self.cluster),
         }
+    }
+
+    /// A limited role has no pages about the whole cluster.
+    pub(crate) fn shows(&self, section: &Section) -> bool {
+        !self.who.is_limited || !matches!(section, Section::Recovery | Section::Cluster | Section::Audit)
     }
 
     /// The badge of a menu entry: a count and its label.

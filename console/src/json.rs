@@ -34,6 +34,11 @@ const KEY: &str = "idempotency_key";
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(v1::DESCRIPTORS).expect("the build wrote whole descriptors"));
 
+pub(crate) static OPENAPI: LazyLock<String> = LazyLock::new(|| {
+    let admin = POOL.get_service_by_name("tresor.v1.Admin");
+    crate::openapi::describe(&admin.expect("the descriptors have it")).to_string()
+});
+
 fn method_named(name: &str) -> Option<MethodDescriptor> {
     let admin = POOL.get_service_by_name("tresor.v1.Admin")?;
     admin.methods().find(|method| method.name() == name)
@@ -87,6 +92,13 @@ fn read(wanted: &MessageDescriptor, body: &[u8]) -> Result<Bytes, String> {
     text.end().map_err(|error| error.to_string())?;
     if let Some(key) = wanted.get_field_by_name(KEY).filter(|key| !message.has_field(key)) {
         message.set_field(&key, Value::Bytes(random_bytes::<16>().to_vec().into()));
+    }
+    // JSON gives bytes as base64, so a UUID as text arrives as 27 bytes.
+    if let Some(Value::Bytes(key)) = message
+        .get_field_by_name_mut(KEY)
+        .filter(|key| key.as_bytes().is_some_and(|key| key.len() == 27))
+    {
+        *key = Bytes::copy_from_slice(&blake3::hash(key).as_bytes()[..16]);
     }
     Ok(message.encode_to_vec().into())
 }

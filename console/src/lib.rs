@@ -26,12 +26,14 @@ mod guard;
 mod json;
 mod labels;
 mod login_throttle;
+mod openapi;
 mod pages;
 mod reply;
 pub mod report;
 mod routes;
 mod server;
 mod session;
+mod single_sign_on;
 #[cfg(test)]
 mod testing;
 mod tls;

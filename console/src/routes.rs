@@ -4,8 +4,8 @@ use futures::future::BoxFuture;
 
 use crate::ask::RequestContext;
 use crate::pages::{
-    approvals, audit, bulk, cluster, fail_over, files, find, item, items, job, jobs, overview, plans, point, policies,
-    policy, protect, reports, restore, restore_many, vault, vaults, worker,
+    approvals, audit, bulk, cluster, fail_over, files, find, item, item_edit, items, job, jobs, overview, plans, point,
+    policies, policy, protect, reports, restore, restore_many, settings, vault, vaults, worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -45,6 +45,9 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/approvals" DecideApproval approvals::decide),
     route!(GET "/audit" ListAudit audit::show),
     route!(POST "/backup" StartBackup bulk::back_up),
+    route!(GET "/channels" ListChannels settings::channels),
+    route!(POST "/channels" AddChannel settings::add_channel),
+    route!(POST "/channels/remove" RemoveChannel settings::remove_channel),
     route!(GET "/cluster" ListWorkers cluster::show),
     route!(POST "/cluster/join" CreateJoinToken cluster::join),
     route!(GET "/files" OpenFiles files::show),
@@ -52,6 +55,8 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/files/get" OpenFiles files::get),
     route!(GET "/find" ListItems find::show),
     route!(GET "/item" GetItem item::show),
+    route!(GET "/item/edit" UpdateItem item_edit::show),
+    route!(POST "/item/edit" UpdateItem item_edit::change),
     route!(POST "/item/protect" ProtectItem item::protect),
     route!(POST "/item/unprotect" UnprotectItem item::unprotect),
     route!(GET "/items" ListItems items::show),
@@ -92,6 +97,9 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/restore-many" StartRestore restore_many::start),
     route!(GET "/restore-many/plan" PlanRestore restore_many::plan),
     route!(GET "/restore/plan" PlanRestore restore::plan),
+    route!(GET "/tokens" ListTokens settings::tokens),
+    route!(POST "/tokens" CreateApiToken settings::create_token),
+    route!(POST "/tokens/revoke" RevokeToken settings::revoke_token),
     route!(GET "/vault" GetVault vault::show),
     route!(GET "/vault/fail-over" FailOver fail_over::show),
     route!(POST "/vault/fail-over" FailOver fail_over::start),
@@ -99,6 +107,8 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/vault/sweep" SweepVault vault::sweep),
     route!(POST "/vault/verify" StartVerify vault::verify),
     route!(GET "/vaults" ListVaults vaults::show),
+    route!(GET "/vaults/new" CreateVault settings::new_vault),
+    route!(POST "/vaults/new" CreateVault settings::create_vault),
     route!(GET "/worker" GetWorker worker::show),
     route!(POST "/worker/drain" DrainWorker worker::drain),
     route!(POST "/worker/remove" RemoveWorker worker::remove),

@@ -31,6 +31,7 @@ use crate::pages::{error_page, sign_in};
 use crate::reply::{PageError, Reply};
 use crate::routes;
 use crate::session::{AuthResult, Door, cookie};
+use crate::single_sign_on;
 use crate::tls::{Browsers, Certificate, Peer};
 
 /// Largest form: enough for some thousand pasted names.
@@ -163,6 +164,13 @@ impl Console {
             let headers = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-cache")];
             return (headers, *contents).into_response();
         }
+        match path {
+            "/healthz" => return "ok\n".into_response(),
+            "/openapi.json" => {
+                return ([(header::CONTENT_TYPE, "application/json")], json::OPENAPI.as_str()).into_response();
+            }
+            _ => {}
+        }
         let zone = cookie(headers, "zone").filter(|zone| !zone.is_empty());
         let zone = zone.map_or_else(|| self.zone.clone(), |zone| zone.replace("%2F", "/"));
         let mut frame = Frame::empty(Timestamp::now(), &zone);
@@ -213,9 +221,12 @@ impl Console {
         match (path, is_change) {
             ("/sign-in", false) => {
                 let why = if fields.is("undone", "1") { sign_in::UNDONE } else { "" };
-                return page(StatusCode::OK, sign_in::show(frame, fields.get("to"), why));
+                return self.sign_in_page(StatusCode::OK, frame, fields.get("to"), why).await;
             }
-            ("/sign-in", true) => return self.sign_in(place, frame, &fields).await,
+            ("/sign-in/start" | "/sign-in/done", false) if !self.door.is_local() => {
+                return Box::pin(self.single_sign_on(path, place, frame, headers, &fields)).await;
+            }
+            ("/sign-in", true) => return self.sign_in(place, frame, fields.get("token"), fields.get("to")).await,
             ("/view", false) => return view(headers, &fields),
             _ => {}
         }
@@ -336,14 +347,60 @@ impl Console {
         told.unwrap_or_else(|| from.ip())
     }
 
-    async fn sign_in(&self, from: IpAddr, frame: Frame, fields: &Fields) -> Response {
-        let to = sign_in::inside(fields.get("to"));
-        let again = |why: &str| page(StatusCode::UNAUTHORIZED, sign_in::show(frame.clone(), to, why));
+    async fn sign_in_page(&self, status: StatusCode, frame: Frame, to: &str, why: &str) -> Response {
+        // The page must appear while the cluster is away, too.
+        let api = Api::new(Arc::clone(&self.upstream), None);
+        let begun = tokio::time::timeout(Duration::from_secs(2), api.begin_sign_in(Default::default())).await;
+        let has_provider = matches!(begun, Ok(Ok(begun)) if !begun.issuer.is_empty());
+        page(status, sign_in::show(frame, to, why, has_provider))
+    }
+
+    async fn single_sign_on(
+        &self,
+        path: &str,
+        from: IpAddr,
+        frame: Frame,
+        headers: &HeaderMap,
+        fields: &Fields,
+    ) -> Response {
+        let (api, host) = (
+            Api::new(Arc::clone(&self.upstream), None),
+            text(headers, &header::HOST).unwrap_or_default(),
+        );
+        let trouble = match path {
+            "/sign-in/start" => match single_sign_on::begin(&api, host, fields.get("to")).await {
+                Ok((provider, cookie)) => return go(&provider, Some(cookie)),
+                Err(trouble) => trouble,
+            },
+            _ => match single_sign_on::finish(&api, host, headers, fields).await {
+                Ok((token, to)) => return self.sign_in(from, frame, &token, &to).await,
+                Err(trouble) => trouble,
+            },
+        };
+        let why = match trouble {
+            PageError::Denied(why) | PageError::Away(why) | PageError::Refused { message: why, .. } => why,
+            _ => String::from("the cluster refused it"),
+        };
+        self.sign_in_page(
+            StatusCode::UNAUTHORIZED,
+            frame,
+            "/",
+            &format!("The sign-in failed: {why}."),
+        )
+        .await
+    }
+
+    async fn sign_in(&self, from: IpAddr, frame: Frame, token: &str, to: &str) -> Response {
+        let to = sign_in::inside(to);
+        let again = async |why: &str| {
+            self.sign_in_page(StatusCode::UNAUTHORIZED, frame.clone(), to, why)
+                .await
+        };
         if self.door.is_local() {
             return go("/", None);
         }
-        let Ok(token) = fields.get("token").trim().parse::<ApiToken>() else {
-            return again("This is not a token. Paste the whole token, which begins with tresor_api_.");
+        let Ok(token) = token.trim().parse::<ApiToken>() else {
+            return again("This is not a token. Paste the whole token, which begins with tresor_api_.").await;
         };
         let id = Some(token.id);
         let api = Api::new(Arc::clone(&self.upstream), Some(token));
@@ -352,17 +409,17 @@ impl Console {
             from: from.to_string(),
         };
         if !self.door.may_ask(from, id) {
-            return again("Your address sent too many wrong tokens. Try again in a minute.");
+            return again("Your address sent too many wrong tokens. Try again in a minute.").await;
         }
         match api.start_session(request).await {
             Ok(session) => go(to, Some(self.door.begin(&session.token))),
             Err(PageError::SignIn | PageError::Denied(_)) => {
                 self.door.heard(from, id, false);
-                again("The cluster does not accept this token.")
+                again("The cluster does not accept this token.").await
             }
-            Err(PageError::Away(why)) => again(&format!("The cluster is unreachable: {why}")),
-            Err(PageError::Refused { message, .. }) => again(&format!("The cluster refused this: {message}")),
-            Err(_) => again("The cluster refused this."),
+            Err(PageError::Away(why)) => again(&format!("The cluster is unreachable: {why}")).await,
+            Err(PageError::Refused { message, .. }) => again(&format!("The cluster refused this: {message}")).await,
+            Err(_) => again("The cluster refused this.").await,
         }
     }
 }

@@ -7,6 +7,7 @@ Each dashboard is a list of rows, each row is a list of panels, and each panel i
     dashboards.py --check    end with 1 if the files differ from what it would write
 """
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -28,13 +29,18 @@ GOOD_FROM_ONE = steps((1, GREEN), first=RED)
 NEUTRAL = [{"color": "blue", "value": None}]
 
 
+def of_cluster(expr: str) -> str:
+    """Limits each series of an expression to the chosen cluster. Without a label `cluster`, the variable is empty, and matches all."""
+    return re.sub(r"\b((?:tresor|process)_\w+|ALERTS)(\{)?", lambda found: found[1] + '{cluster="$cluster"' + ("," if found[2] else "}"), expr)
+
+
 def panel(kind, title, description, unit, queries, thresholds=None, width=6, height=7, stack=False, top=None, bottom=None, text=None):
     """A panel; queries are expressions, or pairs of an expression and its legend."""
     queries = [queries] if isinstance(queries, (str, tuple)) else queries
     targets = []
     for number, query in enumerate(queries):
         expr, legend = (query, "") if isinstance(query, str) else query
-        target = {"refId": chr(ord("A") + number), "datasource": SOURCE, "expr": expr, "legendFormat": legend}
+        target = {"refId": chr(ord("A") + number), "datasource": SOURCE, "expr": of_cluster(expr), "legendFormat": legend}
         if kind in ("stat", "gauge", "table", "bargauge"):
             target["instant"] = True
         if kind == "table":
@@ -91,10 +97,13 @@ def bars(title, description, unit, query, thresholds=None, width=12, **more):
 
 
 def table(title, description, unit, query, width=12, **more):
-    return panel("table", title, description, unit, query, None, width, 8, **more)
+    hidden = dict.fromkeys(["Time", "__name__", "alertstate", "cluster", "job"], True)
+    columns = {"id": "organize", "options": {"excludeByName": hidden}}
+    return panel("table", title, description, unit, query, None, width, 8, **more) | {"transformations": [columns]}
 
 
 def variable(name, label, query, many=True):
+    query = query if name == "cluster" else of_cluster(query)
     return {
         "name": name,
         "label": label,
@@ -108,6 +117,13 @@ def variable(name, label, query, many=True):
         "includeAll": many,
         "allValue": ".*" if many else None,
     }
+
+
+def workers(many: bool) -> list[dict]:
+    """People choose workers by name. A hidden variable has their addresses."""
+    addresses = variable("instance", "Address", f'label_values({W}info{{worker=~"$worker"}}, instance)', many)
+    everything = {"current": {"text": "All", "value": "$__all"}} if many else {}
+    return [variable("worker", "Worker", f"label_values({W}info, worker)", many), addresses | everything | {"hide": 2, "allValue": None}]
 
 
 def dashboard(uid, title, description, rows, variables=()):
@@ -139,8 +155,8 @@ def dashboard(uid, title, description, rows, variables=()):
         "refresh": "30s",
         "time": {"from": "now-24h", "to": "now"},
         "timezone": "",
-        "templating": {"list": [source, *variables]},
-        "links": [{"type": "dashboards", "title": "Tresor", "tags": ["tresor"], "asDropdown": True, "includeVars": False, "keepTime": True}],
+        "templating": {"list": [source, variable("cluster", "Cluster", "label_values(tresor_build_info, cluster)", many=False), *variables]},
+        "links": [{"type": "dashboards", "title": "Tresor", "tags": ["tresor"], "asDropdown": True, "includeVars": True, "keepTime": True}],
         "annotations": {"list": []},
         "panels": panels,
     }
@@ -171,10 +187,11 @@ def fleet():
             stat("Expiry", "Expiry removes old points. It stops until somebody confirms a clock that jumped, or a recovered cluster.", "short", f"max({C}expiry_stopped)", BAD_ABOVE_ZERO, text=[(0, "runs"), (1, "stopped")]),
         ]),
         ("In a minute", [
+            table("VMs that are not safe", "The value is the age of the newest point. Without a point, it counts from 1970.", "s", "time() - max by (item, vault, state, policy, host) (tresor_item_not_safe_timestamp_seconds)", width=24),
             series("Items by state", "Each item counts in one state.", "short", [(f"max by (state) ({C}items_by_state)", "{{state}}")], stack=True),
             bars("Age of the newest point, worst item of each policy", "Each bar shows the item of a policy whose newest point is the oldest.", "s", (f"time() - max by (policy) ({C}policy_point_timestamp_seconds)", "{{policy}}")),
             table("Items by policy and state", "`tresor status` shows the same numbers.", "short", f"max by (policy, state) ({C}policy_items) > 0"),
-            table("Alerts that fire", "Each alert has a page in docs/runbooks that tells what to do.", "short", 'ALERTS{alertname=~"Tresor.*"} or vector(0)'),
+            table("Alerts that fire", "Each alert has a page in docs/runbooks that tells what to do.", "short", 'ALERTS{alertname=~"Tresor.*",alertstate="firing"}'),
             series("Visible points by consistency", "`crash` means that the disks are as after a power cut.", "short", [(f"max by (consistency) ({C}points_by_consistency)", "{{consistency}}")], stack=True),
             series("Points with a mark", "Tresor removes hidden points within days. It keeps held points, whatever the retention says. `harmed` means that a verify found damage.", "short", [(f"max by (mark) ({C}points_by_mark)", "{{mark}}")]),
         ]),
@@ -197,6 +214,7 @@ def fleet():
             bars("Locks behind", "These stores protect their points for less than the lock period.", "short", (f"max by (vault) ({C}vault_locks_behind)", "{{vault}}"), BAD_ABOVE_ZERO),
             bars("Tampered objects", "Somebody else has deleted or overwritten these objects.", "short", (f"max by (vault) ({C}vault_objects_tampered)", "{{vault}}"), BAD_ABOVE_ZERO),
             bars("Retained versions", "Deleted objects take this space until their locks end.", "bytes", (f"max by (vault) ({C}vault_retained_bytes)", "{{vault}}"), steps()),
+            bars("Quotas", "From 100 % on, the vault's backups fail.", "percentunit", (f"max by (vault) ({C}vault_quota_used_ratio)", "{{vault}}"), steps((0.9, YELLOW), (1, RED))),
             series("Suspect items", "Ransomware may have encrypted these items.", "short", [(f"max({C}items_suspect)", "items")]),
             series("Requests for approval", "These destructive commands wait for a second person.", "short", [(f"max({C}approval_requests)", "requests")]),
             series("Catalogues behind", "Each vault has a catalogue, from which you can recover the cluster if all coordinators are lost. This shows how long it has lacked newer changes.", "s", [(f"max by (vault) ({C}vault_catalogue_behind_seconds)", "{{vault}}")], steps((6 * 3600, RED))),
@@ -212,11 +230,12 @@ def jobs():
             stat("Running", "Workers run these jobs now.", "short", f'max({C}jobs{{state="running"}})'),
             stat("Waiting", "These jobs wait for a worker, for their time or for another attempt.", "short", f'max({C}jobs{{state="queued"}})'),
             stat("Longest wait", "The longest time that a job has waited although it could have begun.", "s", f"max({C}jobs_longest_wait_seconds)", steps((900, YELLOW), (3600, RED))),
-            stat("Failed in 24 h", "These jobs failed in all their attempts.", "short", f'sum(increase({C}jobs_ended_total{{outcome="failed"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
+            stat("Failed in 24 h", "These jobs failed in all their attempts.", "short", f'round(sum(increase({C}jobs_ended_total{{outcome="failed"}}[24h]))) or vector(0)', BAD_ABOVE_ZERO),
             stat("Open sessions", "In each session a worker writes to a vault or reads it.", "short", f"max({C}sessions)"),
             stat("Points", "All recovery points, including hidden ones.", "short", f"max({C}points)"),
         ]),
         ("How they end", [
+            series("Backups of each night", "Each step counts the backups of 24 hours, by outcome.", "short", [(f'round(sum by (outcome) (increase({C}jobs_ended_total{{kind="backup"}}[24h])))', "{{outcome}}")], width=24, stack=True) | {"interval": "1d", "timeFrom": "14d"},
             series("Ended jobs", "Jobs that ended per second, by kind and outcome.", "cps", [(f"sum by (kind, outcome) (rate({C}jobs_ended_total[{RATE}]))", "{{kind}} {{outcome}}")]),
             series("Failed attempts by reason", "Only attempts of ended jobs count. `lost` means that the worker went offline.", "cps", [(f"sum by (kind, reason) (rate({C}attempts_failed_total[{RATE}]))", "{{kind}} {{reason}}")]),
             series("Attempts on workers", "Ended attempts per second, as the workers count them.", "cps", [(f"sum by (work, outcome) (rate({W}attempts_total[{RATE}]))", "{{work}} {{outcome}}")]),
@@ -254,7 +273,7 @@ def throughput():
             series("Entries", "The estimated number of entries in the open index databases.", "short", [(f"sum by (instance) ({W}index_entries{on})", "{{instance}}")]),
             series("Memory of the index", "`cache` and `memtables` have a limit.", "bytes", [(f"sum by (part) ({W}index_memory_bytes{on})", "{{part}}")], stack=True),
         ]),
-    ], [variable("instance", "Worker", f"label_values({W}registered, instance)")])
+    ], workers(many=True))
 
 
 def stores():
@@ -372,7 +391,7 @@ def worker():
             series("Stores", "Requests per second to each store.", "reqps", [(f"sum by (store) (rate({W}store_requests_total{of}[{RATE}]))", "{{store}}")], width=8),
             series("Verify findings", "Problems that the worker's verifies found, per second.", "cps", [(f"sum(rate({W}verify_findings_total{of}[{RATE}]))", "findings")], width=8),
         ]),
-    ], [variable("instance", "Worker", f"label_values({W}registered, instance)", many=False)])
+    ], workers(many=False))
 
 
 def item():

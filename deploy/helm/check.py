@@ -25,7 +25,11 @@ CASES = {
     "as it is": {},
     "everything": {
         "imagePullSecrets": [{"name": "pull"}],
+        "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}],
+        "podAnnotations": {"team": "backup"},
+        "priorityClassName": "high",
         "coordinators": {
+            "itemMetrics": True,
             "replicas": 5,
             "antiAffinity": "preferred",
             "nodeSelector": {"disk": "fast"},
@@ -41,6 +45,9 @@ CASES = {
             "storeSecret": "stores",
             "hostPaths": ["/var/lib/libvirt/images", "/srv/images"],
             "restorePaths": ["/srv/images", "/srv/restored"],
+            "extraVolumes": [{"name": "nfs", "nfs": {"server": "nas", "path": "/store"}}],
+            "extraVolumeMounts": [{"name": "nfs", "mountPath": "/mnt/store"}],
+            "serviceAccountName": "s3-writer",
             "readAnyFile": True,
             "nodeSelector": {"disks": "yes"},
             "tolerations": [{"operator": "Exists"}],
@@ -51,7 +58,7 @@ CASES = {
             "nodeSelector": {"disk": "fast"},
             "tolerations": [{"operator": "Exists"}],
         },
-        "networkPolicy": {"clients": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
+        "networkPolicy": {"clients": [{"ipBlock": {"cidr": "192.0.2.0/24"}}], "console": [{"ipBlock": {"cidr": "198.51.100.0/24"}}]},
     },
     "a console with a certificate": {"console": {"replicas": 1, "tlsSecret": "web", "service": {"type": "LoadBalancer"}}},
     "workers in a set": {"workers": {"kind": "StatefulSet", "supplementalGroups": [6, 36], "storage": {"className": "slow"}}},
@@ -202,6 +209,9 @@ def main():
                         kubernetes.validate(found, version, strict=True)
                     except kubernetes.ValidationError as error:
                         problems.append(f"{case}: {where}: {name}, Kubernetes {version}: {error.message}")
+        everything = str(list(objects(chart, CASES["everything"])))
+        wanted = ["HTTPS_PROXY", "'team': 'backup'", "'priorityClassName': 'high'", "--item-metrics", "/mnt/store", "s3-writer", "198.51.100.0/24"]
+        problems += [f"everything: no object has {text}" for text in wanted if text not in everything]
         for case, values in REFUSED.items():
             try:
                 chart.validate_schema(values)

@@ -101,6 +101,7 @@ tests:
       - {eval_time: 27h, alertname: TresorNotificationsFailing, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorCoordinatorDiskFilling, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorBoundNear, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorQuotaNear, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorCertificateEnding, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorAuthorityEnding, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorLoginsRefused, exp_alerts: []}
@@ -252,6 +253,35 @@ tests:
             exp_annotations:
               summary: "No coordinator leads, so no job begins and no backup completes"
               runbook_url: docs/runbooks/TresorNoLeader.md
+  - name: a healthy cluster hides neither one without a leader, nor one that has vanished
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_is_leader{cluster="a",instance="a:7421"}', values: '1x20'}
+      - {series: 'tresor_coordinator_is_leader{cluster="b",instance="b:7421"}', values: '0x20'}
+      - {series: 'tresor_coordinator_is_leader{cluster="c",instance="c:7421"}', values: '1x3 stale'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: TresorNoLeader
+        exp_alerts:
+          - exp_labels: {cluster: "b", severity: "critical"}
+            exp_annotations: &leaderless
+              summary: "No coordinator leads, so no job begins and no backup completes"
+              runbook_url: docs/runbooks/TresorNoLeader.md
+          - exp_labels: {cluster: "c", severity: "critical"}
+            exp_annotations: *leaderless
+  - name: TresorQuotaNear
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_vault_quota_used_ratio{instance="a:7421",vault="shop"}', values: '0.95x20'}
+      - {series: 'tresor_coordinator_vault_quota_used_ratio{instance="a:7421",vault="main"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TresorQuotaNear
+        exp_alerts:
+          - exp_labels: {vault: "shop", severity: "warning"}
+            exp_annotations:
+              summary: "Vault shop uses 95% of its quota"
+              runbook_url: docs/runbooks/TresorQuotaNear.md
   - name: TresorQuorumAtRisk
     interval: 1m
     input_series:

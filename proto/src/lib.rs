@@ -61,3 +61,11 @@ pub mod v1 {
     /// The source of `agent.proto`, the workers' API, which `admin.proto` imports.
     pub const AGENT: &str = include_str!("../proto/tresor/v1/agent.proto");
 }
+
+impl v1::Scope {
+    /// The limits as text; empty without any.
+    pub fn limits(&self) -> String {
+        let vaults = self.vaults.iter().map(|name| format!("vault {name}"));
+        Vec::from_iter(vaults.chain(self.labels.iter().map(|(key, value)| format!("{key}={value}")))).join(", ")
+    }
+}

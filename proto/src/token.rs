@@ -253,6 +253,12 @@ macro_rules! without_secret {
 without_secret!(ApiToken, API);
 without_secret!(JoinToken, JOIN);
 
+/// The PKCE challenge (S256) of a verifier, for single sign-on.
+pub fn pkce_challenge(verifier: &str) -> String {
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, verifier.as_bytes());
+    base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, hash)
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {

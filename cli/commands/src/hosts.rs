@@ -32,6 +32,16 @@ pub async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
     ))
 }
 
+/// Says so if the cluster has workers, but none with this name or on this host.
+pub async fn unknown(cluster: &Cluster, host: &str) -> Option<String> {
+    (!host.is_empty() && !cluster.is_of_home()).then_some(())?;
+    let workers = cluster.workers(ListWorkersRequest::default(), None).await.ok()?.rows;
+    let is_unknown = !workers.is_empty() && workers.iter().all(|worker| worker.name != host && worker.host != host);
+    let names = Vec::from_iter(workers.iter().take(8).map(|worker| worker.name.as_str())).join(", ");
+    let more = if workers.len() > 8 { " and more" } else { "" };
+    is_unknown.then(|| crate::human::plain(&format!("there is no worker {host}; there are {names}{more}")))
+}
+
 /// The host of these disks and their paths on it.
 pub async fn settle_disks(
     cluster: &Cluster,

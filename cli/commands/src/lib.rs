@@ -2,6 +2,7 @@
 #![allow(clippy::result_large_err, reason = "a command fails only once")]
 #![allow(missing_docs, reason = "inner crate")]
 
+pub mod apply;
 pub mod approval;
 pub mod audit;
 pub mod catalogue_summary;
@@ -27,6 +28,7 @@ pub mod reference;
 pub mod report;
 pub mod restore;
 pub mod serve;
+pub mod sign_in;
 
 use tresor_cli_base::{app, args, cluster, config, confirm, embedded, error, exit, metrics, resolve, screen, signals};
 

@@ -13,8 +13,9 @@ mod vault;
 mod worker;
 
 use tresor_cli_commands::{
-    approval, audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job, limit,
-    login, machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
+    apply, approval, audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job,
+    limit, login, machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
+    sign_in,
 };
 
 use std::time::Instant;
@@ -107,6 +108,8 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Point(verb) => Box::pin(point::run(app, verb)).await,
         Verb::Files(verb) => Box::pin(files::run(app, verb)).await,
         Verb::Job(verb) => Box::pin(job::run(app, verb)).await,
+        Verb::Export => Box::pin(apply::export(app)).await,
+        Verb::Apply(args) => Box::pin(apply::apply(app, args)).await,
         Verb::Explain(args) => Box::pin(explain::run(app, args)).await,
         Verb::Console(args) => Box::pin(console::run(app, args)).await,
         Verb::Login(args) => Box::pin(login::login(app, args)).await,

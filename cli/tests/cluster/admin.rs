@@ -136,6 +136,15 @@ played! {
     who_am_i(WhoAmIRequest) -> WhoAmIResponse;
     start_session(StartSessionRequest) -> NewToken;
     end_session(EndSessionRequest) -> Empty;
+    begin_sign_in(BeginSignInRequest) -> BeginSignInResponse;
+    finish_sign_in(FinishSignInRequest) -> NewToken;
+    get_sign_in(GetSignInRequest) -> SignIn;
+    set_sign_in(SetSignInRequest) -> SignIn;
+    allow_group(AllowGroupRequest) -> SignIn;
+    get_config(GetConfigRequest) -> ConfigFile;
+    preview_config(PreviewConfigRequest) -> ConfigChanges;
+    set_quota(SetQuotaRequest) -> Vault;
+    watch_audit(WatchAuditRequest) -> ListAuditResponse;
     get_status(GetStatusRequest) -> StatusReport;
     confirm_key_copy(ConfirmKeyCopyRequest) -> Empty;
     explain(ExplainRequest) -> ExplainResponse;

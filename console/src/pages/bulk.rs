@@ -256,6 +256,7 @@ pub(crate) async fn change_policy(ask: RequestContext) -> Result<Reply, PageErro
             name: spec.name.clone(),
             url: item_url(&spec),
             request: v1::UpdateItemRequest {
+                update_mask: Vec::new(),
                 idempotency_key: key_for(&key, &item.id),
                 name: item.id,
                 vault: String::new(),

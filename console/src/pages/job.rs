@@ -226,7 +226,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let (job, explained, limits) = try_join!(
         ask.api.get_job(v1::GetJobRequest { id }),
         ask.api.explain(explain),
-        ask.api.list_limits(v1::ListLimitsRequest {})
+        async {
+            match ask.frame.who.is_limited {
+                true => Ok(Default::default()),
+                false => ask.api.list_limits(v1::ListLimitsRequest {}).await,
+            }
+        }
     )?;
     let machines = machines(&ask, &job).await?;
     let clock = &ask.frame.clock;

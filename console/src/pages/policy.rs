@@ -276,6 +276,7 @@ pub(crate) async fn create(ask: RequestContext) -> Result<Reply, PageError> {
 
 pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::UpdatePolicyRequest {
+        update_mask: Vec::new(),
         idempotency_key: ask.key()?,
         name: ask.fields.get("name").to_owned(),
         version: ask.fields.number("version").unwrap_or_default(),

@@ -232,7 +232,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         policies,
         policy,
         vaults: vaults.vaults.into_iter().map(|vault| vault.name).collect(),
-        vault: ask.fields.get("vault").to_owned(),
+        vault: tresor_proto::some(ask.text("vault")).unwrap_or_else(|| String::from("main")),
         plan,
         unclear,
         frame: ask.frame.titled("Protect more", Section::Items),

@@ -112,13 +112,29 @@ fn asked(
     item: &v1::Item,
     hosts: &[Host],
 ) -> Result<ResolvedRestore, PageError> {
-    let wish = RestoreForm::read(&ask.fields, usual_way(item))?;
+    let who = &ask.frame.who;
+    let wish = RestoreForm::read(
+        &ask.fields,
+        if who.is_limited && !is_machine(item) {
+            RestoreMode::Over
+        } else {
+            usual_way(item)
+        },
+    )?;
     let host = match ask.fields.get("host") {
         _ if wish.way == RestoreMode::Over => replaced_host(hosts, item)?,
         "" => usual_host(hosts, item),
         host => host.to_owned(),
     };
-    let requests = wish.requests(&point.id, item, &host)?;
+    let mut requests = wish.requests(&point.id, item, &host)?;
+    // The cluster chooses the VM's directory for a role that may not.
+    let is_bound = |request: &&mut v1::StartRestoreRequest| {
+        request.machine.is_some() && (who.is_limited || who.own_disks_only && request.overwrite)
+    };
+    requests
+        .iter_mut()
+        .filter(is_bound)
+        .for_each(|request| request.path.clear());
     Ok(ResolvedRestore { wish, host, requests })
 }
 

@@ -14,14 +14,16 @@ struct Page {
     /// The URL to return to.
     to: String,
     why: String,
+    has_provider: bool,
 }
 
 /// Renders the page. `why` says why the token was refused or the session ended, and may be empty.
-pub(crate) fn show(frame: Frame, to: &str, why: &str) -> String {
+pub(crate) fn show(frame: Frame, to: &str, why: &str, has_provider: bool) -> String {
     let page = Page {
         frame: frame.titled("Sign in", Section::default()),
         to: inside(to).to_owned(),
         why: why.to_owned(),
+        has_provider,
     };
     page.render().unwrap_or_else(|error| error.to_string())
 }
@@ -50,6 +52,6 @@ mod tests {
         ] {
             assert_eq!(inside(to), "/", "{to}");
         }
-        testing::assert_harmless(|name| show(testing::frame(), &format!("/{name}"), name));
+        testing::assert_harmless(|name| show(testing::frame(), &format!("/{name}"), name, true));
     }
 }

@@ -2,12 +2,15 @@
 
 #![allow(missing_docs, reason = "inner crate")]
 
+pub mod access;
 mod actor;
 pub mod admission;
 pub mod approvals;
 pub mod backlog;
 pub mod channels;
 pub mod conditions;
+pub mod differences;
+pub mod drills;
 pub mod error;
 pub mod key_slots;
 pub mod limits;

@@ -3,6 +3,7 @@
 //! - `authority` is the CA, which issues node certificates. Its own key is in the log, encrypted.
 //! - `wrapping` has the cluster key, a file on each coordinator. It encrypts the log's secrets, which only coordinators may read.
 //! - `token` hashes tokens for storage, so that nobody who reads the log can use one.
+//! - `oidc` checks the ID tokens of single sign-on.
 //! - `role` is the RBAC table.
 //!
 //! Everything here takes the time as a value (Unix seconds), and the log keeps all state. Random numbers are drawn
@@ -12,6 +13,7 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod authority;
+pub mod oidc;
 pub mod role;
 pub mod token;
 pub mod wrapping;

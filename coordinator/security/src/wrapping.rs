@@ -68,6 +68,8 @@ pub enum Purpose {
     VaultKey(VaultId),
     /// The destination and the credentials of a notification channel.
     Channel,
+    /// The client secret of single sign-on.
+    SignIn,
 }
 
 impl fmt::Display for Purpose {
@@ -76,6 +78,7 @@ impl fmt::Display for Purpose {
             Self::Authority => f.write_str("ca-key"),
             Self::VaultKey(vault) => write!(f, "vault-key:{vault}"),
             Self::Channel => f.write_str("channel"),
+            Self::SignIn => f.write_str("sign-in"),
         }
     }
 }

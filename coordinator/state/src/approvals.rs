@@ -94,10 +94,12 @@ impl State {
             self.approvals.change(&(), |row| _ = row.requests.remove(&id));
         }
         match &entry.command {
-            Command::CreateApiToken(spec) => self.approvals.change(&(), |row| {
-                row.makers.retain(|token, _| self.tokens.contains(token));
-                row.makers.extend(row.person(by).map(|person| (spec.token, person)));
-            }),
+            Command::CreateApiToken(spec) | Command::Access(super::access::AccessChange::Token(spec, _)) => {
+                self.approvals.change(&(), |row| {
+                    row.makers.retain(|token, _| self.tokens.contains(token));
+                    row.makers.extend(row.person(by).map(|person| (spec.token, person)));
+                });
+            }
             Command::RevokeToken { token } => self
                 .approvals
                 .change(&(), |row| row.note_revoked(*token, was_admin, by, now)),
@@ -112,10 +114,14 @@ impl State {
 
     pub fn check_approval_rule(&self, actor: &Actor, rule: &ApprovalRule) -> Result<(), Refusal> {
         check_count("people", rule.people.len(), PEOPLE_MAX)?;
-        if let Some(other) = rule.people.iter().find(|token| !self.is_admin(**token)) {
+        if let Some(other) = rule
+            .people
+            .iter()
+            .find(|token| !self.is_admin(**token) || self.token_access.contains(token))
+        {
             return Err(Refusal::invalid(
                 "people",
-                format!("{} is no valid admin token", self.token_name(*other)),
+                format!("{} is no valid API token of an admin", self.token_name(*other)),
             ));
         }
         match (token_of(actor), rule.people.len(), rule.delay) {

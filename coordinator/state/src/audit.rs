@@ -5,9 +5,10 @@
 //! The trail is bounded: it starts at the oldest retained entry, whose `previous` hash is the anchor.
 //! Members of two versions must write the same texts, or their chains diverge. So a text may change only with a new log version.
 
+use tresor_coordinator_base::differences::{differences, of_item, of_limit, of_policy};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
-use super::command::{Command, StoreChange, StoreFinding, SweepKind, Work};
+use super::command::{Command, ItemSpec, StoreChange, StoreFinding, SweepKind, Work};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
 use super::reply::Reply;
@@ -17,6 +18,8 @@ use super::{AUDIT_MAX, State, is_outside};
 
 /// The BLAKE3 key derivation context for entry hashes.
 const CONTEXT: &str = "tresor 2026 audit trail entry";
+/// The first log version whose entries have old and new values.
+pub const VALUES_FORM: u16 = 15;
 /// Longest text of an object or outcome, bytes.
 const TEXT_MAX: usize = 512;
 /// Actions that other modules search the trail for.
@@ -64,7 +67,7 @@ impl AuditDescription {
             Command::ProtectMachine { .. } => true,
             // Changes to a vault's stores are audited even if the cluster made them.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
-            Command::DoubtStore { .. } => true,
+            Command::DoubtStore { .. } | Command::Access(_) => true,
             Command::Keys { change, .. } => matches!(change, super::key_slots::KeyChange::Lock(_)),
             Command::NoteStore { finding, .. } => matches!(finding, StoreFinding::Access(_) | StoreFinding::Evicted(_)),
             _ => false,
@@ -73,7 +76,50 @@ impl AuditDescription {
             return None;
         }
         let (action, object) = describe(state, &entry.command);
-        Some(Self::new(action, &object))
+        let values = (state.clock.form >= VALUES_FORM).then(|| changed_values(state, &entry.command));
+        Some(Self::new(action, &(object + &values.flatten().unwrap_or_default())))
+    }
+}
+
+/// The old and new values of a command that replaces settings.
+fn changed_values(state: &State, command: &Command) -> Option<String> {
+    let item = |id, spec, machine: Option<_>| {
+        let policy = |spec: &ItemSpec| {
+            spec.policy
+                .and_then(|id| state.policies.get(&id))
+                .map_or("", |row| &row.spec.name)
+        };
+        let (old, known) = (&state.items.get(id)?.spec, state.machines.get(id).map(|row| &row.spec));
+        Some(differences(
+            of_item(old, policy(old), known),
+            of_item(spec, policy(spec), machine.or(known)),
+        ))
+    };
+    match command {
+        Command::UpdatePolicy { policy, spec, .. }
+        | Command::SetTogether { policy, spec, .. }
+        | Command::SetPolicy { policy, spec, .. } => Some(differences(
+            of_policy(&state.policies.get(policy)?.spec),
+            of_policy(spec),
+        )),
+        Command::UpdateItem { item: id, spec, .. } => item(id, spec, None),
+        Command::SetMachine {
+            item: id,
+            spec,
+            machine,
+            ..
+        } => item(id, spec, Some(machine)),
+        Command::SetLimit { subject, rule } => {
+            let old = state
+                .limits
+                .get(subject)
+                .and_then(|limit| limit.rules.iter().find(|old| old.windows == rule.windows));
+            Some(differences(
+                of_limit(old.map(|old| old.rates).unwrap_or_default()),
+                of_limit(rule.rates),
+            ))
+        }
+        _ => None,
     }
 }
 
@@ -314,6 +360,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
             )
         }
         Command::RecordDrill { job, .. } => ("record drill", format!("job {job}")),
+        Command::Access(change) => state.audit_access(change),
         Command::Approval(change) => state.audit_approval(change),
         Command::AcceptItem { clean, .. } => ("accept change", format!("after {}", point_name(state, *clean))),
         Command::SetLock { vault, store, policy } => {

@@ -485,6 +485,7 @@ pub enum Command {
         item: ItemId,
         clean: PointId,
     },
+    Access(super::access::AccessChange),
 }
 
 impl Command {

@@ -34,6 +34,7 @@ pub enum RowSelector {
     Keys(VaultId),
     Tag(PointId),
     Locks(VaultId),
+    Quota(VaultId),
     PointLocks(PointId),
     /// The ransomware signal of a suspect item.
     Signal(ItemId),
@@ -79,6 +80,7 @@ impl State {
             RowSelector::Keys(id) => self.vault_keys.stored(42, &id),
             RowSelector::Tag(id) => self.tags.stored(40, &id),
             RowSelector::Locks(id) => self.locks.stored(43, &id),
+            RowSelector::Quota(id) => self.quotas.stored(51, &id),
             RowSelector::PointLocks(id) => self.point_locks.stored(44, &id),
             RowSelector::Signal(id) => self.suspect(id).and_then(|_| self.signals.stored(47, &id)),
             RowSelector::Note(id) => self.notes.stored(25, &id),

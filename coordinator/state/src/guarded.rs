@@ -5,6 +5,7 @@ use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
+use super::access::{AccessChange, Provider};
 use super::approvals::{ApprovalChange, keeps_less};
 use super::command::{Command, ItemSpec, MachineSpec, PolicySpec, StoreTask, SweepKind, Work};
 use super::entry::{Actor, Entry, Time};
@@ -184,6 +185,15 @@ impl State {
             C::CreateApiToken(spec) => {
                 (spec.role == "admin").then(|| guarded(&(&spec.name, spec.expires.map(minutes)), ""))
             }
+            // The wrapped secret differs in each repetition.
+            C::Access(AccessChange::Provider(provider)) => Some(guarded(
+                &provider.clone().map(|of| Provider {
+                    secret: Vec::new(),
+                    ..of
+                }),
+                "",
+            )),
+            C::Access(change) => whole(matches!(change, AccessChange::Group(_, Some(_)))),
             // ◆ A new coordinator gets the cluster key, and can pass as anybody.
             C::CreateJoinToken(spec) => holds(Rule::JoinTokens).then(|| {
                 guarded(

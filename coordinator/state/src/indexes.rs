@@ -395,6 +395,13 @@ impl State {
         self.answers.get(number)
     }
 
+    /// The first key with a cached reply that begins with these bytes.
+    pub fn answered_key(&self, prefix: &[u8]) -> Option<IdempotencyKey> {
+        let first = std::array::from_fn(|at| prefix.get(at).copied().unwrap_or(0));
+        let ((key, _), _) = self.views.answers.range((first, 0)..).next()?;
+        key.starts_with(prefix).then_some(*key)
+    }
+
     /// The newest visible point of an item: the parent of its next one.
     pub fn newest_point(&self, item: ItemId) -> Option<PointId> {
         let is_visible = |point: &PointId| self.is_current(*point);

@@ -24,7 +24,7 @@
 //! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
 //! | 13 | drills |
 //! | 14 | site recovery |
-//! | 15 | key slots, providers, object locks, approvals, the ransomware signal |
+//! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -44,6 +44,7 @@ pub mod command;
 pub mod entry;
 pub mod rows;
 
+pub mod access;
 mod actors;
 mod adopt;
 pub mod approvals;
@@ -94,7 +95,9 @@ mod store_sweeps;
 mod subject;
 mod sweep_runs;
 pub mod sweeps;
+mod tables;
 mod tokens;
+pub mod trial;
 mod vaults;
 pub mod verify_results;
 pub mod work;
@@ -133,6 +136,7 @@ use sweeps::{PurgeRequest, Sweep};
 use table::{RowChange, Table};
 use verify_results::VerifyHistory;
 
+pub use audit::VALUES_FORM;
 pub use extract::RowSelector;
 pub use points::UNDO_MS;
 pub use recover_cluster::{FOUNDED_AGAIN, RecoverySpec};
@@ -238,6 +242,11 @@ pub struct State {
     approvals: Table<(), approvals::Approvals>,
     manual: Table<PointId, ()>,
     signals: Table<ItemId, signal::Signal>,
+    token_access: Table<TokenId, access::TokenAccess>,
+    provider: Table<(), access::Provider>,
+    /// By the provider's group.
+    grants: Table<String, access::Grant>,
+    quotas: Table<VaultId, access::Quota>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -247,7 +256,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 48;
+const TABLES: u8 = 52;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -260,7 +269,8 @@ macro_rules! with_tables {
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
             (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
             (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys)
-            (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals))
+            (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
+            (48, token_access) (49, provider) (50, grants) (51, quotas))
     };
 }
 
@@ -467,7 +477,7 @@ impl State {
                 together,
                 drills,
             } => {
-                drills.iter().try_for_each(drills::DrillSchedule::validate)?;
+                drills.iter().try_for_each(drills::check_schedule)?;
                 let reply = self.set_together(index, *policy, *version, spec, *together)?;
                 self.set_policy_drills(*policy, drills.as_ref());
                 Ok(reply)
@@ -487,6 +497,7 @@ impl State {
             Command::SetLock { vault, store, policy } => self.set_lock(*vault, *store, *policy),
             Command::Approval(change) => self.change_approvals(actor, change),
             Command::AcceptItem { item, clean } => self.accept_item(*item, *clean),
+            Command::Access(change) => self.change_access(change),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)
@@ -548,144 +559,6 @@ impl State {
             }
         });
         *hasher.finalize().as_bytes()
-    }
-}
-
-impl State {
-    /// `None` before the cluster is bootstrapped.
-    pub fn cluster(&self) -> Option<&Cluster> {
-        self.cluster.get(&())
-    }
-
-    /// Whether a person has confirmed that the cluster key has a copy.
-    pub fn has_key_copy(&self) -> bool {
-        !self.key_copy.is_empty()
-    }
-
-    /// Like [`Command::ConfirmKeyCopy`], but without an entry that would shift a test's log indexes.
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn assume_key_copy(&mut self) {
-        self.key_copy.insert((), self.clock.now);
-    }
-
-    /// The clock, the versions and what else changes with every entry.
-    pub fn marks(&self) -> &LogCounters {
-        &self.clock
-    }
-
-    pub fn now(&self) -> Time {
-        self.clock.now
-    }
-
-    pub fn members(&self) -> &Table<MemberId, Member> {
-        &self.members
-    }
-
-    pub fn vaults(&self) -> &Table<VaultId, Vault> {
-        &self.vaults
-    }
-
-    pub fn policies(&self) -> &Table<PolicyId, Policy> {
-        &self.policies
-    }
-
-    pub fn items(&self) -> &Table<ItemId, Item> {
-        &self.items
-    }
-
-    /// VM settings, for items that are VMs.
-    pub fn machines(&self) -> &Table<ItemId, Machine> {
-        &self.machines
-    }
-
-    /// VMs that a user has unprotected.
-    pub fn declined(&self) -> &Table<MachineId, ExcludedVm> {
-        &self.declined
-    }
-
-    pub fn notes(&self) -> &Table<PointId, PointNote> {
-        &self.notes
-    }
-
-    /// The quiescing mode of each policy that is a consistency group.
-    pub fn together(&self) -> &Table<PolicyId, GroupQuiesce> {
-        &self.together
-    }
-
-    /// The pack list in effect and the active garbage collection run, for vaults that have had a run.
-    pub fn sweeps(&self) -> &Table<VaultId, Sweep> {
-        &self.sweeps
-    }
-
-    /// The stores of replicated vaults, with their progress. Other vaults have no row.
-    pub fn stores(&self) -> &Table<VaultId, Stores> {
-        &self.stores
-    }
-
-    /// Purge requests whose data are not deleted yet, by the entry that made them.
-    pub fn forgotten(&self) -> &Table<u64, PurgeRequest> {
-        &self.forgotten
-    }
-
-    /// Includes soft-deleted points.
-    pub fn points(&self) -> &Table<PointId, Point> {
-        &self.points
-    }
-
-    pub fn given_up(&self) -> &Table<PointId, GivenUp> {
-        &self.given_up
-    }
-
-    pub fn limits(&self) -> &Table<LimitSubject, Limit> {
-        &self.limits
-    }
-
-    pub fn channels(&self) -> &Table<String, Channel> {
-        &self.channels
-    }
-
-    /// Undelivered messages by number, oldest first.
-    pub fn outbox(&self) -> &Table<u64, OutboxMessage> {
-        &self.outbox
-    }
-
-    /// What notifications have already reported.
-    pub fn told(&self) -> &Table<ReportKey, ReportRecord> {
-        &self.told
-    }
-
-    /// Includes ended jobs.
-    pub fn jobs(&self) -> &Table<JobId, Job> {
-        &self.jobs
-    }
-
-    /// Includes removed workers.
-    pub fn workers(&self) -> &Table<WorkerId, Worker> {
-        &self.workers
-    }
-
-    /// Open sessions.
-    pub fn sessions(&self) -> &Table<SessionId, Session> {
-        &self.sessions
-    }
-
-    /// Slots of the index that have an owner.
-    pub fn slots(&self) -> &Table<u16, Slot> {
-        &self.slots
-    }
-
-    /// Includes revoked and expired tokens.
-    pub fn tokens(&self) -> &Table<TokenId, Token> {
-        &self.tokens
-    }
-
-    /// Console sign-ins, including some expired ones.
-    pub fn visits(&self) -> &Table<TokenId, BrowserSignIn> {
-        &self.visits
-    }
-
-    pub fn audit(&self) -> &Table<u64, AuditRecord> {
-        &self.audit
     }
 }
 

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 
+use super::access::AccessChange;
 use super::command::Command;
 use super::reply::Reply;
 
@@ -74,7 +75,7 @@ impl Subject {
             Command::Register { worker, .. } | Command::Drain { worker, .. } | Command::RemoveWorker { worker } => {
                 Self::Worker(*worker)
             }
-            Command::CreateApiToken(spec) => Self::Token(spec.token),
+            Command::CreateApiToken(spec) | Command::Access(AccessChange::Token(spec, _)) => Self::Token(spec.token),
             Command::CreateJoinToken(spec) => Self::Token(spec.token),
             Command::RevokeToken { token } => Self::Token(*token),
             Command::StartVisit(spec) => Self::Token(spec.visit),

@@ -309,6 +309,7 @@ impl State {
         let marks = cycle.kept_marks(&list.said);
         let now = self.clock.now;
         (list.counted, list.at) = (index, now);
+        self.recount_quota(id, list.said.stored);
         for strike in list.said.struck.iter_mut().filter(|strike| strike.at == 0) {
             strike.at = index;
         }

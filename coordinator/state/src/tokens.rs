@@ -19,6 +19,7 @@ impl State {
             && let Some((&gone, _)) = self.tokens.iter().find(|(_, token)| !token.is_good(now))
         {
             self.tokens.remove(&gone);
+            self.token_access.remove(&gone);
             self.forget_visits_of(gone);
         }
         Refusal::check_room("tokens", self.tokens.len(), TOKENS_MAX)?;

@@ -223,6 +223,7 @@ impl State {
         }
         self.vault_keys.remove(&id);
         self.locks.remove(&id);
+        self.quotas.remove(&id);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }

@@ -233,6 +233,7 @@ impl Encoder {
         self.write(state, RowSelector::Stores(self.vault));
         self.write(state, RowSelector::Keys(self.vault));
         self.write(state, RowSelector::Locks(self.vault));
+        self.write(state, RowSelector::Quota(self.vault));
         self.write(state, RowSelector::Site(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);

@@ -82,6 +82,8 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
             false if vault.has_key() => "kept",
             false => "",
         }),
+        quota: state.quota(id).map_or(0, |(quota, _)| quota),
+        quota_used: state.quota(id).map_or(0, |(_, used)| used),
         locks: state.locks_of(id).map(super::intruder::store_locks).collect(),
         keys: super::keys::message(state, presence, id),
         sweep: sweep::message(state, id),
@@ -152,10 +154,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         suspect: super::intruder::suspect(state, id).unwrap_or_default(),
         id: id.to_string(),
         version: item.version,
-        spec: Some(v1::ItemSpec {
-            machine: machine.map(|machine| machine::spec_message(&machine.spec)),
-            ..item_spec_message(state, &item.spec)
-        }),
+        spec: Some(item_spec_message(state, id, &item.spec)),
         protected: item.protected,
         state: standing.state.text().to_owned(),
         newest_point: standing.newest.map(|(point, _)| point.to_string()).unwrap_or_default(),
@@ -184,7 +183,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
     }
 }
 
-fn item_spec_message(state: &State, spec: &ItemSpec) -> v1::ItemSpec {
+pub fn item_spec_message(state: &State, id: ItemId, spec: &ItemSpec) -> v1::ItemSpec {
     let policy = spec.policy.and_then(|policy| state.policies().get(&policy));
     let disk = |disk: &DiskSpec| v1::AdminDisk {
         name: disk.name.clone(),
@@ -201,7 +200,7 @@ fn item_spec_message(state: &State, spec: &ItemSpec) -> v1::ItemSpec {
         disks: spec.disks.iter().map(disk).collect(),
         allow_live: spec.allow_live,
         allow_backing: spec.allow_backing,
-        machine: None,
+        machine: state.machines().get(&id).map(|row| machine::spec_message(&row.spec)),
     }
 }
 
@@ -527,7 +526,8 @@ pub fn worker(
 }
 
 /// The state has no token secrets, so the message has none.
-pub fn token(id: TokenId, token: &Token) -> v1::Token {
+pub fn token(state: &State, id: TokenId, token: &Token) -> v1::Token {
+    let access = state.token_access(id);
     let (kind, role, uses_left) = match &token.used_for {
         TokenUse::Api { role } => ("api", role, 0),
         TokenUse::Join { role, uses } => ("join", role, *uses),
@@ -541,6 +541,12 @@ pub fn token(id: TokenId, token: &Token) -> v1::Token {
         expires: time_text(token.expires),
         uses_left,
         revoked: token.revoked,
+        scope: Some(super::scope::message(
+            state,
+            role,
+            access.map_or(&Default::default(), |access| &access.scope),
+        )),
+        signed_in: access.is_some_and(|access| access.person.is_some()),
     }
 }
 

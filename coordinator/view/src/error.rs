@@ -28,6 +28,9 @@ pub enum RequestError {
         /// What to do first; may be empty.
         hint: String,
     },
+    /// The caller's scope does not allow the request.
+    #[error("{why}")]
+    Denied { why: String, hint: String },
 }
 
 impl RequestError {
@@ -35,6 +38,13 @@ impl RequestError {
         Self::Invalid {
             field: field.into(),
             rule: rule.into(),
+        }
+    }
+
+    pub fn denied(why: impl Into<String>) -> Self {
+        Self::Denied {
+            why: why.into(),
+            hint: String::new(),
         }
     }
 
@@ -50,6 +60,7 @@ impl RequestError {
             Self::Invalid { .. } | Self::Ambiguous { .. } => failure::Kind::Invalid,
             Self::Missing { .. } => failure::Kind::Missing,
             Self::Held { .. } => failure::Kind::Fenced,
+            Self::Denied { .. } => failure::Kind::Denied,
         }
     }
 
@@ -64,7 +75,7 @@ impl RequestError {
     /// What to do; may be empty.
     pub fn hint(&self) -> &str {
         match self {
-            Self::Held { hint, .. } => hint,
+            Self::Held { hint, .. } | Self::Denied { hint, .. } => hint,
             Self::Ambiguous { what: "item", .. } => "name the vault, or the item by its id",
             Self::Ambiguous { what: "VM", .. } => "name it by its id",
             Self::Ambiguous { what: "machine", .. } => "name the host, too: HOST:NAME",

@@ -141,6 +141,14 @@ pub fn format(field: &str, text: &str) -> Result<String, RequestError> {
     ))
 }
 
+/// Checks a chunking profile, as named in a vault's header; empty: the default.
+pub fn profile(text: &str) -> Result<String, RequestError> {
+    match text {
+        "" => Ok(String::new()),
+        text => one_of("profile", text, &["grain-32k", "grain-64k", "fixed-64k"]),
+    }
+}
+
 /// Requires an absolute path, because a relative one would depend on the worker's working directory.
 pub fn path(field: &str, text: &str) -> Result<String, RequestError> {
     if !text.starts_with('/') || text.len() > PATH_MAX || text.contains('\0') {

@@ -18,22 +18,28 @@
 
 pub mod catalogue;
 pub mod compliance;
+pub mod config;
 pub mod convert;
 pub mod drills;
 pub mod error;
 pub mod explain;
+pub mod field_mask;
 pub mod fields;
 pub mod intruder;
 pub mod keys;
 pub mod limits;
 pub mod machine;
+pub mod metrics;
+pub mod own_target;
 pub mod plan_file;
 pub mod policy;
 pub mod resolve;
+pub mod scope;
 pub mod sites;
 pub mod status;
 pub mod stores;
 pub mod sweep;
+pub mod tenant;
 
 use tresor_coordinator_leader as lead;
 use tresor_coordinator_schedule as schedule;

@@ -18,15 +18,8 @@ const WINDOWS_TEXT_MAX: usize = 2048;
 pub fn row(state: &State, plans: &LimitPlans, subject: &LimitSubject, now: Time) -> Option<v1::LimitRow> {
     let limit = state.limits().get(subject)?;
     let rates = plans.rates(subject, now.timestamp());
-    let mut message = v1::LimitSubject::default();
-    match subject {
-        LimitSubject::Store(url) => message.store.clone_from(url),
-        LimitSubject::Worker(id) => message.worker = convert::worker_name(state, *id),
-        LimitSubject::Host(name) => message.host.clone_from(name),
-        LimitSubject::Job(id) => message.job = id.0,
-    }
     Some(v1::LimitRow {
-        subject: Some(message),
+        subject: Some(subject_message(state, subject)),
         rules: limit.rules.iter().map(rule_message).collect(),
         now: Some(rule_message(&LimitRule {
             rates,
@@ -36,7 +29,18 @@ pub fn row(state: &State, plans: &LimitPlans, subject: &LimitSubject, now: Time)
     })
 }
 
-fn rule_message(rule: &LimitRule) -> v1::LimitRule {
+pub(crate) fn subject_message(state: &State, subject: &LimitSubject) -> v1::LimitSubject {
+    let mut message = v1::LimitSubject::default();
+    match subject {
+        LimitSubject::Store(url) => message.store.clone_from(url),
+        LimitSubject::Worker(id) => message.worker = convert::worker_name(state, *id),
+        LimitSubject::Host(name) => message.host.clone_from(name),
+        LimitSubject::Job(id) => message.job = id.0,
+    }
+    message
+}
+
+pub(crate) fn rule_message(rule: &LimitRule) -> v1::LimitRule {
     v1::LimitRule {
         windows: rule.windows.clone(),
         zone: rule.zone.clone(),

@@ -11,6 +11,7 @@ use tresor_vocabulary::shell;
 use super::error::{RequestError, found, shown};
 use super::fields::{MOMENT_RULE, parse_moment};
 use crate::state::State;
+use crate::state::access::Scope;
 use crate::state::entry::Time;
 use crate::state::rows::{Item, Vault};
 use crate::state::stores::FIRST_STORE;
@@ -26,6 +27,17 @@ const COUNTED_MAX: usize = 1000;
 pub fn vault(state: &State, name: &str) -> Result<VaultId, RequestError> {
     let by_id = || name.parse().ok().filter(|id| state.vaults().contains(id));
     found(state.vault_named(name).or_else(by_id), "vault", name)
+}
+
+/// As [`vault`], but an empty name means `main`, or else the only vault.
+pub fn usual_vault(state: &State, name: &str) -> Result<VaultId, RequestError> {
+    if !name.is_empty() {
+        return vault(state, name);
+    }
+    let mut vaults = state.vaults_by_name();
+    let only = vaults.next().filter(|_| vaults.next().is_none()).map(|(_, only)| only);
+    let usual = state.vault_named("main").or(only);
+    usual.ok_or_else(|| RequestError::invalid("spec.vault", "must name a vault, because there is not exactly one"))
 }
 
 /// The store of a vault with that URL or number.
@@ -80,8 +92,13 @@ pub fn job(state: &State, number: u64) -> Result<JobId, RequestError> {
 
 /// The item of that name or id. A non-empty `vault_name` restricts the search to that vault.
 pub fn item(state: &State, name: &str, vault_name: &str) -> Result<ItemId, RequestError> {
+    item_within(state, &Scope::default(), name, vault_name)
+}
+
+/// As [`item`], but other items than those of `scope` do not exist.
+pub fn item_within(state: &State, scope: &Scope, name: &str, vault_name: &str) -> Result<ItemId, RequestError> {
     let of = named(vault_name, |name| vault(state, name))?;
-    item_in(state, name, of, |_| true)?.ok_or_else(|| missing_item(state, name, of))
+    item_in(state, name, of, |item| scope.has_item(&item.spec))?.ok_or_else(|| missing_item(state, name, of))
 }
 
 /// As [`item`], but only for protected items. These can be backed up, changed and unprotected.
@@ -146,16 +163,24 @@ fn item_in(
 
 /// Resolves a point. Times without a zone are in `zone`.
 pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, RequestError> {
+    point_within(state, &Scope::default(), text, zone)
+}
+
+/// As [`point`], but only the points of the items of `scope` exist.
+pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -> Result<PointId, RequestError> {
     let missing = || RequestError::missing("point", text);
-    let visible = |item: &ItemId| state.newest_point(*item).is_some();
+    let has = |item: &Item| scope.has_item(&item.spec);
+    let has_item = |id: &ItemId| !scope.is_limited() || state.items().get(id).is_some_and(has);
+    let has_point = |id: &PointId| state.points().get(id).is_some_and(|point| has_item(&point.item));
+    let visible = |item: &ItemId| has_item(item) && state.newest_point(*item).is_some();
     // If all points of an item were removed, its name matches none of them. The text may then be an id prefix.
-    let item_of = |name: &str| match item_in(state, name, None, |_| true) {
+    let item_of = |name: &str| match item_in(state, name, None, has) {
         Err(RequestError::Ambiguous { .. }) => {
             let left: Vec<ItemId> = state.items_named(name).filter(visible).collect();
             match left.as_slice() {
                 [] => Ok(None),
                 [only] => Ok(Some(*only)),
-                _ => item_in(state, name, None, |_| true),
+                _ => item_in(state, name, None, has),
             }
         }
         found => found.map(|id| id.filter(visible)),
@@ -165,7 +190,7 @@ pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, Requ
         return Ok(newest);
     }
     if let Ok(id) = text.parse::<PointId>() {
-        return state.points().contains(&id).then_some(id).ok_or_else(missing);
+        return has_point(&id).then_some(id).ok_or_else(missing);
     }
     // Split at the last @, because names may contain one.
     if let Some((name, time)) = text.rsplit_once('@') {
@@ -179,6 +204,7 @@ pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, Requ
             .points()
             .range(first..=last)
             .map(|(id, _)| *id)
+            .filter(has_point)
             .take(COUNTED_MAX)
             .collect();
         match found.as_slice() {
@@ -194,7 +220,7 @@ pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, Requ
             }
         }
     }
-    match state.items_named(text).next() {
+    match state.items_named(text).find(has_item) {
         Some(_) => Err(RequestError::Missing {
             what: "point",
             name: format!("of item {} yet", shown(text)),

@@ -23,6 +23,7 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::Item;
 
+pub(crate) use census::is_unsafe;
 pub use census::{Census, ItemStateFilter, Order, Search, has_labels, has_word};
 
 /// Limit of items, jobs or workers in each list, so that a report stays below two megabytes. The counts include all.
@@ -77,14 +78,30 @@ impl Census {
     /// Builds the report. A brief one lists no items, jobs, workers, coordinators or vaults.
     pub fn report(&self, seen: ClusterView<'_>, is_brief: bool) -> v1::StatusReport {
         let state = seen.state;
+        let has_job = |id: &JobId| {
+            state
+                .jobs()
+                .get(id)
+                .is_some_and(|job| crate::scope::has_job(state, &self.scope, job))
+        };
+        let (queued, verdict) = match self.scope.is_limited() {
+            true => (
+                state.open_jobs().filter(has_job).count() - state.leases().filter(has_job).count(),
+                super::verdict::of_scope(state, &self.scope, &self.counts()),
+            ),
+            false => (
+                state.open_jobs_count() - state.leases().count(),
+                super::verdict::of_cluster(state, &self.counts()),
+            ),
+        };
         let report = v1::StatusReport {
             time: seen.now.to_string(),
             cluster_name: state.cluster().map(|cluster| cluster.name.clone()).unwrap_or_default(),
             items: self.items.all,
             protected: self.items.protected,
             attention: self.attention.clone(),
-            queued: (state.open_jobs_count() - state.leases().count()) as u64,
-            verdict: Some(super::verdict::of_cluster(state, &self.counts())),
+            queued: queued as u64,
+            verdict: Some(verdict),
             counts: Some(self.counts()),
             causes: self.causes.clone(),
             nights: self.history.nights().to_vec(),
@@ -101,12 +118,35 @@ impl Census {
             late: self.items.late.named.clone(),
             needs_drill: self.items.needs_drill.named.clone(),
             failing: self.items.failing.named.clone(),
-            running: running(seen),
-            workers: workers(seen),
-            coordinators: seen.coordinators.to_vec(),
-            vaults: vaults(seen),
+            running: running(seen, has_job),
+            workers: match &self.holdings {
+                Some(holdings) => workers(seen)
+                    .into_iter()
+                    .filter_map(|worker| holdings.worker(worker))
+                    .collect(),
+                None => workers(seen),
+            },
+            coordinators: seen
+                .coordinators
+                .iter()
+                .filter(|_| self.holdings.is_none())
+                .cloned()
+                .collect(),
+            vaults: self.vaults(seen),
             ..report
         }
+    }
+
+    fn vaults(&self, seen: ClusterView<'_>) -> Vec<v1::Vault> {
+        let vaults = seen.state.vaults_by_name().take(NAMED_MAX);
+        let vaults = vaults.filter_map(|(_, id)| {
+            let whole = convert::vault(seen.state, seen.presence, id, seen.state.vaults().get(&id)?);
+            match &self.holdings {
+                Some(holdings) => holdings.has_vault(id).then(|| holdings.vault(&self.scope, id, whole)),
+                None => Some(whole),
+            }
+        });
+        vaults.collect()
     }
 }
 
@@ -127,17 +167,8 @@ fn workers(seen: ClusterView<'_>) -> Vec<v1::Worker> {
     workers.collect()
 }
 
-fn vaults(seen: ClusterView<'_>) -> Vec<v1::Vault> {
-    let vaults = seen.state.vaults_by_name().take(NAMED_MAX);
-    let vaults = vaults.filter_map(|(_, id)| {
-        let row = seen.state.vaults().get(&id)?;
-        Some(convert::vault(seen.state, seen.presence, id, row))
-    });
-    vaults.collect()
-}
-
-fn running(seen: ClusterView<'_>) -> Vec<v1::Job> {
-    let jobs = seen.state.leases().take(NAMED_MAX);
+fn running(seen: ClusterView<'_>, is_shown: impl Fn(&JobId) -> bool) -> Vec<v1::Job> {
+    let jobs = seen.state.leases().filter(is_shown).take(NAMED_MAX);
     let mut jobs: Vec<JobId> = jobs.collect();
     jobs.sort_unstable();
     jobs.into_iter()
@@ -251,7 +282,7 @@ pub(super) fn failing_because(item: &Item) -> String {
 
 #[cfg(any(test, feature = "testing"))]
 pub fn report(seen: ClusterView<'_>) -> v1::StatusReport {
-    Census::of(seen, &jiff::tz::TimeZone::UTC, None).report(seen, false)
+    Census::of(seen, &Default::default(), &jiff::tz::TimeZone::UTC, None).report(seen, false)
 }
 
 #[cfg(test)]

@@ -139,3 +139,12 @@ pub fn messages(state: &State, vault: VaultId) -> Vec<v1::Store> {
     let numbers = row.into_iter().flat_map(|row| row.stores.keys());
     numbers.filter_map(|number| message(state, vault, *number)).collect()
 }
+
+/// Whether a store is asynchronous by default: its region differs from the main store's, or neither has one and only one is a directory.
+pub fn follows(state: &State, vault: VaultId, url: &str, region: &str) -> bool {
+    let is_folder = |url: &str| url.starts_with("file:");
+    state.vaults().get(&vault).is_some_and(|row| {
+        let is_far = is_folder(&row.spec.url) != is_folder(url);
+        region != row.spec.region || region.is_empty() && is_far
+    })
+}

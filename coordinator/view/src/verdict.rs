@@ -147,6 +147,23 @@ pub fn of_cluster(state: &State, items: &v1::ItemCounts) -> v1::Verdict {
     verdict(state, state.vaults().iter().map(|(id, _)| *id), items)
 }
 
+/// The verdict for a limited caller. Of a vault that others share, only the caller's items count.
+pub fn of_scope(state: &State, scope: &crate::state::access::Scope, items: &v1::ItemCounts) -> v1::Verdict {
+    let mut verdict = verdict(
+        state,
+        scope.vaults.iter().copied().filter(|id| scope.owns_vault(*id)),
+        items,
+    );
+    if verdict.state == SAFE
+        && state
+            .suspects()
+            .any(|(item, _)| super::scope::has_item(state, scope, item))
+    {
+        (verdict.state, verdict.summary) = (NOT_SAFE.into(), "ransomware may have encrypted an item".into());
+    }
+    verdict
+}
+
 /// The verdict on the data in one vault. It ignores the states of the vault's items.
 pub fn of_vault(state: &State, id: VaultId) -> v1::Verdict {
     let mut verdict = verdict(state, std::iter::once(id), &v1::ItemCounts::default());

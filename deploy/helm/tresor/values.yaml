@@ -15,6 +15,11 @@ clusterDomain: cluster.local
 log: info
 logFormat: json
 
+# These apply to the pods of coordinators, workers and the console. extraEnv has entries of `env`, such as a proxy.
+extraEnv: []
+podAnnotations: {}
+priorityClassName: ""
+
 coordinators:
   # A cluster of 3 survives the loss of one coordinator, a cluster of 5 the loss of two. If you raise the number, the new ones join.
   # Before you lower it, run `tresor coordinator remove` for those that go.
@@ -24,7 +29,10 @@ coordinators:
   found: true
   # The time zone of policies that name none.
   zone: UTC
+  # With true, the metrics have series for each item. The dashboard "one item" needs them.
+  itemMetrics: false
   storage:
+    # Kubernetes refuses an upgrade that changes this. docs/install.md says how to enlarge the volumes.
     size: 10Gi
     # An empty name means the default class of Kubernetes. Choose a class with a fast fsync: every change waits for it.
     className: ""
@@ -83,6 +91,11 @@ workers:
   # hypervisor's user. With true, the worker can read every file in these folders, and write in restorePaths wherever root could.
   readAnyFile: false
   supplementalGroups: []
+  # More volumes, such as an NFS store, as entries of `volumes` and `volumeMounts`.
+  extraVolumes: []
+  extraVolumeMounts: []
+  # An existing ServiceAccount, for a cloud's workload identity.
+  serviceAccountName: ""
   # A worker of a DaemonSet keeps its identity and its share of the index in this folder of the node.
   hostData: /var/lib/tresor-worker
   # The volume of each worker of a StatefulSet.
@@ -125,6 +138,9 @@ networkPolicy:
   clients: []
   #  - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ops}}
   #  - ipBlock: {cidr: 192.0.2.0/24}
+  # Only these clients may reach the console, such as your Ingress controller. A console without tlsSecret trusts their X-Forwarded-For.
+  # An empty list allows all.
+  console: []
   # These clients may read metrics. Write them as entries of `from`.
   metrics:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}

@@ -46,5 +46,6 @@ mod rolling;
 mod sites;
 mod stores;
 mod sweeps;
+mod teams;
 mod together;
 mod upgrade;

@@ -452,6 +452,8 @@ fn questions(worker: &str) -> Vec<(String, String)> {
         let asked = expression
             .replace("$__rate_interval", "1m")
             .replace("$instance", worker)
+            .replace("$cluster", "")
+            .replace("$worker", "w1")
             .replace("$plan", ".*")
             .replace("$store", ".*")
             .replace("$item", "db")

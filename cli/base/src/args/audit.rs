@@ -10,6 +10,12 @@ pub enum AuditVerb {
     List(AuditListArgs),
     /// Checks that no entry of the audit trail is missing or changed; exit code 3 if one is
     Verify,
+    /// Prints all entries as JSON lines, oldest first, and then each new one; for a log collector
+    Follow {
+        /// Keep the next entry's number in this file, and continue from there after a restart
+        #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+        cursor: Option<std::path::PathBuf>,
+    },
 }
 
 /// Lists who changed and restored what, newest first

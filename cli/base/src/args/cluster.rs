@@ -19,6 +19,9 @@ pub enum ClusterVerb {
     /// API tokens: people and programs need one to use the cluster
     #[command(subcommand, arg_required_else_help = true)]
     ApiToken(ApiTokenVerb),
+    /// Single sign-on: the OpenID provider, and the roles of its groups
+    #[command(subcommand, arg_required_else_help = true)]
+    SignIn(super::SignInVerb),
     ConfirmClock(YesArgs),
     /// Confirms that you keep a copy of cluster.key outside the coordinators, which clears the warning about it
     ///
@@ -84,10 +87,13 @@ pub struct ApiTokenCreateArgs {
     /// How long the token is valid: 90d, 12h [default: until you revoke it]
     #[arg(long, value_name = "TIME")]
     pub valid: Option<String>,
+
+    #[command(flatten)]
+    pub scope: super::ScopeArgs,
 }
 
 /// The roles of API tokens, with their help.
-const ROLES: [(&str, &str); 5] = [
+pub(super) const ROLES: [(&str, &str); 5] = [
     ("admin", "Everything"),
     (
         "operator",

@@ -20,6 +20,7 @@ pub enum ItemVerb {
     },
     Rename(ItemRenameArgs),
     Unprotect(ItemUnprotectArgs),
+    Each(ItemEachArgs),
 
     /// Accepts a change that looked like ransomware, and releases the item's last clean point
     Accept {
@@ -84,12 +85,54 @@ pub struct ItemProtectArgs {
     pub also: bool,
 }
 
+/// Selects items. An item must match all options.
+#[derive(Debug, Args)]
+pub struct SelectArgs {
+    /// Only items with this label; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+
+    /// Only items with this policy
+    #[arg(long, value_name = "NAME")]
+    pub policy: Option<String>,
+
+    /// Only items on this host
+    #[arg(long, value_name = "HOST")]
+    pub host: Option<String>,
+}
+
+/// Backs up, changes or unprotects all items that --label, --policy and --host select
+///
+/// `tresor item list` with the same options shows them first. If an item fails, the others continue, and the exit code
+/// is 1.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("action").required(true).args(["back_up", "set_policy", "unprotect"]))]
+pub struct ItemEachArgs {
+    #[command(flatten)]
+    pub select: SelectArgs,
+
+    /// Queue a backup of each
+    #[arg(long)]
+    pub back_up: bool,
+
+    /// Give them this policy
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub set_policy: Option<String>,
+
+    /// Stop backing them up, and keep their points
+    #[arg(long)]
+    pub unprotect: bool,
+
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
 /// Lists items by name
 #[derive(Debug, Args)]
 pub struct ItemListArgs {
-    /// Show only items with this label; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
-    pub labels: Vec<(String, String)>,
+    #[command(flatten)]
+    pub select: SelectArgs,
 
     /// Show only those in this state
     #[arg(long, value_name = "STATE")]

@@ -23,6 +23,14 @@ pub struct LoginArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub token_file: Option<PathBuf>,
 
+    /// Sign in with a browser at the cluster's OpenID provider, for 8 hours
+    #[arg(long, conflicts_with = "token_file")]
+    pub sso: bool,
+
+    /// The loopback port to which the provider redirects the browser; 0 means any
+    #[arg(long, value_name = "PORT", default_value_t = 7425, requires = "sso")]
+    pub sso_port: u16,
+
     /// Save the login under this name [default: the cluster's name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,

@@ -32,6 +32,7 @@ mod restore;
 mod serve;
 mod stores;
 mod support;
+mod teams;
 mod vault;
 mod worker;
 
@@ -67,6 +68,7 @@ pub use restore::*;
 pub use serve::*;
 pub use stores::*;
 pub use support::*;
+pub use teams::*;
 pub use vault::*;
 pub use worker::*;
 
@@ -226,6 +228,11 @@ pub enum Verb {
     /// Jobs: backups, restores, verifies and other work
     #[command(subcommand, arg_required_else_help = true)]
     Job(JobVerb),
+    /// Prints the configuration as TOML, without secrets
+    ///
+    /// The text has vaults, policies, items, rules, limits, channels and recovery plans. `tresor apply` reads it.
+    Export,
+    Apply(ApplyArgs),
     Explain(ExplainArgs),
     Console(ConsoleArgs),
     Login(LoginArgs),
@@ -338,7 +345,8 @@ impl Verb {
             // These commands read many points or much data. Without a worker, backups would fail meanwhile.
             Self::Files(_) => Needs::WORKER.named("files").vaults(VaultScope::There(None)).or_reads(),
             Self::Job(verb) => verb.needs(),
-            Self::Explain(_) => Needs::STATE,
+            Self::Explain(_) | Self::Export => Needs::STATE,
+            Self::Apply(_) => Needs::WORKER.named("apply"),
             Self::Cluster(verb) => verb.needs(),
             Self::Coordinator(verb) => verb.needs(),
             Self::Worker(verb) => verb.needs(),

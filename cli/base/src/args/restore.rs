@@ -31,8 +31,8 @@ pub struct RestoreArgs {
     pub disks: Vec<String>,
 
     /// The target: a file or block device for one disk, a directory for several. In a cluster HOST:PATH, or PATH with
-    /// --worker
-    #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath, required_unless_present = "vm")]
+    /// --worker [default in a cluster, with --in-place or --overwrite: the item's own disk]
+    #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath, required_unless_present_any = ["vm", "in_place", "overwrite"])]
     pub to: Option<PathBuf>,
 
     /// Write this format, for Azure vhd-fixed [default: by PATH's extension, else raw]

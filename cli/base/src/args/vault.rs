@@ -25,6 +25,15 @@ pub enum VaultVerb {
     },
     Verify(VaultVerifyArgs),
     Sweep(VaultSweepArgs),
+    /// Sets a vault's quota; backups fail while the vault has reached it
+    Quota {
+        /// The vault
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The bytes in its main store, such as 500GiB; 0B removes the quota
+        #[arg(value_name = "SIZE", value_parser = super::limit::parse_memory)]
+        bytes: u64,
+    },
     /// Rebuilds the chunk index of a vault from its store
     Rebuild {
         /// The vault [default: the one of --vault]
@@ -358,6 +367,7 @@ impl VaultVerb {
                 }
             },
             Self::FailOver(args) => writes(VaultScope::There(Some(args.name.as_str()))),
+            Self::Quota { .. } => Needs::STATE,
             Self::Seed(_) | Self::ExportKey { .. } => Needs::NOTHING,
             // The worker must not run, because this process needs its index.
             Self::Rebuild { name } => Needs::STATE

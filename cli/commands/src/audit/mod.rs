@@ -1,5 +1,7 @@
 //! `tresor audit …`.
 
+mod follow;
+
 use serde::Serialize;
 use tresor_proto::v1::{self, ListAuditRequest, VerifyAuditRequest};
 use tresor_vocabulary::ids::hex;
@@ -56,6 +58,7 @@ impl From<v1::AuditEntry> for AuditEntryOutput {
 pub async fn run(app: &App, verb: AuditVerb) -> Result<Answer, CliError> {
     match verb {
         AuditVerb::List(args) => list(app, args).await,
+        AuditVerb::Follow { cursor } => follow::run(app, cursor).await,
         AuditVerb::Verify => verify(app).await,
     }
 }

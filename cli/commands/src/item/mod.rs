@@ -1,5 +1,6 @@
 //! `tresor item …`.
 
+mod many;
 mod output;
 mod protect;
 
@@ -32,6 +33,7 @@ pub async fn run(app: &App, verb: ItemVerb) -> Result<Answer, CliError> {
         ItemVerb::Show { item } => show(app, item).await,
         ItemVerb::Rename(args) => rename(app, args).await,
         ItemVerb::Unprotect(args) => unprotect(app, args).await,
+        ItemVerb::Each(args) => Box::pin(many::run(app, args)).await,
         ItemVerb::Accept { item } => {
             let request = tresor_proto::v1::AcceptItemRequest {
                 name: item.clone(),
@@ -53,13 +55,13 @@ pub async fn run(app: &App, verb: ItemVerb) -> Result<Answer, CliError> {
 
 async fn list(app: &App, args: ItemListArgs) -> Result<Answer, CliError> {
     let cluster = app.cluster_to_list("item list")?;
-    let is_filtered = !args.labels.is_empty() || args.state.is_some();
+    let selected = many::request(app, args.select);
+    let is_filtered =
+        !selected.labels.is_empty() || !selected.policy.is_empty() || !selected.host.is_empty() || args.state.is_some();
     let request = ListItemsRequest {
-        vault: app.cluster_vault(None),
-        labels: args.labels.into_iter().collect(),
         // The command line spells states with hyphens instead of spaces.
         state: args.state.map(|state| state.replace('-', " ")).unwrap_or_default(),
-        ..Default::default()
+        ..selected
     };
     let most = args.limit.most(app.screen.is_for_person());
     let listed = match cluster {

@@ -67,6 +67,11 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
         };
         protected.doing(doing)?
     };
+    if let Some(why) = crate::hosts::unknown(&cluster, item.spec.as_ref().map_or("", |spec| &spec.host)).await {
+        app.screen.say(&format!(
+            "warning: {why}; the item's backups wait until that worker joins"
+        ));
+    }
     let item = ItemOutput::from(item);
     Ok(app.screen.answer(&item, || text(&item)))
 }

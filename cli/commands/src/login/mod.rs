@@ -1,5 +1,7 @@
 //! `tresor login` and `tresor logout`.
 
+mod browser;
+
 use std::path::PathBuf;
 
 use serde::Serialize;
@@ -43,13 +45,22 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     // Authenticate the cluster before asking for the token.
     let patience = app.settings.cluster_patience.value;
     let met = meet(&addresses, pinned, patience, &app.screen).await.doing(doing)?;
+    let token = if args.sso {
+        let cluster = Cluster::members(&list(&addresses), &met, &addresses, None, patience, &app.screen)?;
+        let text = Box::pin(browser::sign_in(app, &cluster, args.sso_port))
+            .await
+            .doing(doing)?;
+        parse_token(&text).map_err(|why| usage(why.to_string()))?
+    } else {
+        token(app, &args)?
+    };
     let mut kept = SavedLogin {
         name: args.name.clone().unwrap_or_else(|| list(&addresses)),
         cluster: met.cluster,
         addresses: addresses.clone(),
         given: addresses.clone(),
         ca: met.ca,
-        token: token(app, &args)?,
+        token,
     };
     let cluster = Cluster::kept(&kept, patience, &app.screen)?;
     let me = cluster.who_am_i(WhoAmIRequest {}).await.doing(doing)?;

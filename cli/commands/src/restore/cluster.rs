@@ -56,6 +56,8 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point:
     let machine = request.machine.as_ref().and_then(|machine| some(machine.name.clone()));
     let job = cluster.start_restore(request).await.doing(doing)?;
     super::warn_suspect(app, &job.suspect);
+    let filled = job.target.split_once(':').filter(|_| path.is_empty());
+    let (host, path) = filled.map_or((host, path), |(host, path)| (host.to_owned(), path.to_owned()));
     let finished = Box::pin(finish(app, cluster, job, args.detach.detach)).await;
     let job = match finished.doing(doing)? {
         Finished::Detached(answer) => return Ok(answer),
@@ -114,7 +116,19 @@ async fn request(
     let of_machine = machine.as_ref().and_then(|(host, _)| host.clone());
     let folder = machine.as_ref().map(|(_, name)| machine_folder(name));
     let provider = args.machine.provider.clone().unwrap_or_default();
+    // The cluster fills in the item's own target. A limited role may name no other.
+    let is_limited = async || {
+        Ok::<_, CliError>(
+            cluster
+                .who_am_i(Default::default())
+                .await?
+                .scope
+                .is_some_and(|scope| !scope.limits().is_empty()),
+        )
+    };
+    let is_own = args.to.is_none() && (machine.is_none() || !cluster.is_of_home() && is_limited().await?);
     let (host, path) = match (provider.is_empty(), &machine) {
+        (true, _) if is_own => (of_machine.or(args.worker.clone()).unwrap_or_default(), String::new()),
         (true, _) => place(cluster, args, of_machine, folder).await?,
         (false, Some(_)) => (place(cluster, args, of_machine, folder).await?.0, String::new()),
         (false, None) => (args.worker.clone().unwrap_or_default(), String::new()),

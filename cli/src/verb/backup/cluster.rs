@@ -300,6 +300,14 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
     let placed = parse_placed_disks(&args.disks, args.worker.as_deref())?;
     request.item = item_name(args.item.as_deref(), &placed.there)?;
     let (host, disks) = settle_disks(cluster, placed).await?;
+    if !args.detach.detach
+        && let Some(why) = crate::verb::hosts::unknown(cluster, &host).await
+    {
+        return Err(CliError::usage_hint(
+            why,
+            "with --detach, the job waits until that worker joins",
+        ));
+    }
     let mut spec = ItemSpec {
         name: request.item.clone(),
         vault: request.vault.clone(),

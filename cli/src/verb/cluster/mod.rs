@@ -25,6 +25,7 @@ pub(crate) async fn run(app: &App, verb: ClusterVerb) -> Result<Answer, CliError
         ClusterVerb::ApiToken(ApiTokenVerb::Create(args)) => token::create_api(app, args).await,
         ClusterVerb::ApiToken(ApiTokenVerb::List) => token::list(app, token::API).await,
         ClusterVerb::ApiToken(ApiTokenVerb::Revoke(args)) => token::revoke(app, token::API, args.id).await,
+        ClusterVerb::SignIn(verb) => Box::pin(super::sign_in::run(app, verb)).await,
         ClusterVerb::ConfirmClock(args) => confirm_clock(app, &args).await,
         ClusterVerb::ConfirmKey => confirm_key(app).await,
         ClusterVerb::Backup(args) => Box::pin(backup::run(app, &args)).await,

@@ -52,6 +52,10 @@ struct TokenOutput {
     /// Only join tokens have this.
     uses_left: u32,
     revoked: bool,
+    /// None if the coordinators have an earlier version.
+    scope: Option<serde_json::Value>,
+    #[serde(skip)]
+    limits: String,
 }
 
 impl From<v1::Token> for TokenOutput {
@@ -65,6 +69,8 @@ impl From<v1::Token> for TokenOutput {
             expires: some(token.expires),
             uses_left: token.uses_left,
             revoked: token.revoked,
+            scope: token.scope.as_ref().map(crate::verb::sign_in::scope_json),
+            limits: token.scope.unwrap_or_default().limits(),
         }
     }
 }
@@ -88,16 +94,26 @@ pub(super) async fn create_join(app: &App, args: JoinTokenCreateArgs) -> Result<
 
 pub(super) async fn create_api(app: &App, args: ApiTokenCreateArgs) -> Result<Answer, CliError> {
     let name = human::plain(&args.name);
+    let (cluster, scope) = (app.need_cluster("cluster api-token create")?, args.scope.message());
+    // ◆ An older coordinator would ignore the scope, and make an unlimited token.
+    if scope.is_some() && cluster.who_am_i(Default::default()).await?.scope.is_none() {
+        return Err(CliError::usage_hint(
+            "this cluster cannot limit tokens",
+            "upgrade its coordinators",
+        ));
+    }
+    if scope.is_none() && !app.cluster_vault(None).is_empty() {
+        app.screen
+            .say("warning: the token is valid for all vaults; only --only-vault limits it");
+    }
     let request = CreateApiTokenRequest {
+        scope,
         name: args.name,
         role: args.role,
         valid: args.valid.unwrap_or_default(),
         ..Default::default()
     };
-    let made = app
-        .need_cluster("cluster api-token create")?
-        .create_api_token(request)
-        .await;
+    let made = cluster.create_api_token(request).await;
     Ok(made_token(
         app,
         made.doing(|| format!("could not make a token for {name}"))?,
@@ -150,7 +166,7 @@ fn table(tokens: &[TokenOutput], kind: &Kind) -> String {
         let state = match (token.revoked, token.kind.as_str()) {
             (true, _) => String::from("revoked"),
             (false, "join") => format!("{} uses left", token.uses_left),
-            (false, _) => String::new(),
+            (false, _) => token.limits.clone(),
         };
         table.row([
             token.id.clone(),

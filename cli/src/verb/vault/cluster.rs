@@ -52,6 +52,14 @@ pub(crate) struct VaultOutput {
     key_warnings: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) locks: Vec<LocksOutput>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota: Option<QuotaOutput>,
+}
+
+#[derive(Debug, Serialize)]
+struct QuotaOutput {
+    bytes: u64,
+    used: u64,
 }
 
 #[derive(Serialize)]
@@ -82,6 +90,10 @@ impl From<v1::Vault> for VaultOutput {
             versioned: vault.versioned,
             stores: StoreOutput::all(vault.stores),
             least: vault.least,
+            quota: (vault.quota > 0).then_some(QuotaOutput {
+                bytes: vault.quota,
+                used: vault.quota_used,
+            }),
             locks: LocksOutput::all(vault.locks),
             key_warnings: vault.keys.map(|keys| keys.warnings),
         }
@@ -98,6 +110,17 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;
             let shown = VaultOutput::from(vault);
+            Ok(app.screen.answer(&shown, || shown.text(app.now)))
+        }
+        VaultVerb::Quota { name, bytes } => {
+            let vault = cluster
+                .set_quota(v1::SetQuotaRequest {
+                    vault: name.clone(),
+                    bytes,
+                    ..Default::default()
+                })
+                .await;
+            let shown = VaultOutput::from(vault.doing(|| format!("could not set the quota of vault {name}"))?);
             Ok(app.screen.answer(&shown, || shown.text(app.now)))
         }
         VaultVerb::Remove(args) => remove(app, cluster, args).await,
@@ -350,12 +373,22 @@ impl VaultOutput {
                 self.catalogue_at.clone().unwrap_or_else(|| String::from("none yet")),
             ),
         ];
+        // A limited role sees only the name and state of a vault that it shares.
+        if self.url.is_empty() {
+            pairs.truncate(2);
+        }
         pairs.extend(
             self.verdict
                 .as_ref()
                 .map(|verdict| ("data", human::plain(&verdict.summary))),
         );
         pairs.extend(self.key_access().map(|access| ("key access", access)));
+        pairs.extend(self.quota.iter().map(|quota| {
+            (
+                "quota",
+                format!("{} of {} used", human::size(quota.used), human::size(quota.bytes)),
+            )
+        }));
         pairs.extend(self.locks.iter().map(|store| ("locks", store.summary.clone())));
         pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
         pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));

@@ -76,7 +76,11 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
         VaultVerb::Verify(args) => args.pack.is_none(),
         verb => matches!(
             verb,
-            VaultVerb::Standby { .. } | VaultVerb::Sweep(_) | VaultVerb::Store(_) | VaultVerb::FailOver(_)
+            VaultVerb::Standby { .. }
+                | VaultVerb::Quota { .. }
+                | VaultVerb::Sweep(_)
+                | VaultVerb::Store(_)
+                | VaultVerb::FailOver(_)
         ),
     };
     if let Some(cluster) = cluster.filter(|cluster| is_for_node || !cluster.is_of_home()) {
@@ -84,6 +88,7 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
     }
     match verb {
         VaultVerb::Create(args) => Box::pin(create::run(app, &args)).await,
+        VaultVerb::Quota { .. } => Err(app.none_chosen("vault quota")),
         VaultVerb::Standby { .. } => Err(app.none_chosen("vault standby")),
         VaultVerb::ExportKey { .. } => Err(CliError::usage_hint(
             "only a cluster exports its key",

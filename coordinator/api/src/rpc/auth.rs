@@ -30,6 +30,7 @@ use crate::node::{Handle, NodeError};
 use crate::security::Permission;
 use crate::security::token::{ApiToken, TokenHash};
 use crate::state::State;
+use crate::state::access::Scope;
 use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Token, TokenUse};
 use crate::state::sign_ins::BrowserSignIn;
@@ -113,6 +114,7 @@ struct TokenRecord {
     row: Token,
     /// The browser session whose secret was presented. It has this token's permissions.
     visit: Option<BrowserSignIn>,
+    scope: Scope,
     now: Time,
 }
 
@@ -220,6 +222,7 @@ impl Auth {
                     name: format!("local user {uid}"),
                     role: LOCAL.to_owned(),
                     visit: None,
+                    scope: Default::default(),
                 }));
             }
             PeerInfo::Inside { worker } => return self.worker(WorkerId(*worker)).await.map(Identity::Known),
@@ -288,6 +291,7 @@ impl Auth {
             name: name.unwrap_or_else(|| format!("coordinator {id}")),
             role: NodeRole::Coordinator.to_string(),
             visit: None,
+            scope: Default::default(),
         }
     }
 
@@ -306,6 +310,7 @@ impl Auth {
                 name,
                 role: NodeRole::Worker.to_string(),
                 visit: None,
+                scope: Default::default(),
             }),
             removed => {
                 let what = removed.map_or("is not known", |_| "was removed");
@@ -340,7 +345,11 @@ impl Auth {
         match &caller.actor {
             Actor::Token(id) => match self.token_row(caller.visit.unwrap_or(*id), wall).await? {
                 Some(TokenRow::Found(found)) => match found.role() {
-                    Ok(role) => Ok(Caller { role, ..caller }),
+                    Ok(role) => Ok(Caller {
+                        role,
+                        scope: found.scope,
+                        ..caller
+                    }),
                     Err(hint) => Err(not_good(hint)),
                 },
                 _ => Err(not_good("it is unknown")),
@@ -369,11 +378,16 @@ impl Auth {
     async fn token_row(&self, id: TokenId, wall: jiff::Timestamp) -> Result<Option<TokenRow>, AuthRejection> {
         let look = |state: &State| {
             let visit = state.visits().get(&id);
-            let row = state.tokens().get(&visit.map_or(id, |visit| visit.of));
+            let token = visit.map_or(id, |visit| visit.of);
+            let row = state.tokens().get(&token);
             row.map_or(TokenRow::Unknown, |row| {
                 TokenRow::Found(Box::new(TokenRecord {
                     row: row.clone(),
                     visit: visit.cloned(),
+                    scope: state
+                        .token_access(token)
+                        .map(|access| access.scope.clone())
+                        .unwrap_or_default(),
                     now: expiry_clock(state, wall),
                 }))
             })
@@ -423,12 +437,13 @@ impl Auth {
                 if let Some(place) = place {
                     self.guesses().succeeded(place, token.id, self.now_ms());
                 }
-                let TokenRecord { row, visit, .. } = *found;
+                let TokenRecord { row, visit, scope, .. } = *found;
                 Ok(Identity::Known(Caller {
                     actor: Actor::Token(visit.as_ref().map_or(token.id, |visit| visit.of)),
                     name: row.name,
                     role,
                     visit: visit.map(|_| token.id),
+                    scope,
                 }))
             }
             Err(hint) => {

@@ -2,6 +2,7 @@
 
 use tresor_vocabulary::ids::TokenId;
 
+use crate::state::access::Scope;
 use crate::state::entry::Actor;
 
 /// An authenticated caller. Coordinators forward it to the leader in this form.
@@ -15,4 +16,6 @@ pub(crate) struct Caller {
     pub role: String,
     /// The browser session, if one is signed in with the actor's token.
     pub(crate) visit: Option<TokenId>,
+    /// It is never forwarded: each coordinator reads it from its own state.
+    pub(crate) scope: Scope,
 }

@@ -1,5 +1,6 @@
 //! What all handlers use: the node, the known workers, clocks and secrets.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::stream::BoxStream;
@@ -17,6 +18,7 @@ use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::node::Handle;
 use crate::security::{ClusterKey, Purpose};
+use crate::state::access::Scope;
 use crate::state::command::Command;
 use crate::state::command::CommandKind as Kind;
 use crate::state::entry::{IdempotencyKey, Time};
@@ -49,8 +51,8 @@ pub struct Services {
     pub(crate) lent: Arc<LentKeys>,
     /// Keys that key managers lend.
     pub loans: Arc<KeyLoans>,
-    /// The cached status of all items. Locked while it is recomputed.
-    pub(crate) census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
+    /// The cached status of the items of each scope. Locked while one is recomputed.
+    pub(crate) census: Arc<tokio::sync::Mutex<BTreeMap<Scope, Arc<Census>>>>,
 }
 
 /// The id of a change's subject. Fails if the caller's idempotency key belongs to a change with another kind of subject.

@@ -87,6 +87,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<Caller> {
         name,
         role,
         visit,
+        scope: Default::default(),
     };
     left.is_empty().then_some(caller)
 }
@@ -208,6 +209,7 @@ mod tests {
             name: String::from("Ops’ console"),
             role: String::from("operator"),
             visit: None,
+            scope: Default::default(),
         }
     }
 

@@ -7,13 +7,8 @@
 //! Read `fleet` (counted in steps between scrapes), `ended_jobs` (jobs), `state_gauges` (read at a scrape), then `metrics_collector`.
 
 mod ended_jobs;
-mod fleet;
-mod intruder;
-mod keys;
 mod metrics_collector;
-mod page;
 pub(super) mod process;
-mod sites;
 mod state_gauges;
 mod stores;
 
@@ -28,6 +23,7 @@ use crate::lead::presence::Presence;
 use crate::node::handle::NodeStatus;
 use crate::state::State;
 use crate::state::entry::Time;
+use crate::view::metrics::{fleet, intruder, keys, page, sites};
 use ended_jobs::EndedJobMetrics;
 use fleet::Fleet;
 use page::{Page, encode, float, registered, seconds};

@@ -88,14 +88,24 @@ pub(crate) fn row(path: &str) -> Option<(&'static str, Access)> {
 }
 
 /// The admin methods that a role may not call, each with the roles that may.
-pub(crate) fn denied(role: &str) -> Vec<v1::Denied> {
+pub(crate) fn denied(role: &str, is_limited: bool) -> Vec<v1::Denied> {
     let of_people =
         |(path, access): &(&str, Access)| Some((path.strip_prefix("/tresor.v1.Admin/")?.to_owned(), *access));
     let methods = PERMISSIONS.iter().filter_map(of_people);
-    let denied = methods.filter(|(_, access)| !access.is_given_to(role));
+    let has_rule = |method: &str| {
+        crate::view::tenant::METHODS
+            .iter()
+            .any(|known| known.replace('_', "").eq_ignore_ascii_case(method))
+    };
+    let denied = methods
+        .filter(|(method, access)| !access.is_given_to(role) || is_limited && *access != Anyone && !has_rule(method));
     let denied = denied.map(|(method, access)| v1::Denied {
         method,
-        holders: access.holders(),
+        holders: if access.is_given_to(role) {
+            "an unlimited role".into()
+        } else {
+            access.holders()
+        },
     });
     denied.collect()
 }
@@ -221,11 +231,11 @@ mod tests {
 
     #[test]
     fn whoever_looks_hears_what_they_may_not_call() {
-        let denied = denied("read-only");
+        let denied = denied("read-only", false);
         let restore = denied.iter().find(|denied| denied.method == "StartRestore").unwrap();
         assert_eq!(restore.holders, With(Permission::RunRestore).holders());
         assert!(!denied.iter().any(|denied| denied.method == "ListItems"));
-        assert!(super::denied("admin").is_empty() && super::denied(LOCAL).is_empty());
+        assert!(super::denied("admin", false).is_empty() && super::denied(LOCAL, false).is_empty());
     }
 
     #[test]

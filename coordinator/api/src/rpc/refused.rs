@@ -28,6 +28,8 @@ pub enum Refused {
     NotOwn { job: JobId, name: String, role: String },
     #[error("idempotency_key: it was drawn for another change: draw one for each")]
     OtherChange,
+    #[error("idempotency_key: another request has used it; draw a new one for each change")]
+    ReusedKey,
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error("{0}; try again later")]
@@ -93,6 +95,7 @@ impl Refused {
         match self {
             Self::Request(error) => error.kind(),
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
+            Self::ReusedKey => failure::Kind::Fenced,
             Self::NotOwn { .. } | Self::Key(_) => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),
             Self::Node(_) | Self::Busy { .. } | Self::Checking => failure::Kind::Retry,
@@ -105,7 +108,7 @@ impl Refused {
             Self::Node(NodeError::Refused(Refusal::Moved { .. })) => "slots",
             Self::Request(error) => error.field(),
             Self::Node(NodeError::Refused(Refusal::Invalid { field, .. })) => field,
-            Self::OtherChange => "idempotency_key",
+            Self::OtherChange | Self::ReusedKey => "idempotency_key",
             Self::Checking => "checks",
             _ => "",
         }

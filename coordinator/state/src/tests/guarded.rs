@@ -11,7 +11,7 @@ const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock Creat
     TurnStores";
 
 /// Their values or the state decide. The leader's tests have the cases.
-const GUARDED_AT_TIMES: &str = "Approval BeginSweep CreateApiToken Enqueue Hold Keys Protect ProtectMachine QueueForSite \
+const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueue Hold Keys Protect ProtectMachine QueueForSite \
     RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
 
 const HARMLESS: &str = "AddChannel AddMember AddStandby AddVault AddWorker AdoptPoints AdoptTagged BelieveClock Cancel \

@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 89;
+pub(super) const KINDS: u8 = 90;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -663,7 +663,7 @@ impl Dice {
                 vault,
                 change: self.key_change(),
             },
-            86..89 => self.intruder_command(kind, vault),
+            86..90 => self.intruder_command(kind, vault),
             _ => panic!("there are {KINDS} kinds"),
         }
     }

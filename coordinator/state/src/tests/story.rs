@@ -10,6 +10,7 @@ mod keys;
 mod left_out;
 mod sign_ins;
 mod sites;
+mod tenants;
 
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;

@@ -10,7 +10,7 @@ use crate::lead::placement::{Unfit, WaitReason, explain};
 use crate::lead::presence::LastProgress;
 use crate::lead::relays::relays;
 use crate::policy::span_in_words;
-use crate::state::entry::Time;
+use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Attempt, Job, JobState};
 use crate::state::work::JobSubjectNames;
 use crate::state::{State, logs};
@@ -55,7 +55,15 @@ pub fn explain_job(seen: ClusterView<'_>, id: JobId) -> Result<Explanation, Requ
     because.extend(attempts(state, job));
     because.push(match job.spec.occurrence {
         Some(occurrence) => format!("It was queued at {} by the schedule, for {occurrence}.", job.created),
-        None => format!("It was queued at {} by {}.", job.created, job.by),
+        None => match job.by {
+            Actor::Token(token) => format!(
+                "It was queued at {} by {} ({}).",
+                job.created,
+                state.token_name(token),
+                job.by
+            ),
+            _ => format!("It was queued at {} by {}.", job.created, job.by),
+        },
     });
     Ok(Explanation {
         what: what(state, id, job),

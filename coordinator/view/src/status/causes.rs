@@ -15,6 +15,7 @@ use crate::convert;
 use crate::error::shown;
 use crate::lead::placement::{Unfit, WaitReason, explain};
 use crate::state::State;
+use crate::state::access::Scope;
 use crate::state::rows::{Item, JobState};
 use crate::verdict::is_damaged;
 
@@ -55,6 +56,7 @@ struct Group {
 /// Collects causes, item by item.
 pub(super) struct Causes<'s> {
     seen: ClusterView<'s>,
+    scope: &'s Scope,
     board: &'s ComplianceEvaluator<'s>,
     /// Workers by their own name and by their host name.
     workers: BTreeMap<&'s str, Vec<WorkerId>>,
@@ -67,7 +69,7 @@ pub(super) struct Causes<'s> {
 }
 
 impl<'s> Causes<'s> {
-    pub(super) fn new(seen: ClusterView<'s>, board: &'s ComplianceEvaluator<'s>) -> Self {
+    pub(super) fn new(seen: ClusterView<'s>, scope: &'s Scope, board: &'s ComplianceEvaluator<'s>) -> Self {
         let ClusterView { state, presence, .. } = seen;
         let present = state.workers().iter().filter(|(_, worker)| !worker.removed);
         let mut workers: BTreeMap<&str, Vec<WorkerId>> = BTreeMap::new();
@@ -82,6 +84,7 @@ impl<'s> Causes<'s> {
         }
         Self {
             seen,
+            scope,
             board,
             workers,
             silent,
@@ -93,7 +96,12 @@ impl<'s> Causes<'s> {
 
     /// The number of offline workers.
     pub(super) fn silent(&self) -> u64 {
-        self.silent.len() as u64
+        self.silent.iter().filter(|id| self.concerns(**id)).count() as u64
+    }
+
+    /// A limited caller learns only of the offline workers that have its items.
+    fn concerns(&self, worker: WorkerId) -> bool {
+        !self.scope.is_limited() || self.stranded.contains_key(&worker)
     }
 
     pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemCompliance) {
@@ -186,10 +194,17 @@ impl<'s> Causes<'s> {
             (rank(group.state), Reverse(group.items), name)
         });
         let has_waiting = groups.iter().any(|(why, _)| matches!(why, CauseKey::Waits(_)));
-        let vaults = self.seen.state.vaults_by_name();
+        let vaults = self
+            .seen
+            .state
+            .vaults_by_name()
+            .filter(|(_, id)| self.scope.owns_vault(*id) || self.damaged.contains_key(id));
         let mut told: Vec<v1::Cause> = vaults.filter_map(|(name, id)| self.damage(name, id)).collect();
         let state = self.seen.state;
-        told.extend(state.suspects().take(OWN_MAX).map(|(id, _)| suspect(state, id)));
+        let suspects = state
+            .suspects()
+            .filter(|(id, _)| crate::scope::has_item(state, self.scope, *id));
+        told.extend(suspects.take(OWN_MAX).map(|(id, _)| suspect(state, id)));
         let dangers = warnings.iter().filter(|(about, _)| *about == WarningTopic::Danger);
         told.extend(dangers.map(|(_, sentence)| v1::Cause {
             kind: String::from("store"),
@@ -207,7 +222,7 @@ impl<'s> Causes<'s> {
         }
         told.extend(others.first().map(|state| more(*state, others.len() as u64)));
         let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == CauseKey::Silent(*id));
-        let idle = self.silent.iter().filter(|id| !has_items(id));
+        let idle = self.silent.iter().filter(|id| !has_items(id) && self.concerns(**id));
         told.extend(idle.map(|id| self.silent_worker(*id, WARNING)));
         let is_news = |about: WarningTopic| match about {
             WarningTopic::Host | WarningTopic::Damage | WarningTopic::Danger => false,
@@ -241,6 +256,7 @@ impl<'s> Causes<'s> {
             name: name.to_owned(),
             state: ItemState::Damaged.text().to_owned(),
             what: match state.points_in(id).harmed {
+                _ if !self.scope.owns_vault(id) => format!("A verify found damage in vault {name}"),
                 0 => format!("A verify found damage in vault {name}"),
                 1 => format!("1 recovery point of vault {name} is damaged"),
                 points => format!("{points} recovery points of vault {name} are damaged"),

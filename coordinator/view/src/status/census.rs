@@ -14,7 +14,9 @@ use super::{ClusterView, Items, attention};
 use crate::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::lead::presence::Presence;
 use crate::machine::machine_at;
+use crate::scope::Holdings;
 use crate::state::State;
+use crate::state::access::Scope;
 use crate::state::entry::Time;
 use crate::state::rows::Item;
 
@@ -41,23 +43,25 @@ pub struct Census {
     pub(super) causes: Vec<v1::Cause>,
     pub(super) silent: u64,
     pub(super) tonight: v1::Tonight,
+    pub(super) scope: Scope,
+    pub(super) holdings: Option<Holdings>,
     /// Sorted by name.
     rows: Vec<Row>,
 }
 
 impl Census {
-    /// `before` is an earlier snapshot, whose history is reused while it is fresh.
-    pub fn of(seen: ClusterView<'_>, zone: &TimeZone, before: Option<&Self>) -> Self {
+    /// Covers the items of `scope`. `before` is an earlier snapshot of that scope, whose history is reused while it is fresh.
+    pub fn of(seen: ClusterView<'_>, scope: &Scope, zone: &TimeZone, before: Option<&Self>) -> Self {
         let ClusterView { state, now, .. } = seen;
         let history = before.map(|before| &before.history).filter(|known| known.is_good(now));
-        let history = history.map_or_else(|| Arc::new(History::of(state, zone, now)), Arc::clone);
+        let history = history.map_or_else(|| Arc::new(History::of(state, scope, zone, now)), Arc::clone);
         let board = ComplianceEvaluator::new(state, seen.plans, now);
         let hosts = attention::hosts(state);
-        let (mut items, mut causes) = (Items::default(), Causes::new(seen, &board));
-        let mut rows = Vec::with_capacity(state.items().len());
+        let (mut items, mut causes) = (Items::default(), Causes::new(seen, scope, &board));
+        let mut rows = Vec::new();
         let mut tonight = v1::Tonight::default();
         for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
-            let Some(item) = state.items().get(&id) else {
+            let Some(item) = state.items().get(&id).filter(|item| scope.has_item(&item.spec)) else {
                 continue;
             };
             let standing = board.item(state, id, item);
@@ -74,11 +78,18 @@ impl Census {
             });
         }
         let silent = causes.silent();
-        let warnings = attention::told(seen, &items);
+        // The warnings name the vaults, stores and hosts of all tenants.
+        let warnings = if scope.is_limited() {
+            Vec::new()
+        } else {
+            attention::told(seen, &items)
+        };
         Self {
             made_ms: seen.now_ms,
             audited: state.marks().audit_next,
             history,
+            scope: scope.clone(),
+            holdings: Holdings::of(state, seen.presence, scope),
             causes: causes.told(&warnings),
             attention: attention::sentences(warnings, &items),
             silent,
@@ -143,7 +154,7 @@ pub(super) fn rank(state: ItemState) -> usize {
 }
 
 /// Whether an item lacks an intact point that is as recent as its policy requires, or the proof that it boots.
-pub(super) fn is_unsafe(state: ItemState) -> bool {
+pub(crate) fn is_unsafe(state: ItemState) -> bool {
     matches!(
         state,
         ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late | ItemState::NeedsDrill

@@ -9,6 +9,7 @@ use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::zone::first_instant;
 
 use crate::state::State;
+use crate::state::access::Scope;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
 
@@ -33,7 +34,7 @@ pub struct History {
 
 impl History {
     /// Days begin at midnight in `zone`.
-    pub(super) fn of(state: &State, zone: &TimeZone, now: Time) -> Self {
+    pub(super) fn of(state: &State, scope: &Scope, zone: &TimeZone, now: Time) -> Self {
         let today = now.timestamp().to_zoned(zone.clone()).date();
         let days = std::iter::successors(Some(today), |day| day.yesterday().ok());
         let days = days.take(NIGHTS).filter_map(|day| {
@@ -47,7 +48,7 @@ impl History {
             days,
             ..Self::default()
         };
-        history.count(state);
+        history.count(state, scope);
         history
     }
 
@@ -56,19 +57,21 @@ impl History {
         (self.made..self.made.plus(GOOD_MS)).contains(&now)
     }
 
-    fn count(&mut self, state: &State) {
+    fn count(&mut self, state: &State, scope: &Scope) {
         let mut counts = vec![(0, 0); self.days.len()];
         let first = self.days.first().map_or(self.made, |(_, began)| *began);
         for (ended, id) in state.ended_since(first) {
             let (Some(day), Some(job)) = (self.day_of(ended), state.jobs().get(&id)) else {
                 continue;
             };
-            let items = job.spec.work.all_items();
+            let mut items = job.spec.work.all_items();
+            let is_alone = items.len() == 1;
+            items.retain(|item| crate::scope::has_item(state, scope, *item));
             let count = items.len() as u64;
             match job.state {
                 JobState::Done { .. } => {
                     counts[day].0 += count;
-                    if let ([only], 1..) = (items.as_slice(), job.counts.bytes_logical) {
+                    if let ([only], 1.., true) = (items.as_slice(), job.counts.bytes_logical, is_alone) {
                         self.sizes.insert(*only, job.counts.bytes_logical);
                     }
                 }
@@ -152,7 +155,7 @@ mod tests {
         story.fails(item);
         story.advance(DAY);
         story.backs_up(item);
-        let history = History::of(&story.state, &TimeZone::UTC, story.now);
+        let history = History::of(&story.state, &Default::default(), &TimeZone::UTC, story.now);
         let nights: Vec<(&str, u64, u64)> = history
             .nights()
             .iter()
@@ -177,7 +180,7 @@ mod tests {
     fn a_day_is_one_of_the_time_zone() {
         let zone = tresor_vocabulary::zone::find("Pacific/Auckland").unwrap();
         let story = Story::new();
-        let history = History::of(&story.state, &zone, story.now);
+        let history = History::of(&story.state, &Default::default(), &zone, story.now);
         // It is noon in UTC.
         assert_eq!(history.days.last().unwrap().0.to_string(), "2026-11-21");
         assert_eq!(history.days.len(), NIGHTS);

@@ -47,6 +47,9 @@ capabilities: {drop: [ALL]}
 - {name: TRESOR_HOME, value: /var/lib/tresor}
 - {name: TRESOR_LOG, value: {{ .Values.log | quote }}}
 - {name: TRESOR_LOG_FORMAT, value: {{ .Values.logFormat | quote }}}
+{{- with .Values.extraEnv }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{/* The account's token, as a pod has it by itself; but only where it is mounted on purpose. */}}

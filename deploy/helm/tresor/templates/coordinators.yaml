@@ -74,8 +74,14 @@ spec:
       labels:
         {{- include "tresor.selector" . | nindent 8 }}
         app.kubernetes.io/component: coordinator
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: {{ include "tresor.name" . }}-bootstrap
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       {{- with .Values.imagePullSecrets }}
@@ -158,7 +164,7 @@ spec:
                 until [ -s /run/tresor-join/coordinator.token ]; do sleep 2; done
                 join=(--join "$ADDRESSES" --token-file /run/tresor-join/coordinator.token --address "$ADDRESS" --name "$POD")
               fi
-              exec tresor coordinator start --listen 0.0.0.0:7420 --http 0.0.0.0:7421 --zone "$ZONE" "${join[@]}"
+              exec tresor coordinator start --listen 0.0.0.0:7420 --http 0.0.0.0:7421 --zone "$ZONE" {{ if .Values.coordinators.itemMetrics }}--item-metrics {{ end }}"${join[@]}"
           env: *env
           ports:
             - {name: tresor, containerPort: 7420}

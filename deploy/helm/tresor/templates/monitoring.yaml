@@ -15,7 +15,10 @@ spec:
     matchExpressions:
       - {key: app.kubernetes.io/component, operator: In, values: [coordinator-members, worker]}
   endpoints:
-    - {port: metrics, interval: {{ .Values.monitoring.interval }}}
+    - port: metrics
+      interval: {{ .Values.monitoring.interval }}
+      relabelings:
+        - {targetLabel: cluster, replacement: {{ .Values.clusterName | quote }}}
 {{- end }}
 {{- if .Values.monitoring.prometheusRule }}
 ---

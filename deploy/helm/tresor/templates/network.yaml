@@ -56,4 +56,22 @@ spec:
       ports:
         - {protocol: TCP, port: 7423}
     {{- end }}
+{{- if and .Values.networkPolicy.console (gt (int .Values.console.replicas) 0) }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-console
+  labels: {{- include "tresor.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "tresor.selector" . | nindent 6 }}
+      app.kubernetes.io/component: console
+  policyTypes: [Ingress]
+  ingress:
+    - from: {{- toYaml .Values.networkPolicy.console | nindent 8 }}
+      ports:
+        - {protocol: TCP, port: 7424}
+{{- end }}
 {{- end }}

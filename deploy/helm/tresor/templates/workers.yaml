@@ -56,7 +56,16 @@ spec:
         app.kubernetes.io/component: worker
       annotations:
         checksum/config: {{ .Values.workers.config | sha256sum }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
+      {{- with .Values.workers.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.workers.terminationGracePeriodSeconds }}
@@ -178,7 +187,13 @@ spec:
             {{- range $index, $path := $restorePaths }}
             - {name: restored-{{ $index }}, mountPath: {{ $path }}, mountPropagation: HostToContainer}
             {{- end }}
+            {{- with .Values.workers.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with .Values.workers.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 64Mi}}
         # The pod starts only when this Secret exists. A worker that has joined needs no token, but do not delete the Secret.

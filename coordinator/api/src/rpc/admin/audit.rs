@@ -11,6 +11,7 @@ use crate::view::convert;
 
 /// Maximum length of the search text, in bytes.
 const CONTAINS_MAX: usize = 512;
+const WATCH_TIME: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Services {
     /// Lists audit entries, newest first. A request for the first page is itself audited.
@@ -48,6 +49,44 @@ impl Services {
             })
         })
         .await
+    }
+
+    /// A long poll. Reading entries that are older than a minute is audited, so a collector that keeps up adds none.
+    pub(crate) async fn watch_audit(
+        &self,
+        caller: &Caller,
+        message: v1::WatchAuditRequest,
+    ) -> Answer<v1::ListAuditResponse> {
+        self.handle.barrier().await?;
+        let mut applied = self.handle.applied();
+        let next = async {
+            while self
+                .handle
+                .read(|state| state.audit().range(message.from..).next().is_none())
+                && applied.changed().await.is_ok()
+            {}
+        };
+        _ = tokio::time::timeout(WATCH_TIME, next).await;
+        let (entries, is_old) = self.handle.read(|state| {
+            let rows = || state.audit().range(message.from..).take(1000);
+            let is_old = rows()
+                .next()
+                .is_some_and(|(_, entry)| entry.time.plus(60_000) < self.now(state));
+            (
+                rows()
+                    .map(|(seq, entry)| convert::audited(state, *seq, entry))
+                    .collect(),
+                is_old,
+            )
+        });
+        if is_old {
+            let note = Command::note("list audit", format!("entries from {}", message.from));
+            self.handle.change(caller.actor.clone(), None, note).await?;
+        }
+        Ok(v1::ListAuditResponse {
+            entries,
+            next_page_token: String::new(),
+        })
     }
 
     /// Verifies the hash chain of the retained entries.

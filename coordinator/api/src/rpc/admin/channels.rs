@@ -30,32 +30,38 @@ const CONSOLE_BYTES_MAX: usize = 300;
 const TEST_TIME: Duration = Duration::from_secs(12);
 
 impl Services {
-    pub(crate) async fn add_channel(&self, caller: &Caller, message: v1::AddChannelRequest) -> Answer<v1::ChannelRow> {
-        let key = fields::key(&message.idempotency_key)?;
-        let (target, mut secret) = read_target(&message)?;
+    pub(super) fn read_channel(&self, state: &State, message: &v1::AddChannelRequest) -> Answer<ChannelSpec> {
+        let (target, mut secret) = read_target(message)?;
         secret.console = read_console(&message.console)?;
-        let digest = read_digest(&message, &self.zone)?;
+        let digest = read_digest(message, &self.zone)?;
         let on = read_causes(&message.on, digest.is_some())?;
-        let secret = secret.wrap(&self.key);
-        let secret = secret.map_err(Refused::secrets("wrap the secret of a channel"))?;
-        let name = message.name.clone();
-        self.change(caller, Kind::AddChannel, &key, |state| {
-            let vaults = message.vaults.iter().map(|vault| resolve::vault(state, vault));
-            let spec = ChannelSpec {
-                name: message.name.clone(),
-                target,
-                on,
-                vaults: vaults.collect::<Result<BTreeSet<_>, _>>()?,
-                digest,
-                secret,
-            };
-            let digest = spec.digest.as_ref().map(|digest| compile(digest, self.now(state)));
-            if let Some(Err(error)) = digest {
-                return Err(Refused::invalid("digest", error.to_string()));
-            }
-            Ok(Command::AddChannel(spec))
+        let secret = secret
+            .wrap(&self.key)
+            .map_err(Refused::secrets("wrap the secret of a channel"))?;
+        let vaults = message
+            .vaults
+            .iter()
+            .map(|vault| resolve::vault(state, vault))
+            .collect::<Result<_, _>>()?;
+        if let Some(Err(error)) = digest.as_ref().map(|digest| compile(digest, self.now(state))) {
+            return Err(Refused::invalid("digest", error.to_string()));
+        }
+        Ok(ChannelSpec {
+            name: message.name.clone(),
+            target,
+            on,
+            vaults,
+            digest,
+            secret,
         })
-        .await?;
+    }
+
+    pub(crate) async fn add_channel(&self, caller: &Caller, message: v1::AddChannelRequest) -> Answer<v1::ChannelRow> {
+        let (name, build) = (message.name.clone(), |state: &State| {
+            self.read_channel(state, &message).map(Command::AddChannel)
+        });
+        self.change(caller, Kind::AddChannel, &message.idempotency_key, build)
+            .await?;
         self.handle.read(|state| {
             let channel = found(state.channels().get(&name), "channel", &name)?;
             Ok(self.channel_row(state, channel))
@@ -138,7 +144,7 @@ impl Services {
         Ok(v1::TestChannelResponse { answer, taken })
     }
 
-    fn channel_row(&self, state: &State, channel: &Channel) -> v1::ChannelRow {
+    pub(super) fn channel_row(&self, state: &State, channel: &Channel) -> v1::ChannelRow {
         // List the channel even if its secret cannot be unwrapped.
         let secret = Secret::unwrap(&channel.spec.secret, &self.key).unwrap_or_default();
         convert::channel(state, channel, !secret.secret.is_empty(), secret.console.clone())

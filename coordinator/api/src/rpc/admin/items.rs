@@ -24,12 +24,10 @@ use crate::view::compliance::{ComplianceEvaluator, ItemState};
 use crate::view::error::{found, shown};
 use crate::view::machine::machine_at;
 use crate::view::status::has_labels;
-use crate::view::{convert, fields, resolve};
+use crate::view::{convert, field_mask, fields, resolve};
 
 /// The policy for items that are protected without one, if a policy of this name exists.
 pub const DEFAULT_POLICY: &str = "default";
-/// The vault for items that name none, if a vault of this name exists.
-const DEFAULT_VAULT: &str = "main";
 
 /// The page cursor for items.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,20 +36,8 @@ struct ItemCursor {
     item: ItemId,
 }
 
-/// Resolves a vault name. An empty name means `main`, or else the only vault.
 pub(super) fn vault_for(state: &State, name: &str) -> Answer<VaultId> {
-    if !name.is_empty() {
-        return Ok(resolve::vault(state, name)?);
-    }
-    let mut vaults = state.vaults_by_name();
-    let only = match (vaults.next(), vaults.next()) {
-        (Some((_, only)), None) => Some(only),
-        _ => None,
-    };
-    state
-        .vault_named(DEFAULT_VAULT)
-        .or(only)
-        .ok_or_else(|| Refused::invalid("spec.vault", "must name a vault, because there is not exactly one"))
+    Ok(resolve::usual_vault(state, name)?)
 }
 
 impl Services {
@@ -155,9 +141,13 @@ impl Services {
     }
 
     /// Lists items by name, optionally filtered by state.
-    pub(crate) async fn list_items(&self, _: &Caller, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
-        if is_search(&message) {
-            return self.search_items(message).await;
+    pub(crate) async fn list_items(
+        &self,
+        caller: &Caller,
+        message: v1::ListItemsRequest,
+    ) -> Answer<v1::ListItemsResponse> {
+        if is_search(&message) || caller.scope.is_limited() {
+            return self.search_items(caller, message).await;
         }
         let filters = (&message.vault, &message.labels, &message.state);
         let page = Page::<ItemCursor>::read("items", &filters, message.page_size, &message.page_token)?;
@@ -195,10 +185,11 @@ impl Services {
         })
     }
 
-    /// Replaces an item's whole spec. An empty vault name means its current vault.
+    /// Replaces an item's whole spec, or the fields of the mask. An empty vault name means its current vault.
     pub(crate) async fn update_item(&self, caller: &Caller, message: v1::UpdateItemRequest) -> Answer<v1::Item> {
         let key = fields::key(&message.idempotency_key)?;
-        let spec = message.spec.ok_or_else(|| Refused::invalid("spec", "is missing"))?;
+        let mut spec = message.spec.ok_or_else(|| Refused::invalid("spec", "is missing"))?;
+        let mut version = message.version;
         // The policy of an unprotected item that still has points can be changed, too.
         let find = |state: &State| {
             resolve::protected_item(state, &message.name, &message.vault)
@@ -209,6 +200,17 @@ impl Services {
             .look(|state| {
                 if let Some(before) = kind_before(state, &[Kind::UpdateItem, Kind::SetMachine], &key) {
                     return Ok((before, None));
+                }
+                if !message.update_mask.is_empty() {
+                    let item = find(state)?;
+                    let row = found(state.items().get(&item), "item", item)?;
+                    spec = field_mask::item(
+                        convert::item_spec_message(state, item, &row.spec),
+                        &spec,
+                        &message.update_mask,
+                    )?;
+                    // The other fields are those of this version, so a change in between must not be undone.
+                    version = if version == 0 { row.version } else { version };
                 }
                 let machine = changed_machine(state, &presence, find(state)?, spec.machine.as_ref())?;
                 Ok(match machine {
@@ -222,7 +224,7 @@ impl Services {
                 let item = find(state)?;
                 let row = found(state.items().get(&item), "item", item)?;
                 let vault = resolve::named(&spec.vault, |name| resolve::vault(state, name))?;
-                let (version, vault) = (message.version, vault.unwrap_or(row.spec.vault));
+                let vault = vault.unwrap_or(row.spec.vault);
                 let spec = convert::item_spec(state, &spec, vault)?;
                 Ok(match machine {
                     Some(machine) => Command::SetMachine {

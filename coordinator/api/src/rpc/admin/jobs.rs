@@ -25,6 +25,7 @@ use crate::state::rows::{Attempt, Job, JobState};
 use crate::state::work::{BackupJob, InstantRestoreJob, MachineRestoreJob, OfferJob, RestoreJob, VerifyJob};
 use crate::state::{State, Subject};
 use crate::view::error::found;
+use crate::view::scope::has_job;
 use crate::view::status::has_word;
 use crate::view::{RequestError, convert, fields, machine, resolve};
 
@@ -227,8 +228,9 @@ impl Services {
         Ok(())
     }
 
-    pub(crate) async fn start_restore(&self, caller: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::Job> {
+    pub(crate) async fn start_restore(&self, caller: &Caller, mut message: v1::StartRestoreRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
+        self.settle(caller, &mut message).await?;
         let target = restore_target(&message)?;
         let machine = message.machine.clone().map(machine::target);
         let seen = (self.presence(), self.clock.monotonic_ms());
@@ -356,7 +358,11 @@ impl Services {
     }
 
     /// Lists jobs, newest first.
-    pub(crate) async fn list_jobs(&self, _: &Caller, message: v1::ListJobsRequest) -> Answer<v1::ListJobsResponse> {
+    pub(crate) async fn list_jobs(
+        &self,
+        caller: &Caller,
+        message: v1::ListJobsRequest,
+    ) -> Answer<v1::ListJobsResponse> {
         let filters = [
             &message.item,
             &message.vault,
@@ -371,14 +377,15 @@ impl Services {
         if message.text.len() > TEXT_MAX {
             return Err(Refused::invalid("text", format!("must have at most {TEXT_MAX} bytes")));
         }
-        let presence = self.presence();
+        let (presence, scope) = (self.presence(), caller.scope.clone());
         self.look_long(move |services, state| -> Answer<v1::ListJobsResponse> {
             let of = resolve::named(&message.vault, |name| resolve::vault(state, name))?;
             let item = resolve::named(&message.item, |name| resolve::item(state, name, &message.vault))?;
             let words: Vec<String> = message.text.split_whitespace().map(str::to_lowercase).collect();
             let rows = state.jobs().range(..JobId(page.after.unwrap_or(u64::MAX))).rev();
             // Filter before paging, so that a search finds matches of any age.
-            let rows = rows.filter(|(_, job)| words.is_empty() || is_about(state, job, &words));
+            let rows = rows
+                .filter(|(_, job)| has_job(state, &scope, job) && (words.is_empty() || is_about(state, job, &words)));
             let (jobs, next_page_token) = page.fill(rows.map(|(id, job)| (id.0, (*id, job))), |_, (id, job)| {
                 let passes = of.is_none_or(|of| job.spec.vault == of)
                     && item.is_none_or(|item| {
@@ -397,13 +404,15 @@ impl Services {
             if !message.count {
                 return Ok(list);
             }
-            let running = state.leases().count() as u64;
+            let is_own =
+                |id: &JobId| !scope.is_limited() || state.jobs().get(id).is_some_and(|job| has_job(state, &scope, job));
+            let running = state.leases().filter(is_own).count() as u64;
             let ended = state.ended_since(services.now(state).plus(-DAY_MS));
             let is_failed = |id: &JobId| state.jobs().get(id).is_some_and(|job| job.state == JobState::Failed);
             Ok(v1::ListJobsResponse {
                 running,
-                queued: state.open_jobs_count() as u64 - running,
-                failed: ended.filter(|(_, id)| is_failed(id)).count() as u64,
+                queued: state.open_jobs().filter(is_own).count() as u64 - running,
+                failed: ended.filter(|(_, id)| is_failed(id) && is_own(id)).count() as u64,
                 ..list
             })
         })

@@ -3,10 +3,12 @@
 //! The gate authenticates and authorises each call first. A mutating handler validates the message, and resolves names after a read barrier.
 //! It then proposes one command under the caller's idempotency key, and responds from the state. A retry applies nothing, and gets the first result.
 
+mod admission;
 mod approvals;
 mod audit;
 mod backup;
 mod channels;
+mod config;
 mod detached;
 mod drills;
 pub mod items;
@@ -25,6 +27,7 @@ mod policies;
 mod removal_checks;
 mod search;
 mod sign_ins;
+mod single_sign_on;
 mod sites;
 mod stores;
 mod sweeps;
@@ -38,6 +41,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -77,27 +81,54 @@ impl AdminService {
     pub(crate) fn until(self, stopping: CancellationToken) -> Self {
         Self { stopping, ..self }
     }
+
+    async fn confined<T: Send + 'static>(&self, method: &str, request: Request<T>) -> Result<(Caller, T), Status> {
+        let (caller, mut message) = opened(request)?;
+        self.services
+            .answer(self.services.confine(&caller, method, &mut message).await)?;
+        Ok((caller, message))
+    }
+}
+
+/// The caller and the message. Nobody has a token before a sign-in, so the cluster acts, without any role.
+fn sent<T>(method: &str, request: Request<T>) -> Result<(Caller, T), Status> {
+    if !["begin_sign_in", "finish_sign_in"].contains(&method) {
+        return opened(request);
+    }
+    let nobody = Caller {
+        actor: Actor::Cluster,
+        name: String::new(),
+        role: String::new(),
+        visit: None,
+        scope: Default::default(),
+    };
+    Ok((nobody, request.into_inner()))
 }
 
 /// Dispatches each call to the `Services` method of the same name. Streaming calls need more context, and are written out.
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+    ($($name:ident($request:ident) -> $answer:ident, key [$($key:ident)?], only $only:tt, slow $slow:literal;)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<v1::$answer>, Status> {
-                let (caller, message) = opened(request)?;
-                self.services.answer(self.services.$name(&caller, message).await)
+                let (caller, mut message) = sent(stringify!($name), request)?;
+                let answer = async {
+                    $(message.$key = self.services.bound_key(&caller, stringify!($name), &message.$key, &message.encode_to_vec()).await?;)?
+                    self.services.confine(&caller, stringify!($name), &mut message).await?;
+                    self.services.$name(&caller, message).await
+                };
+                self.services.answer(answer.await)
             })*
 
             type WatchJobStream = MessageStream<v1::Job>;
             async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<MessageStream<v1::Job>>, Status> {
-                let (_, message) = opened(request)?;
+                let (_, message) = self.confined("watch_job", request).await?;
                 self.services.answer(watch::watch_job(&self.services, &self.watches, message.id).await)
             }
 
             type LendKeyStream = MessageStream<v1::KeyLent>;
             async fn lend_key(&self, request: Request<v1::LendKeyRequest>) -> Result<Response<MessageStream<v1::KeyLent>>, Status> {
-                let (_, message) = opened(request)?;
+                let (_, message) = self.confined("lend_key", request).await?;
                 self.services.answer(lending::lend_key(&self.services, message, self.stopping.clone()).await)
             }
 
@@ -106,7 +137,7 @@ macro_rules! calls {
                 &self,
                 request: Request<v1::BackupClusterRequest>,
             ) -> Result<Response<MessageStream<v1::BackupPiece>>, Status> {
-                let (caller, _) = opened(request)?;
+                let (caller, _) = self.confined("backup_cluster", request).await?;
                 self.services.answer(backup::backup_cluster(&self.services, &self.backups, &caller).await)
             }
         }
@@ -131,7 +162,8 @@ impl Services {
                 cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
                 expires: time_text(expires),
                 coordinators: convert::coordinators(state),
-                denied: permissions::denied(&caller.role),
+                denied: permissions::denied(&caller.role, caller.scope.is_limited()),
+                scope: Some(crate::view::scope::message(state, &caller.role, &caller.scope)),
             })
         })
         .await

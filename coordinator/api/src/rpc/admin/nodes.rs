@@ -26,20 +26,26 @@ impl Services {
     /// Lists workers by name, except removed ones, with the number of items that each can back up.
     pub(crate) async fn list_workers(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::ListWorkersRequest,
     ) -> Answer<v1::ListWorkersResponse> {
         let page = Page::<String>::read("workers", &(), message.page_size, &message.page_token)?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        let holdings = self.holdings(caller).await?;
         self.look_long(move |_, state| {
             let (slots, reach) = (SlotCounts::new(state), ItemsByHost::new(state, &presence));
-            let (workers, next_page_token) = page.fill_named(state.workers_by_name(), |id| {
+            let show = |id| {
                 let row = state.workers().get(&id)?;
-                Some(v1::Worker {
+                let whole = v1::Worker {
                     items: Some(reach.of(id, row)),
                     ..convert::worker(state, &presence, &slots, id, row, now_ms)
-                })
-            });
+                };
+                holdings.iter().try_fold(whole, |whole, own| own.worker(whole))
+            };
+            let rows = state
+                .workers_by_name()
+                .filter(|(_, id)| holdings.is_none() || show(*id).is_some());
+            let (workers, next_page_token) = page.fill_named(rows, show);
             v1::ListWorkersResponse {
                 workers,
                 next_page_token,

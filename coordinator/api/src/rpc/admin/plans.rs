@@ -21,7 +21,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Services {
     /// Asks the worker that would run the restore for its plan.
-    pub(crate) async fn plan_restore(&self, _: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
+    pub(crate) async fn plan_restore(
+        &self,
+        caller: &Caller,
+        mut message: v1::StartRestoreRequest,
+    ) -> Answer<v1::RestorePlan> {
+        self.settle(caller, &mut message).await?;
         let named = message.point.clone();
         let target = restore_target(&message)?;
         let machine = message.machine.clone();

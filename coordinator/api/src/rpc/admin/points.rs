@@ -39,7 +39,7 @@ impl Services {
     /// Lists the points of one item, or of all items by name, newest first.
     pub(crate) async fn list_points(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::ListPointsRequest,
     ) -> Answer<v1::ListPointsResponse> {
         let filters = (&message.item, &message.vault, message.hidden);
@@ -59,6 +59,7 @@ impl Services {
                 let row = state.items().get(&item);
                 of.is_none_or(|of| row.is_some_and(|item| item.spec.vault == of))
             };
+            let items = items.filter(|item| crate::view::scope::has_item(state, &caller.scope, *item));
             let rows = items.flat_map(|item| rows_of(state, item, after, in_vault(item)));
             let (points, next_page_token) = page.fill(rows, |_, row| {
                 // An item without matching points also counts as a row, because each page scans a limited number of rows.

@@ -13,7 +13,8 @@ use crate::state::entry::Time;
 use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
-use crate::view::{convert, drills, fields, resolve};
+use crate::view::scope::Holdings;
+use crate::view::{convert, drills, field_mask, fields, resolve};
 
 /// A preview covers at most this many of an item's newest points, which gives a response of about a megabyte.
 const POINTS_MAX: usize = 5000;
@@ -57,20 +58,31 @@ impl Services {
         self.handle.read(|state| policy_message(state, id))
     }
 
-    pub(crate) async fn get_policy(&self, _: &Caller, message: v1::GetPolicyRequest) -> Answer<v1::Policy> {
-        self.look(|state| policy_message(state, resolve::policy(state, &message.name)?))
-            .await
+    pub(crate) async fn get_policy(&self, caller: &Caller, message: v1::GetPolicyRequest) -> Answer<v1::Policy> {
+        let holdings = self.holdings(caller).await?;
+        self.look(|state| {
+            Ok(found(
+                visible(state, holdings.as_ref(), resolve::policy(state, &message.name)?),
+                "policy",
+                &message.name,
+            )?)
+        })
+        .await
     }
 
     pub(crate) async fn list_policies(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::ListPoliciesRequest,
     ) -> Answer<v1::ListPoliciesResponse> {
         let page = Page::<String>::read("policies", &(), message.page_size, &message.page_token)?;
+        let holdings = self.holdings(caller).await?;
         self.look(|state| {
-            let show = |id| policy_message(state, id).ok();
-            let (policies, next_page_token) = page.fill_named(state.policies_by_name(), show);
+            // A page token has a row's name, so foreign rows go before paging.
+            let rows = state
+                .policies_by_name()
+                .filter(|(_, id)| holdings.as_ref().is_none_or(|own| own.policies.contains_key(id)));
+            let (policies, next_page_token) = page.fill_named(rows, |id| visible(state, holdings.as_ref(), id));
             Ok(v1::ListPoliciesResponse {
                 policies,
                 next_page_token,
@@ -79,9 +91,30 @@ impl Services {
         .await
     }
 
-    /// Replaces a policy's whole spec.
-    pub(crate) async fn update_policy(&self, caller: &Caller, message: v1::UpdatePolicyRequest) -> Answer<v1::Policy> {
+    /// Replaces a policy's whole spec, or the fields of the mask.
+    pub(crate) async fn update_policy(
+        &self,
+        caller: &Caller,
+        mut message: v1::UpdatePolicyRequest,
+    ) -> Answer<v1::Policy> {
         let key = fields::key(&message.idempotency_key)?;
+        if !message.update_mask.is_empty() {
+            let present = self
+                .look(|state| policy_message(state, resolve::policy(state, &message.name)?))
+                .await?;
+            let asked = message.spec.unwrap_or_default();
+            message.spec = Some(field_mask::policy(
+                present.spec.unwrap_or_default(),
+                &asked,
+                &message.update_mask,
+            )?);
+            // The other fields are those of this version, so a change in between must not be undone.
+            message.version = if message.version == 0 {
+                present.version
+            } else {
+                message.version
+            };
+        }
         let mut spec = read(message.spec.as_ref(), &self.zone)?;
         let together = together(message.spec.as_ref())?;
         let drills = drills::schedule(message.spec.as_ref())?;
@@ -196,6 +229,13 @@ impl Services {
 fn policy_message(state: &State, id: PolicyId) -> Answer<v1::Policy> {
     let row = found(state.policies().get(&id), "policy", id)?;
     Ok(convert::policy(state, id, row))
+}
+
+/// A limited caller counts only its own items.
+fn visible(state: &State, holdings: Option<&Holdings>, id: PolicyId) -> Option<v1::Policy> {
+    let whole = policy_message(state, id).ok()?;
+    let items = holdings.map_or(Some(whole.items), |own| own.policies.get(&id).copied())?;
+    Some(v1::Policy { items, ..whole })
 }
 
 /// The named policy, and the time from which its intervals count. The built-in policy can be previewed before it is created.

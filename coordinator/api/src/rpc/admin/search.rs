@@ -4,6 +4,7 @@ use serde::Serialize;
 use tresor_proto::v1;
 
 use super::overview::RECENT_MS;
+use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
@@ -32,7 +33,11 @@ fn wanted(state: &str) -> Answer<ItemStateFilter> {
 
 impl Services {
     /// Finds items in a census at most two seconds old, and returns their current state.
-    pub(super) async fn search_items(&self, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
+    pub(super) async fn search_items(
+        &self,
+        caller: &Caller,
+        message: v1::ListItemsRequest,
+    ) -> Answer<v1::ListItemsResponse> {
         #[derive(Serialize)]
         struct Filters<'m>([&'m str; 6], Vec<(&'m String, &'m String)>);
         if message.text.len() > TEXT_MAX {
@@ -53,7 +58,7 @@ impl Services {
         let wanted = wanted(&message.state)?;
         let order = Order::read(&message.order);
         let order = order.ok_or_else(|| Refused::invalid("order", format!("is one of {}", Order::NAMES.join(", "))))?;
-        let census = self.census(RECENT_MS).await?;
+        let census = self.census(&caller.scope, RECENT_MS).await?;
         let (plans, presence) = (self.plans(), self.presence());
         self.look_long(move |services, state| -> Answer<v1::ListItemsResponse> {
             let search = Search {

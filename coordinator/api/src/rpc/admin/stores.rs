@@ -26,15 +26,6 @@ const REGION_MAX: usize = 64;
 /// Maximum points listed in a response.
 const POINTS_NAMED: usize = 100;
 
-/// Whether a store is asynchronous by default: its region differs from the main store's, or neither has one and only one is a directory.
-fn follows(state: &State, vault: VaultId, url: &str, region: &str) -> bool {
-    let is_folder = |url: &str| url.starts_with("file:");
-    state.vaults().get(&vault).is_some_and(|row| {
-        let is_far = is_folder(&row.spec.url) != is_folder(url);
-        region != row.spec.region || region.is_empty() && is_far
-    })
-}
-
 fn role(text: &str) -> Answer<Option<bool>> {
     match text {
         "" => Ok(None),
@@ -78,7 +69,7 @@ impl Services {
             }
             let replaces = resolve::named(&message.replaces, |name| resolve::store(state, vault, name))?;
             let spec = StoreSpec {
-                follows: role.unwrap_or_else(|| follows(state, vault, &url, &region)),
+                follows: role.unwrap_or_else(|| crate::view::stores::follows(state, vault, &url, &region)),
                 url: url.clone(),
                 region,
                 replaces,

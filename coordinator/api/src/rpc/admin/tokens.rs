@@ -9,16 +9,18 @@ use tresor_proto::token::{ApiToken, JoinToken, Secret};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::TokenId;
 
+use crate::lead::capabilities::Capabilities;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::{Role, TokenHash};
+use crate::state::access::{AccessChange, TokenAccess};
 use crate::state::command::CommandKind as Kind;
 use crate::state::command::{ApiTokenSpec, Command, JoinTokenSpec};
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::{State, Subject};
-use crate::view::{convert, fields, resolve};
+use crate::view::{convert, fields, resolve, scope};
 
 /// Default lifetime of a join token.
 const JOIN_VALID_MS: i64 = 5 * 24 * 3600 * 1000;
@@ -63,14 +65,25 @@ impl Services {
         let (id, secret) = self.derived(caller, key, "api");
         let hash = TokenHash::of(id, &secret).to_bytes();
         let name = message.name;
-        self.change(caller, Kind::CreateApiToken, &key, |state| {
-            Ok(Command::CreateApiToken(ApiTokenSpec {
+        let scope = self
+            .look(|state| Ok(scope::read(state, &role, message.scope.as_ref())?))
+            .await?;
+        // Older coordinators know no scopes. An upgrade must not break a script that makes a restorer meanwhile.
+        let is_mixed = self.known().behind(Capabilities::ALL).next().is_some();
+        let is_plain = scope == Default::default() || is_mixed && message.scope.is_none();
+        let kind = if is_plain { Kind::CreateApiToken } else { Kind::Access };
+        self.change(caller, kind, &key, |state| {
+            let spec = ApiTokenSpec {
                 token: id,
                 name,
                 role,
                 hash,
                 expires: valid.map(|valid| self.now(state).plus(valid)),
-            }))
+            };
+            Ok(match is_plain {
+                true => Command::CreateApiToken(spec),
+                false => Command::Access(AccessChange::Token(spec, TokenAccess { scope, person: None })),
+            })
         })
         .await
         .and_then(|made| self.is_token(made, id, hash))
@@ -139,7 +152,7 @@ impl Services {
             let rows = newest_first(state, page.after);
             let (tokens, next_page_token) = page.fill(rows.into_iter().map(|key| (key, key.token)), |_, id| {
                 let row = state.tokens().get(&id)?;
-                Some(convert::token(id, row))
+                Some(convert::token(state, id, row))
             });
             Ok(v1::ListTokensResponse {
                 tokens,

@@ -14,6 +14,7 @@ use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::Purpose;
 use crate::state::State;
+use crate::state::access::AccessChange;
 use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, VaultOrigin, VaultSpec, Work};
 use crate::state::entry::Actor;
@@ -21,8 +22,6 @@ use crate::state::rows::{Vault, VaultState};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
-/// The chunking profiles, as named in a vault's header.
-const PROFILES: [&str; 3] = ["grain-32k", "grain-64k", "fixed-64k"];
 /// Maximum length of a region label, in bytes.
 const REGION_MAX: usize = 64;
 
@@ -42,10 +41,7 @@ impl Services {
         let key = fields::key(&message.idempotency_key)?;
         let url = fields::store_url("url", &message.url)?;
         let region = fields::line("region", message.region, REGION_MAX)?;
-        let profile = match message.profile.as_str() {
-            "" => String::new(),
-            profile => fields::one_of("profile", profile, &PROFILES)?,
-        };
+        let profile = fields::profile(&message.profile)?;
         let (vault, secret, origin) = match (message.take_over, message.key_file.as_ref()) {
             (false, []) if message.managed.is_some() => (VaultId::random(), None, VaultOrigin::Make),
             (true, []) if message.managed.is_some() => {
@@ -109,29 +105,53 @@ impl Services {
         wrapped.map_err(Refused::secrets(format!("wrap the key of vault {vault}")))
     }
 
-    pub(crate) async fn get_vault(&self, _: &Caller, message: v1::GetVaultRequest) -> Answer<v1::Vault> {
+    pub(crate) async fn get_vault(&self, caller: &Caller, message: v1::GetVaultRequest) -> Answer<v1::Vault> {
         // A key job may have unlocked the vault since the last tick.
         self.publish_loans();
-        let presence = self.presence();
+        let (presence, holdings) = (self.presence(), self.holdings(caller).await?);
         self.look(|state| {
             let id = resolve::vault(state, &message.name)?;
             let row = found(state.vaults().get(&id), "vault", id)?;
-            Ok(convert::vault(state, &presence, id, row))
+            let whole = convert::vault(state, &presence, id, row);
+            Ok(holdings
+                .iter()
+                .fold(whole, |whole, own| own.vault(&caller.scope, id, whole)))
         })
         .await
     }
 
+    pub(crate) async fn set_quota(&self, caller: &Caller, message: v1::SetQuotaRequest) -> Answer<v1::Vault> {
+        let bytes = Some(message.bytes).filter(|bytes| *bytes > 0);
+        let build = |state: &State| {
+            Ok(Command::Access(AccessChange::Quota(
+                resolve::vault(state, &message.vault)?,
+                bytes,
+            )))
+        };
+        self.change(caller, Kind::Access, &message.idempotency_key, build)
+            .await?;
+        self.get_vault(caller, v1::GetVaultRequest { name: message.vault })
+            .await
+    }
+
     pub(crate) async fn list_vaults(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::ListVaultsRequest,
     ) -> Answer<v1::ListVaultsResponse> {
         let page = Page::<String>::read("vaults", &(), message.page_size, &message.page_token)?;
-        let presence = self.presence();
+        let (presence, holdings) = (self.presence(), self.holdings(caller).await?);
         self.look(|state| {
-            let (vaults, next_page_token) = page.fill_named(state.vaults_by_name(), |id| {
-                let row = state.vaults().get(&id)?;
-                Some(convert::vault(state, &presence, id, row))
+            let rows = state
+                .vaults_by_name()
+                .filter(|(_, id)| holdings.as_ref().is_none_or(|own| own.has_vault(*id)));
+            let (vaults, next_page_token) = page.fill_named(rows, |id| {
+                let whole = convert::vault(state, &presence, id, state.vaults().get(&id)?);
+                Some(
+                    holdings
+                        .iter()
+                        .fold(whole, |whole, own| own.vault(&caller.scope, id, whole)),
+                )
             });
             Ok(v1::ListVaultsResponse {
                 vaults,

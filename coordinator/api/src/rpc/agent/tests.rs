@@ -100,6 +100,7 @@ impl Story {
             name: String::from("w"),
             role: String::from("worker"),
             visit: None,
+            scope: Default::default(),
         });
         request
     }

@@ -158,7 +158,22 @@ impl AgentService {
         drop(turn);
         match leased {
             Ok(applied) => match applied.reply {
-                Reply::Leased { epoch, .. } => self.tell(worker, job, epoch, key?),
+                Reply::Leased { epoch, .. } => {
+                    match services.handle.read(|state| crate::view::scope::over_quota(state, job)) {
+                        // The backup fails and does not wait, so that notifications and alerts tell of it.
+                        Some(failure) => {
+                            let command = Command::Fail {
+                                job,
+                                epoch,
+                                failure,
+                                retry_at: None,
+                            };
+                            services.handle.change_if_due(Actor::Worker(worker), command).await?;
+                            Ok(None)
+                        }
+                        None => self.tell(worker, job, epoch, key?),
+                    }
+                }
                 _ => Err(Refused::Bug("a lease was answered with something else")),
             },
             Err(NodeError::Refused(refusal)) => {

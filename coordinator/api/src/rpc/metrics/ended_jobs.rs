@@ -80,18 +80,23 @@ impl EndedJobMetrics {
                 .with_label_values(&[kind, failure::Kind::Lost.word()])
                 .inc_by(0.0);
         }
+        let took = histogram(
+            "tresor_coordinator_job_seconds",
+            "Duration of the last attempt of ended jobs, by kind.",
+            &TOOK,
+        );
+        let waited = histogram(
+            "tresor_coordinator_job_wait_seconds",
+            "How long ended jobs had waited for their first attempt, by kind.",
+            &WAITED,
+        );
+        for kind in WORDS.iter().copied() {
+            _ = (took.with_label_values(&[kind]), waited.with_label_values(&[kind]));
+        }
         Self {
             jobs,
-            took: histogram(
-                "tresor_coordinator_job_seconds",
-                "Duration of the last attempt of ended jobs, by kind.",
-                &TOOK,
-            ),
-            waited: histogram(
-                "tresor_coordinator_job_wait_seconds",
-                "How long ended jobs had waited for their first attempt, by kind.",
-                &WAITED,
-            ),
+            took,
+            waited,
             attempts_failed,
             bytes: counter(
                 "tresor_coordinator_job_bytes_total",

@@ -443,6 +443,7 @@ async fn nobody_but_a_coordinator_says_for_whom_they_speak() {
         name: String::from("admin token"),
         role: String::from("admin"),
         visit: None,
+        scope: Default::default(),
     };
     let named = super::super::forward::testing::naming(&caller);
     let path = "/tresor.v1.Admin/WhoAmI";

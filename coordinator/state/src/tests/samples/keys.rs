@@ -20,6 +20,10 @@ impl Dice {
             } else {
                 ApprovalChange::Approve(self.next())
             }),
+            89 => Command::Access(match self.one_in(2) {
+                true => crate::access::AccessChange::Quota(vault, self.maybe(Self::next)),
+                false => crate::access::AccessChange::Provider(None),
+            }),
             _ => Command::AcceptItem {
                 item: ItemId(self.bytes()),
                 clean: PointId(self.bytes()),

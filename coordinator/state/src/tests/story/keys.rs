@@ -82,6 +82,7 @@ pub(in super::super) fn keys() -> (Vec<Entry>, Bench) {
     };
     bench.does(Command::Keys { vault, change });
     providers(&mut bench, worker);
+    super::tenants::tenants(&mut bench);
     super::intruder::intruder(&mut bench);
     (bench.log.take().unwrap(), bench)
 }

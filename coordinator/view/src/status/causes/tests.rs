@@ -138,7 +138,7 @@ fn the_counts_of_a_brief_report_are_those_of_the_long_one() {
         now_ms: NOW_MS,
         coordinators: &[],
     };
-    let census = Census::of(seen, &jiff::tz::TimeZone::UTC, None);
+    let census = Census::of(seen, &Default::default(), &jiff::tz::TimeZone::UTC, None);
     let (brief, long) = (census.report(seen, true), census.report(seen, false));
     assert_eq!(brief.counts, long.counts);
     assert_eq!(brief.counts.unwrap().failing, 1);

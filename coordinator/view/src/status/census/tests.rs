@@ -52,7 +52,7 @@ fn found(story: &Story, search: &Search<'_>) -> (Vec<String>, u64) {
         now_ms: 0,
         coordinators: &[],
     };
-    let census = Census::of(seen, &TimeZone::UTC, None);
+    let census = Census::of(seen, &Default::default(), &TimeZone::UTC, None);
     let found = census.find(&story.state, &presence, search);
     let name = |item: &ItemId| story.state.items().get(item).unwrap().spec.name.clone();
     (found.items.iter().map(name).collect(), found.counts.no_schedule)

@@ -176,6 +176,7 @@ async fn an_item_is_changed_as_a_whole_and_keeps_its_points() {
     renamed.vault.clear();
     renamed.labels = BTreeMap::from([(String::from("tier"), String::from("gold"))]);
     let update = v1::UpdateItemRequest {
+        update_mask: Vec::new(),
         idempotency_key: key(1),
         name: String::from("web"),
         vault: String::new(),

@@ -172,6 +172,7 @@ async fn a_restorer_cancels_their_own_restore_and_no_other_job() {
         name: format!("restorer {number}"),
         role: String::from("restorer"),
         visit: None,
+        scope: Default::default(),
     };
     let restore = |number, path: &str| v1::StartRestoreRequest {
         idempotency_key: key(number),
@@ -289,7 +290,8 @@ async fn a_point_is_restored_to_a_worker() {
     cluster.node.makes_point(web, MAIN, cluster.worker);
     assert_eq!(call!(cluster, start_restore, restore(1)).unwrap(), job);
     // Jobs of all kinds are queued by one kind of change: the key of one is none of another.
-    refused_for(call!(cluster, start_backup, backup(1, "web")), "idempotency_key");
+    let reused = refused(call!(cluster, start_backup, backup(1, "web")), "fenced");
+    assert_eq!(info(&reused).field, "idempotency_key");
     let same_place = refused(call!(cluster, start_restore, restore(2)), "fenced");
     assert!(same_place.message().contains("it restores to w1:/srv/restored.qcow2"));
     let nowhere = v1::StartRestoreRequest {

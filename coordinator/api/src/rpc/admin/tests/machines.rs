@@ -300,6 +300,7 @@ async fn a_policy_holds_its_machines_together_until_somebody_says_otherwise() {
         (5, "", ""),
     ] {
         let update = v1::UpdatePolicyRequest {
+            update_mask: Vec::new(),
             idempotency_key: key(number),
             name: String::from("gold"),
             version: 0,

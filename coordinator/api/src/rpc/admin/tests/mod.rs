@@ -13,6 +13,7 @@ mod search;
 mod sites;
 mod stores;
 mod sweeps;
+mod tenants;
 mod tokens;
 mod trail;
 mod vaults;
@@ -98,6 +99,7 @@ pub(super) fn alice() -> Caller {
         name: String::from("alice"),
         role: String::from("admin"),
         visit: None,
+        scope: Default::default(),
     }
 }
 

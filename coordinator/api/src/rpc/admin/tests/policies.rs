@@ -56,6 +56,7 @@ async fn a_policy_is_changed_by_who_has_seen_it() {
     let cluster = Cluster::start();
     let made = call!(cluster, create_policy, create(1, spec("gold"))).unwrap();
     let update = |number, version, name: &str| v1::UpdatePolicyRequest {
+        update_mask: Vec::new(),
         idempotency_key: key(number),
         name: String::from("gold"),
         version,
@@ -100,6 +101,7 @@ async fn a_cron_line_that_an_earlier_version_kept_is_read_as_before_until_it_is_
         ..spec(name)
     };
     let update = |number, name: &str, schedule: &str| v1::UpdatePolicyRequest {
+        update_mask: Vec::new(),
         idempotency_key: key(number),
         name: name.to_owned(),
         version: 0,

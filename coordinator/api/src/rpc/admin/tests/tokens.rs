@@ -6,6 +6,7 @@ use tresor_vocabulary::ids::TokenId;
 
 fn api(number: u8, name: &str, valid: &str) -> v1::CreateApiTokenRequest {
     v1::CreateApiTokenRequest {
+        scope: None,
         idempotency_key: key(number),
         name: name.to_owned(),
         role: String::from("operator"),
@@ -62,7 +63,7 @@ async fn the_same_caller_with_the_same_key_gets_the_same_token_and_nobody_else_d
         .service
         .create_api_token(by(mallory, api(1, "script", "")))
         .await;
-    refused_for(stolen, "idempotency_key");
+    assert_eq!(info(&refused(stolen, "fenced")).field, "idempotency_key");
     assert_eq!(cluster.node.read(|state| state.tokens().len()), 2);
 }
 
@@ -159,6 +160,7 @@ async fn who_am_i_says_until_when() {
         name: String::from("script"),
         role: String::from("operator"),
         visit: None,
+        scope: Default::default(),
     };
     let answer = cluster
         .service

@@ -64,6 +64,7 @@ async fn a_token_is_named_in_the_trail() {
         cluster,
         create_api_token,
         v1::CreateApiTokenRequest {
+            scope: None,
             idempotency_key: key(1),
             name: String::from("bob"),
             role: String::from("admin"),

@@ -57,6 +57,7 @@ async fn a_worker_looks_at_the_disks_of_a_new_item_and_what_it_asks_is_asked() {
         name: String::from("alice"),
         role: String::from("admin"),
         visit: None,
+        scope: Default::default(),
     };
     // No worker has said that it looks: the first backup asks.
     services.protect_item(&caller, protect(1, "old", "")).await.unwrap();

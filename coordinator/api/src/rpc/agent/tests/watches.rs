@@ -355,6 +355,7 @@ async fn jobs_with_limits_are_queued_between_two_choices_and_not_during_one() {
         name: String::from("alice"),
         role: String::from("operator"),
         visit: None,
+        scope: Default::default(),
     };
     let asked = v1::StartBackupRequest {
         idempotency_key: vec![1; 16].into(),

@@ -1,11 +1,11 @@
 //! Metrics of key access.
 
 use super::page::{Page, fact};
+use crate::keys;
 use crate::lead::Presence;
 use crate::state::State;
-use crate::view::keys;
 
-pub(super) fn show_keys(page: &Page, state: &State, presence: &Presence) {
+pub fn show_keys(page: &Page, state: &State, presence: &Presence) {
     let vaults = || state.vaults_by_name();
     page.gauges(
         "tresor_coordinator_vault_key_access_ok",

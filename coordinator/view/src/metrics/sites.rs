@@ -12,7 +12,7 @@ fn is(run: Option<&RecoveryRun>, state: &str) -> Option<f64> {
     Some(fact(run.is_some_and(|run| run.state == state)))
 }
 
-pub(super) fn show_plans(page: &Page, plans: &[RecoveryPlan]) {
+pub fn show_plans(page: &Page, plans: &[RecoveryPlan]) {
     let each = |name: &str, help: &str, number: fn(&RecoveryPlan) -> Option<f64>| {
         let numbers = plans
             .iter()

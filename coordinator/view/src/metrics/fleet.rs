@@ -11,14 +11,14 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
+use crate::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::lead::drills::{Proof, proof};
 use crate::lead::placement;
 use crate::lead::plans::Plans;
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
-use crate::view::compliance::{ComplianceEvaluator, ItemState, count};
-use crate::view::{convert, verdict};
+use crate::{convert, verdict};
 
 /// Items per step.
 const ITEMS: usize = 1000;
@@ -29,7 +29,10 @@ const JOBS: usize = 10_000;
 /// Maximum policies with their own series, nine each.
 const POLICIES_MAX: usize = 300;
 /// Maximum items with their own series, if enabled. Each has thirteen, and Prometheus needs some kilobytes of memory per series.
-pub(crate) const ITEM_SERIES_MAX: usize = 10_000;
+pub const ITEM_SERIES_MAX: usize = 10_000;
+
+/// Maximum items that are named as not safe, with or without per-item series.
+const UNSAFE_MAX: usize = 500;
 
 /// How long an item may lack a point before it is counted, in milliseconds: a day, and the time of a nightly backup.
 const NEVER_MS: i64 = 26 * 3600 * 1000;
@@ -77,7 +80,7 @@ struct QueueStats {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Fleet {
+pub struct Fleet {
     /// When the scan began, by the cluster's clock.
     pub at: Time,
     items: ByState,
@@ -99,6 +102,8 @@ pub(crate) struct Fleet {
     names: BTreeMap<PolicyId, String>,
     waiting: BTreeMap<&'static str, QueueStats>,
     of_items: Vec<ItemSeries>,
+    /// The labels of items that are not safe, and the times of their newest points.
+    not_safe: Vec<([String; 5], Option<Time>)>,
     items_left_out: usize,
 }
 
@@ -110,7 +115,7 @@ enum ScanCursor {
 }
 
 #[derive(Debug)]
-pub(crate) struct FleetScan<'p> {
+pub struct FleetScan<'p> {
     plans: &'p Plans,
     board: ComplianceEvaluator<'p>,
     place: ScanCursor,
@@ -120,7 +125,7 @@ pub(crate) struct FleetScan<'p> {
 
 impl<'p> FleetScan<'p> {
     /// Starts a scan at `now`. `shows_items` enables per-item series.
-    pub(crate) fn begin(state: &State, plans: &'p Plans, now: Time, shows_items: bool) -> Self {
+    pub fn begin(state: &State, plans: &'p Plans, now: Time, shows_items: bool) -> Self {
         let all = state.policies_by_name();
         let names: BTreeMap<PolicyId, String> =
             all.take(POLICIES_MAX).map(|(name, id)| (id, name.to_owned())).collect();
@@ -141,7 +146,7 @@ impl<'p> FleetScan<'p> {
     }
 
     /// Runs one bounded step, and returns the count once it is complete. Each row is counted as it is when the scan reaches it.
-    pub(crate) fn step(&mut self, state: &State) -> Option<Fleet> {
+    pub fn step(&mut self, state: &State) -> Option<Fleet> {
         self.place = match self.place {
             ScanCursor::Items(after) => self.items(state, after),
             ScanCursor::Jobs(after) => self.jobs(state, after),
@@ -200,6 +205,24 @@ impl<'p> FleetScan<'p> {
                     .entry(proof(state, *id, item, fleet.at).word())
                     .or_default() += 1;
                 fleet.recovery_ms_max = fleet.recovery_ms_max.max(pass.map_or(0, |pass| pass.recovery_ms));
+            }
+            if crate::status::is_unsafe(standing.state) && fleet.not_safe.len() < UNSAFE_MAX {
+                let policy = item.spec.policy.and_then(|id| state.policies().get(&id));
+                let (vault, policy) = (
+                    convert::vault_name(state, item.spec.vault),
+                    policy.map(|row| row.spec.name.clone()),
+                );
+                let labels = [
+                    item.spec.name.clone(),
+                    vault,
+                    label(standing.state).into(),
+                    policy.unwrap_or_default(),
+                    item.spec.host.clone(),
+                ];
+                // Unprotected namesakes of other clusters would repeat a series.
+                if fleet.not_safe.iter().all(|(known, _)| *known != labels) {
+                    fleet.not_safe.push((labels, newest));
+                }
             }
             if !self.shows_items || (!item.protected && newest.is_none()) {
                 continue;
@@ -264,7 +287,7 @@ impl<'p> FleetScan<'p> {
 }
 
 impl Fleet {
-    pub(super) fn show(&self, page: &Page, now: Time) {
+    pub fn show(&self, page: &Page, now: Time) {
         page.gauge(
             "tresor_coordinator_fleet_age_seconds",
             "Age of the numbers about all items, points and waiting jobs.",
@@ -401,6 +424,17 @@ impl Fleet {
     }
 
     fn show_items(&self, page: &Page) {
+        page.gauges(
+            "tresor_item_not_safe_timestamp_seconds",
+            "For at most 500 items that are not safe: the time of the newest point, or 0 without one.",
+            ["item", "vault", "state", "policy", "host"],
+            self.not_safe.iter().map(|(labels, newest)| {
+                (
+                    labels.each_ref().map(String::as_str),
+                    seconds(newest.map_or(0, |time| time.0)),
+                )
+            }),
+        );
         page.leave_out(LeftOut::Items, self.items_left_out);
         let all = || self.of_items.iter();
         page.gauges(

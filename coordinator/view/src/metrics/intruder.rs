@@ -1,11 +1,11 @@
-//! Metrics of object locks, approvals and the ransomware signal.
+//! Metrics of object locks, quotas, approvals and the ransomware signal.
 
 use super::page::{Page, fact};
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::locks::StoreLocks;
 
-pub(super) fn show_intruder(page: &Page, state: &State, now: Time) {
+pub fn show_intruder(page: &Page, state: &State, now: Time) {
     let sum = |name, help, value: &dyn Fn(&StoreLocks) -> f64| {
         let of = |vault| state.locks_of(vault).fold(0.0, |sum, (.., row)| sum + value(row));
         page.gauges(
@@ -42,6 +42,13 @@ pub(super) fn show_intruder(page: &Page, state: &State, now: Time) {
         "How long the points in the vault's locked stores stay immutable; 0 without locks.",
         ["vault"],
         state.vaults_by_name().map(|(name, id)| ([name], floor(id) as f64)),
+    );
+    let used = |id| state.quota(id).map_or(0.0, |(quota, used)| used as f64 / quota as f64);
+    page.gauges(
+        "tresor_coordinator_vault_quota_used_ratio",
+        "How much of the vault's quota is used; 0 without a quota. From 1 on, backups fail.",
+        ["vault"],
+        state.vaults_by_name().map(|(name, id)| ([name], used(id))),
     );
     page.gauge(
         "tresor_coordinator_items_suspect",

@@ -2,18 +2,18 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-pub(super) use tresor_proto::metrics::{encode, float, registered};
+pub use tresor_proto::metrics::{encode, float, registered};
 
 /// A registry that lives for one scrape.
 #[derive(Debug, Default)]
-pub(super) struct Page {
+pub struct Page {
     families: tresor_proto::metrics::Page,
     left_out: [AtomicU64; LeftOut::ALL.len()],
 }
 
 /// Kinds of objects whose series are capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LeftOut {
+pub enum LeftOut {
     Vaults,
     Policies,
     Workers,
@@ -35,11 +35,11 @@ impl LeftOut {
 
 /// Converts signed milliseconds to seconds.
 #[expect(clippy::cast_precision_loss, reason = "numbers of Prometheus are floats")]
-pub(super) fn seconds(ms: i64) -> f64 {
+pub fn seconds(ms: i64) -> f64 {
     ms as f64 / 1000.0
 }
 
-pub(super) fn fact(is_so: bool) -> f64 {
+pub fn fact(is_so: bool) -> f64 {
     f64::from(u8::from(is_so))
 }
 
@@ -52,12 +52,12 @@ impl std::ops::Deref for Page {
 }
 
 impl Page {
-    pub(super) fn leave_out(&self, what: LeftOut, count: usize) {
+    pub fn leave_out(&self, what: LeftOut, count: usize) {
         self.left_out[what as usize].store(count as u64, Relaxed);
     }
 
     /// Renders Prometheus' text format (version 0.0.4), including the number of objects left without series.
-    pub(super) fn text(self) -> String {
+    pub fn text(self) -> String {
         let left_out = self.left_out.each_ref().map(|count| count.load(Relaxed));
         self.gauges(
             "tresor_coordinator_series_left_out",
@@ -71,7 +71,7 @@ impl Page {
         self.families_alone()
     }
 
-    pub(super) fn families_alone(self) -> String {
+    pub fn families_alone(self) -> String {
         self.families.text()
     }
 }

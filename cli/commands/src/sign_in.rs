@@ -1,0 +1,76 @@
+//! `tresor cluster sign-in …`.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use tresor_proto::v1;
+
+use crate::app::App;
+use crate::args::SignInVerb;
+use crate::config::read_text;
+use crate::error::{CliError, ResultContext as _};
+use crate::human::{self, Table};
+use crate::screen::Answer;
+
+pub fn scope_json(scope: &v1::Scope) -> Value {
+    json!({"vaults": scope.vaults, "labels": scope.labels, "overwrite_any": scope.overwrite_any})
+}
+
+pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("cluster sign-in")?;
+    let read = |path: Option<PathBuf>| {
+        path.map_or(Ok(String::new()), |path| {
+            read_text(&path).map(|text| text.trim().to_owned())
+        })
+    };
+    let allow = |group, role, scope| v1::AllowGroupRequest {
+        grant: Some(v1::GroupGrant { group, role, scope }),
+        ..Default::default()
+    };
+    let all = match verb {
+        SignInVerb::Set {
+            issuer,
+            client_id,
+            client_secret_file,
+            groups_claim,
+            scopes,
+            ca_file,
+        } => {
+            let provider = Some(v1::SignInProvider {
+                issuer,
+                client_id,
+                groups_claim,
+                scopes,
+                ca_certificates: read(ca_file)?,
+            });
+            cluster
+                .set_sign_in(v1::SetSignInRequest {
+                    provider,
+                    client_secret: read(client_secret_file)?,
+                    ..Default::default()
+                })
+                .await
+        }
+        SignInVerb::Allow { group, role, scope } => cluster.allow_group(allow(group, role, scope.message())).await,
+        SignInVerb::Remove { group } => cluster.allow_group(allow(group, String::new(), None)).await,
+        SignInVerb::Show => cluster.get_sign_in(Default::default()).await,
+        SignInVerb::Off => cluster.set_sign_in(Default::default()).await,
+    };
+    let all = all.doing(|| String::from("could not configure single sign-on"))?;
+    let (mut table, mut groups) = (Table::new(&["group", "role", "limited to"]), Vec::new());
+    for v1::GroupGrant { group, role, scope } in all.groups {
+        let scope = scope.unwrap_or_default();
+        groups.push(json!({"group": group, "role": role, "scope": scope_json(&scope)}));
+        table.row([group, role, scope.limits()]);
+    }
+    let provider = all.provider.as_ref().map(|of| json!({"issuer": of.issuer, "client_id": of.client_id, "groups_claim": of.groups_claim, "scopes": of.scopes}));
+    let head = all.provider.map_or("single sign-on is off".into(), |of| {
+        format!("people sign in at {}, with the client {}", of.issuer, of.client_id)
+    });
+    Ok(app.screen.answer(&json!({"provider": provider, "groups": groups}), || {
+        match groups.is_empty() {
+            true => human::plain(&head) + "; no group has a role, and `tresor cluster sign-in allow` gives one",
+            false => format!("{}\n\n{}", human::plain(&head), table.render()),
+        }
+    }))
+}

@@ -1,0 +1,69 @@
+//! Edits an item's name, labels, host and disk paths.
+
+use askama::Template;
+use tresor_proto::v1;
+
+use crate::ask::RequestContext;
+use crate::frame::{Frame, Section};
+use crate::labels::url;
+use crate::reply::{PageError, Reply, page};
+
+#[derive(Template)]
+#[template(path = "item_edit.html")]
+struct Page {
+    frame: Frame,
+    item: v1::Item,
+    spec: v1::ItemSpec,
+    labels: String,
+}
+
+async fn read(ask: &RequestContext) -> Result<Page, PageError> {
+    let mut item = ask
+        .api
+        .get_item(v1::GetItemRequest {
+            name: ask.text("item"),
+            vault: String::new(),
+        })
+        .await?;
+    let spec = item.spec.take().unwrap_or_default();
+    let labels = Vec::from_iter(spec.labels.iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
+    Ok(Page {
+        frame: ask.frame.clone().titled(format!("Edit {}", spec.name), Section::Items),
+        item,
+        spec,
+        labels,
+    })
+}
+
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
+    page(&read(&ask).await?)
+}
+
+pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
+    let Page {
+        item, mut spec, labels, ..
+    } = read(&ask).await?;
+    spec.name = ask.text("name");
+    // A label's value may contain a comma, so an unchanged field is not parsed.
+    if ask.text("labels") != labels {
+        spec.labels = ask.labels()?;
+    }
+    if spec.machine.is_none() {
+        spec.host = ask.text("host");
+        spec.disks
+            .iter_mut()
+            .zip(ask.fields.all("path"))
+            .for_each(|(disk, path)| path.clone_into(&mut disk.path));
+    }
+    let version = ask.fields.number("version").unwrap_or(item.version);
+    ask.api
+        .update_item(v1::UpdateItemRequest {
+            idempotency_key: ask.key()?,
+            name: item.id.clone(),
+            version,
+            spec: Some(spec),
+            ..Default::default()
+        })
+        .await?;
+    Ok(Reply::Go(url("/item", &[("name", &item.id)])))
+}

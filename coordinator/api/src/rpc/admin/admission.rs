@@ -1,0 +1,85 @@
+//! What happens to each request before its handler: the idempotency key is bound to it, and a limited caller is confined.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use tresor_proto::v1;
+
+use crate::lead::capabilities::Capabilities;
+use crate::rpc::caller::Caller;
+use crate::rpc::context::Services;
+use crate::rpc::refused::{Answer, Refused};
+use crate::state::State;
+use crate::view::scope::Holdings;
+use crate::view::tenant::{self, Tenant};
+
+/// These bytes of a stored key depend on the caller's key alone. The other six also depend on the request.
+const KEY_BYTES: usize = 10;
+
+impl Services {
+    /// The key under which the log stores this request. It is refused if the caller's key has served another request.
+    pub(super) async fn bound_key(&self, caller: &Caller, method: &str, key: &Bytes, request: &[u8]) -> Answer<Bytes> {
+        if key.len() != 16 {
+            return Ok(key.clone());
+        }
+        // The request contains the key, which the log never has. So nobody can guess the request's secrets from this hash.
+        let whole = postcard::to_stdvec(&(&caller.actor, method, request)).expect("plain data, and memory can be had");
+        let bound = [
+            &blake3::hash(key).as_bytes()[..KEY_BYTES],
+            &blake3::hash(&whole).as_bytes()[KEY_BYTES..16],
+        ]
+        .concat();
+        // An older coordinator stores the caller's key, and may lead when the caller retries.
+        let is_mixed = self.known().behind(Capabilities::ALL).next().is_some();
+        self.look(|state| match state.answered_key(&bound[..KEY_BYTES]) {
+            Some(known) if known[..] != bound => Err(Refused::ReusedKey),
+            None if is_mixed || state.answered_key(key).is_some() => Ok(key.clone()),
+            _ => Ok(bound.into()),
+        })
+        .await
+    }
+
+    pub(super) async fn confine(&self, caller: &Caller, method: &str, request: &mut (dyn Any + Send)) -> Answer<()> {
+        if !caller.scope.is_limited() {
+            return Ok(());
+        }
+        let (presence, scope, actor) = (&self.presence(), &caller.scope, &caller.actor);
+        self.look(|state| {
+            Ok(tenant::confine(
+                &Tenant {
+                    state,
+                    presence,
+                    scope,
+                    actor,
+                },
+                method,
+                request,
+            )?)
+        })
+        .await
+    }
+
+    /// What a limited caller's items use; `None` for other callers.
+    pub(super) async fn holdings(&self, caller: &Caller) -> Answer<Option<Holdings>> {
+        if !caller.scope.is_limited() {
+            return Ok(None);
+        }
+        let presence = self.presence();
+        self.look(|state| Ok(Holdings::of(state, &presence, &caller.scope)))
+            .await
+    }
+
+    /// Fills in a restore's own target, and refuses a foreign one.
+    pub(super) async fn settle(&self, caller: &Caller, request: &mut v1::StartRestoreRequest) -> Answer<()> {
+        let presence = self.presence();
+        self.look(|state: &State| {
+            Ok(crate::view::own_target::settle(
+                state,
+                &presence,
+                &caller.scope,
+                request,
+            )?)
+        })
+        .await
+    }
+}

@@ -1,0 +1,82 @@
+//! Exports the configuration, and previews a configuration file.
+
+use tresor_proto::v1;
+
+use crate::notify::secret::Secret;
+use crate::rpc::caller::Caller;
+use crate::rpc::context::Services;
+use crate::rpc::permissions::Access;
+use crate::rpc::refused::{Answer, Refused};
+use crate::security::Permission;
+use crate::state::State;
+use crate::state::channels::ChannelSpec;
+use crate::view::RequestError;
+use crate::view::config::{Channels, Planner, export};
+
+struct Secrets {
+    services: Services,
+    is_admin: bool,
+}
+
+impl Channels for Secrets {
+    fn open(&self, state: &State, name: &str) -> Option<(v1::ChannelRow, [String; 2])> {
+        let channel = state.channels().get(&name.to_owned())?;
+        let secret = Secret::unwrap(&channel.spec.secret, &self.services.key).unwrap_or_default();
+        Some((
+            self.services.channel_row(state, channel),
+            [secret.url.clone(), secret.secret.clone()],
+        ))
+    }
+
+    fn read(&self, state: &State, request: &v1::AddChannelRequest) -> Result<ChannelSpec, RequestError> {
+        self.services
+            .read_channel(state, request)
+            .map_err(|refused| match refused {
+                Refused::Request(error) => error,
+                other => RequestError::invalid("", other.to_string()),
+            })
+    }
+
+    fn compares_secrets(&self) -> bool {
+        self.is_admin
+    }
+}
+
+impl Services {
+    pub(crate) async fn get_config(&self, _: &Caller, _: v1::GetConfigRequest) -> Answer<v1::ConfigFile> {
+        self.look_long(|services, state| {
+            let channels = Vec::from_iter(
+                state
+                    .channels()
+                    .values()
+                    .map(|channel| services.channel_row(state, channel)),
+            );
+            v1::ConfigFile {
+                toml: export(state, &channels),
+            }
+        })
+        .await
+    }
+
+    pub(crate) async fn preview_config(
+        &self,
+        caller: &Caller,
+        message: v1::PreviewConfigRequest,
+    ) -> Answer<v1::ConfigChanges> {
+        self.handle.barrier().await?;
+        let secrets = Secrets {
+            services: self.clone(),
+            is_admin: Access::With(Permission::ManageCluster).is_given_to(&caller.role),
+        };
+        let planned = tokio::task::spawn_blocking(move || {
+            let (services, presence) = (&secrets.services, secrets.services.presence());
+            let planner = services
+                .handle
+                .read(|state| Planner::new(state, &presence, &services.zone));
+            planner.plan(&message, &secrets)
+        });
+        Ok(planned
+            .await
+            .map_err(|_| Refused::Bug("a preview of the configuration panicked"))??)
+    }
+}

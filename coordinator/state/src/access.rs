@@ -1,0 +1,163 @@
+//! Single sign-on, limited roles and quotas.
+
+pub use tresor_coordinator_base::access::*;
+use tresor_coordinator_base::differences::pairs;
+use tresor_vocabulary::ids::{TokenId, VaultId};
+
+use super::State;
+use super::audit::vault_name;
+use super::reply::{Refusal, Reply};
+use super::table::Table;
+use super::texts::check_label;
+
+impl State {
+    pub fn token_access(&self, token: TokenId) -> Option<&TokenAccess> {
+        self.token_access.get(&token)
+    }
+
+    pub fn sign_in_provider(&self) -> Option<&Provider> {
+        self.provider.get(&())
+    }
+
+    pub fn grants(&self) -> &Table<String, Grant> {
+        &self.grants
+    }
+
+    /// A vault's quota and its use, in bytes. The use is that of the newest pack list, plus all later uploads.
+    pub fn quota(&self, vault: VaultId) -> Option<(u64, u64)> {
+        let (quota, uploaded) = (self.quotas.get(&vault)?, self.vaults.get(&vault)?.bytes_stored);
+        Some((
+            quota.bytes,
+            quota.listed.saturating_add(uploaded.saturating_sub(quota.uploaded)),
+        ))
+    }
+
+    pub(super) fn recount_quota(&mut self, vault: VaultId, listed: u64) {
+        let uploaded = self.vaults.get(&vault).map_or(0, |row| row.bytes_stored);
+        self.quotas
+            .change(&vault, |quota| (quota.listed, quota.uploaded) = (listed, uploaded));
+    }
+
+    /// Revokes the valid sign-ins of one person or of all, except for the `kept` newest.
+    fn revoke_sign_ins(&mut self, person: Option<&str>, kept: usize) {
+        let is_meant = |access: &TokenAccess| {
+            access
+                .person
+                .as_deref()
+                .is_some_and(|of| person.is_none_or(|person| person == of))
+        };
+        let ids = self.token_access.iter().filter(|(_, access)| is_meant(access));
+        let rows = ids.filter_map(|(id, _)| {
+            Some((
+                self.tokens.get(id).filter(|row| row.is_good(self.clock.now))?.created,
+                *id,
+            ))
+        });
+        let mut rows = Vec::from_iter(rows);
+        rows.sort_unstable();
+        for (_, id) in rows.into_iter().rev().skip(kept) {
+            self.tokens.change(&id, |token| token.revoked = true);
+        }
+    }
+
+    pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Reply, Refusal> {
+        match change {
+            AccessChange::Token(spec, access) => {
+                access.scope.check(&spec.role)?;
+                self.create_api_token(spec)?;
+                if let Some(person) = &access.person {
+                    self.revoke_sign_ins(Some(person), SIGN_INS_MAX - 1);
+                }
+                self.token_access.insert(spec.token, access.clone());
+            }
+            AccessChange::Provider(provider) => {
+                self.provider.clear();
+                provider
+                    .iter()
+                    .for_each(|provider| _ = self.provider.insert((), provider.clone()));
+                self.revoke_sign_ins(None, 0);
+            }
+            AccessChange::Group(group, Some(grant)) => {
+                check_label("group", group)?;
+                grant.scope.check(&grant.role)?;
+                Refusal::check_room(
+                    "groups",
+                    self.grants.len() - usize::from(self.grants.contains(group)),
+                    GROUPS_MAX,
+                )?;
+                // A token keeps the rights of its sign-in, so a right ends only with the tokens.
+                if self
+                    .grants
+                    .insert(group.clone(), grant.clone())
+                    .is_some_and(|before| before != *grant)
+                {
+                    self.revoke_sign_ins(None, 0);
+                }
+            }
+            AccessChange::Group(group, None) => {
+                self.grants
+                    .remove(group)
+                    .ok_or_else(|| Refusal::missing("group", group))?;
+                self.revoke_sign_ins(None, 0);
+            }
+            AccessChange::Quota(vault, bytes) => {
+                let uploaded = self.vaults.known("vault", vault)?.bytes_stored;
+                let list = self.sweeps.get(vault).and_then(|row| row.list.as_ref());
+                let listed = list.map_or(uploaded, |list| list.said.stored);
+                let quota = self.quotas.remove(vault).unwrap_or(Quota {
+                    bytes: 0,
+                    listed,
+                    uploaded,
+                });
+                bytes
+                    .iter()
+                    .for_each(|&bytes| _ = self.quotas.insert(*vault, Quota { bytes, ..quota }));
+                self.catalogue_falls_behind(*vault);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn audit_access(&self, change: &AccessChange) -> (&'static str, String) {
+        let rights = |role: &str, scope: &Scope| {
+            let vaults = String::from_iter(
+                scope
+                    .vaults
+                    .iter()
+                    .map(|vault| format!(", {}", vault_name(self, *vault))),
+            );
+            let own = if scope.own_disks_only { ", own disks only" } else { "" };
+            format!("{role}{vaults}{own}, {}", pairs(&scope.labels))
+                .trim_end_matches([',', ' '])
+                .to_owned()
+        };
+        let grant = |grant: Option<&Grant>| grant.map_or("no role".into(), |grant| rights(&grant.role, &grant.scope));
+        let provider =
+            |of: Option<&Provider>| of.map_or("off".into(), |of| format!("{} as {}", of.issuer, of.client_id));
+        let quota = |bytes: Option<u64>| bytes.map_or("none".into(), |bytes| format!("{bytes} bytes"));
+        match change {
+            AccessChange::Token(spec, access) => {
+                let token = format!("{} ({}), {}", spec.name, rights(&spec.role, &access.scope), spec.token);
+                match &access.person {
+                    Some(subject) => ("single sign-on", format!("{token}, subject {subject}")),
+                    None => ("create token", token),
+                }
+            }
+            AccessChange::Provider(new) => (
+                "set sign-in",
+                format!("{} -> {}", provider(self.sign_in_provider()), provider(new.as_ref())),
+            ),
+            AccessChange::Group(group, new) => (
+                "allow group",
+                format!("{group}: {} -> {}", grant(self.grants.get(group)), grant(new.as_ref())),
+            ),
+            AccessChange::Quota(vault, new) => {
+                let old = self.quota(*vault).map(|(bytes, _)| bytes);
+                (
+                    "set quota",
+                    format!("{}: {} -> {}", vault_name(self, *vault), quota(old), quota(*new)),
+                )
+            }
+        }
+    }
+}

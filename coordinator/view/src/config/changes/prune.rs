@@ -1,0 +1,159 @@
+//! Finds what a configuration file lacks.
+
+use std::collections::BTreeSet;
+
+use tresor_proto::v1::{self, config_request::Request};
+
+use super::{Planned, Planner};
+use crate::config::export::{self, is_ours};
+use crate::config::file::{Entry, File};
+use crate::error::found;
+use crate::lead::rules::fits;
+use crate::state::command::Command;
+use crate::{convert, limits, resolve};
+
+impl Planner<'_> {
+    /// ◆ A VM that one of the file's rules would protect stays. Else each run would end the backups of all new VMs.
+    pub(super) fn prune_items(&mut self, file: &File) -> Planned {
+        let text = |entry: &'_ Entry, key| {
+            entry
+                .get_ref()
+                .get(key)
+                .and_then(toml::Value::as_str)
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let placed = |entry, key| {
+            Some((
+                text(entry, key),
+                resolve::usual_vault(self.state(), &text(entry, "vault")).ok()?,
+            ))
+        };
+        let listed = BTreeSet::from_iter(file.item.iter().filter_map(|entry| placed(entry, "name")));
+        let patterns = Vec::from_iter(file.rule.iter().filter_map(|entry| placed(entry, "pattern")));
+        let mut kept = 0;
+        for item in export::items(self.state()) {
+            let spec = &found(self.state().items().get(&item), "item", item)?.spec;
+            if listed.contains(&(spec.name.clone(), spec.vault)) {
+                continue;
+            }
+            let has_rule = patterns.iter().any(|(pattern, vault)| {
+                *vault == spec.vault && fits(if pattern.is_empty() { "*" } else { pattern }, &spec.name)
+            });
+            if has_rule && self.state().machines().contains(&item) {
+                kept += 1;
+                continue;
+            }
+            let title = format!(
+                "{} in vault {}",
+                spec.name,
+                convert::vault_name(self.state(), spec.vault)
+            );
+            self.apply(Command::Unprotect { item })?;
+            let request = Request::UnprotectItem(v1::UnprotectItemRequest {
+                name: item.to_string(),
+                ..Default::default()
+            });
+            self.push(
+                "remove",
+                "item",
+                &title,
+                vec!["its backups end, and its points stay".into()],
+                vec![request],
+            );
+        }
+        let note = format!(
+            "rules of the file match {} that it does not list, and those stay",
+            tresor_vocabulary::human::many(kept, "VM")
+        );
+        self.result.notes.extend((kept > 0).then_some(note));
+        Ok(())
+    }
+
+    pub(super) fn prune_others(&mut self) -> Planned {
+        let state = self.state();
+        let lacks = |kind, name: &str| !self.seen.contains(&(kind, name.to_owned()));
+        let (mut gone, mut notes) = (Vec::new(), Vec::new());
+        for (name, id) in state.vaults_by_name().filter(|(_, id)| is_ours(state, *id)) {
+            notes.extend(
+                lacks("vault", name)
+                    .then(|| format!("vault {name} is not in the file; only `tresor vault remove` removes a vault")),
+            );
+            if let Some(plan) = state.recovery_plan(id).filter(|plan| lacks("plan", &plan.name)) {
+                gone.push((
+                    "plan",
+                    plan.name.clone(),
+                    None,
+                    Request::RemoveRecoveryPlan(v1::RecoveryPlanRequest {
+                        name: plan.name.clone(),
+                        ..Default::default()
+                    }),
+                ));
+            }
+        }
+        for (name, _) in state.channels().iter().filter(|(name, _)| lacks("channel", name)) {
+            gone.push((
+                "channel",
+                name.clone(),
+                None,
+                Request::RemoveChannel(v1::RemoveChannelRequest {
+                    name: name.clone(),
+                    ..Default::default()
+                }),
+            ));
+        }
+        for (subject, rule) in export::limit_rules(state) {
+            let (name, subject) = (
+                self.limit_name(subject, &rule.windows),
+                Some(limits::subject_message(state, subject)),
+            );
+            let request = v1::RemoveLimitRequest {
+                subject,
+                windows: rule.windows.clone(),
+                only_always: rule.windows.is_empty(),
+                ..Default::default()
+            };
+            gone.extend(lacks("limit", &name).then(|| ("limit", name, None, Request::RemoveLimit(request))));
+        }
+        for (name, _) in state
+            .rules_in_order()
+            .into_iter()
+            .filter(|(name, row)| lacks("rule", name) && is_ours(state, row.spec.vault))
+        {
+            let request = Request::RemoveRule(v1::RemoveRuleRequest {
+                name: name.into(),
+                ..Default::default()
+            });
+            gone.push((
+                "rule",
+                name.into(),
+                Some(Command::RemoveRule { name: name.into() }),
+                request,
+            ));
+        }
+        // The trial has dropped the items that it unprotected, but their points still expire by their policies.
+        let dropped = self
+            .with_points
+            .iter()
+            .filter(|(item, _)| !state.items().contains(item));
+        let needed = BTreeSet::from_iter(dropped.map(|(_, policy)| *policy));
+        for (name, policy) in state.policies_by_name().filter(|(name, _)| lacks("policy", name)) {
+            let request = Request::RemovePolicy(v1::RemovePolicyRequest {
+                name: name.into(),
+                ..Default::default()
+            });
+            match needed.contains(&policy) {
+                true => notes.push(format!("policy {name} stays, because points still expire by it")),
+                false => gone.push(("policy", name.into(), Some(Command::RemovePolicy { policy }), request)),
+            }
+        }
+        for (kind, name, command, request) in gone {
+            match command.map(|command| self.trial.apply(command)) {
+                Some(Err(refusal)) => notes.push(format!("{kind} {name} stays: {refusal}")),
+                _ => self.push("remove", kind, &name, Vec::new(), vec![request]),
+            }
+        }
+        self.result.notes.extend(notes);
+        Ok(())
+    }
+}

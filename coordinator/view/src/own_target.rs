@@ -1,0 +1,160 @@
+//! The restore targets that belong to a point's own item. Pure.
+
+use jiff::tz::TimeZone;
+use tresor_proto::v1;
+use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::targets::{IMAGES, plain_name};
+
+use super::error::{RequestError, found};
+use super::machine::machine_at;
+use super::{convert, resolve};
+use crate::lead::placement::unreached;
+use crate::lead::presence::Presence;
+use crate::state::State;
+use crate::state::access::Scope;
+use crate::state::command::ItemSpec;
+
+/// Fills in an empty path, and refuses every target that `scope` does not allow.
+///
+/// ◆ A limited caller names no host path. Else one tenant overwrites another's disk.
+pub fn settle(
+    state: &State,
+    presence: &Presence,
+    scope: &Scope,
+    request: &mut v1::StartRestoreRequest,
+) -> Result<(), RequestError> {
+    let replaces = request.overwrite || request.in_place;
+    let is_bound = scope.is_limited() || scope.own_disks_only && replaces;
+    let is_open = request.path.is_empty() && request.provider.is_empty() && (replaces || request.machine.is_some());
+    if !is_bound && !is_open {
+        return Ok(());
+    }
+    let point = resolve::point_within(state, scope, &request.point, &TimeZone::UTC)?;
+    let id = found(state.points().get(&point), "point", point)?.item;
+    let item = found(state.items().get(&id), "item", id)?;
+    // ◆ The target was checked for this point, so a newer one or a renamed item must not take its place.
+    request.point = point.to_string();
+    if scope.is_limited() {
+        check_tenant(state, id, request)?;
+    }
+    if !request.provider.is_empty() {
+        // A provider only creates machines.
+        Ok(())
+    } else if request.machine.is_some() {
+        machine(state, presence, (id, &item.spec), is_bound, request)
+    } else if replaces && item.protected && !state.machines().contains(&id) {
+        disk(state, &item.spec, is_bound, request)
+    } else if is_bound {
+        // An unprotected item's path may belong to somebody else by now.
+        Err(foreign())
+    } else {
+        Err(RequestError::invalid(
+            "path",
+            "is missing, and the item has no disk files of its own",
+        ))
+    }
+}
+
+fn foreign() -> RequestError {
+    RequestError::Denied {
+        why: String::from("your role may write only to the item's own disks, or to a new VM"),
+        hint: String::from(
+            "leave out the path, and use --in-place or --machine NAME; other targets need an unlimited token with --overwrite-any",
+        ),
+    }
+}
+
+fn check_tenant(state: &State, item: ItemId, request: &v1::StartRestoreRequest) -> Result<(), RequestError> {
+    let own = state.machines().get(&item).and_then(|row| row.spec.at.provider());
+    let wanted = request.provider.split_once(':').map(|(provider, _)| provider);
+    let mut networks = request.machine.iter().flat_map(|machine| &machine.networks);
+    let what = match () {
+        () if wanted.is_some() && wanted != own.map(|(provider, _)| provider) => "use another provider",
+        () if networks.any(|(old, new)| old != new) => "connect a VM to another network",
+        () if request.decrypt => "decrypt disks",
+        () => return Ok(()),
+    };
+    Err(RequestError::denied(format!("a limited role may not {what}")))
+}
+
+/// The directory's name has the item's id, so it holds no disk of another item. The worker replaces only a VM with the point's UUID.
+fn machine(
+    state: &State,
+    presence: &Presence,
+    (id, item): (ItemId, &ItemSpec),
+    is_bound: bool,
+    request: &mut v1::StartRestoreRequest,
+) -> Result<(), RequestError> {
+    let target = request.machine.clone().unwrap_or_default();
+    let newest = || {
+        state
+            .newest_point(id)
+            .and(state.noted_host(id))
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let hosts = [machine_at(state, presence, id), item.host.clone(), newest()];
+    let own = hosts
+        .into_iter()
+        .find(|host| !host.is_empty())
+        .and_then(|host| worker_on(state, &host));
+    let path = format!("{IMAGES}/{}.{id}/", plain_name(&target.name, 0, 200));
+    let is_elsewhere = !request.host.is_empty() && worker_on(state, &request.host) != own
+        || !request.path.is_empty() && request.path != path;
+    if is_bound && (is_elsewhere || request.in_place || request.overwrite && !target.same_identity) {
+        return Err(foreign());
+    }
+    if request.host.is_empty() {
+        request.host =
+            own.ok_or_else(|| RequestError::invalid("host", "is missing, and no worker sees the item's VM"))?;
+    }
+    request.path = path;
+    Ok(())
+}
+
+fn disk(
+    state: &State,
+    item: &ItemSpec,
+    is_bound: bool,
+    request: &mut v1::StartRestoreRequest,
+) -> Result<(), RequestError> {
+    let disk = match &item.disks[..] {
+        [only] if request.disk.is_empty() => only,
+        _ if request.disk.is_empty() && !request.path.is_empty() => return Err(foreign()),
+        _ if request.disk.is_empty() => return Err(RequestError::invalid("disk", "must name one of the item's disks")),
+        disks => found(
+            disks.iter().find(|disk| disk.name == request.disk),
+            "disk",
+            &request.disk,
+        )?,
+    };
+    if request.host.is_empty() {
+        request.host = worker_on(state, &item.host)
+            .ok_or_else(|| RequestError::invalid("host", "is missing, and the item names no worker's host"))?;
+    }
+    // The same path on another host is another disk.
+    let worker = state.workers().get(&resolve::worker(state, &request.host)?);
+    let is_here = worker.is_some_and(|worker| unreached(state, worker, item).is_none());
+    let is_own = is_here
+        && (request.path.is_empty() || request.path == disk.path)
+        && (request.format.is_empty() || request.format == disk.format);
+    if !is_own {
+        return Err(if is_bound {
+            foreign()
+        } else {
+            RequestError::invalid("path", "is missing")
+        });
+    }
+    (request.disk, request.path, request.format) = (disk.name.clone(), disk.path.clone(), disk.format.clone());
+    Ok(())
+}
+
+/// The name of the worker with this name, or on this host.
+fn worker_on(state: &State, host: &str) -> Option<String> {
+    let mut present = state
+        .workers()
+        .iter()
+        .filter(|(_, row)| !row.removed && row.facts.jobs && row.facts.host == host && !host.is_empty());
+    let id = resolve::worker(state, host).ok().or_else(|| Some(*present.next()?.0))?;
+    Some(convert::worker_name(state, id))
+}

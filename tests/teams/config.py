@@ -1,0 +1,97 @@
+"""`tresor export`, `tresor apply` and `tresor item each`."""
+
+import os
+import sys
+import time
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "providers"))
+from kit import children, fails, main, sh, start_cluster, tresor
+
+FILE = """[[policy]]
+name = "nightly"
+schedule = "daily 02:00"
+retention = "last 7"
+
+[[item]]
+name = "web"
+vault = "main"
+policy = "nightly"
+labels = { team = "café" }
+disks = [{ name = "vda", path = "/vm/web.img", format = "raw" }]
+
+[[limit]]
+host = "one"
+upload = 50000000
+
+[[channel]]
+name = "ops"
+kind = "webhook"
+url_file = "secrets/ops.url"
+"""
+URL = "http://127.0.0.1:9/hidden"
+
+
+def apply(text, *options, encoding="utf-8"):
+    Path("secrets").mkdir(exist_ok=True)
+    Path("secrets/ops.url").write_text(URL)
+    Path("all.toml").write_bytes(text.encode(encoding))
+    return [f"{change['action']} {change['kind']}" for change in tresor("apply", "-f", "all.toml", *options)["changes"]]
+
+
+def home():
+    tresor("vault", "create", "main", "--store", f"file://{Path.cwd()}/store")
+    added = ["add policy", "add item", "add limit", "add channel"]
+    assert apply(FILE, "--dry-run") == added == apply(FILE)
+    exported = sh("tresor", "export")
+    assert URL not in exported and not apply(exported, "--prune")
+    for encoding in "utf-8-sig", "utf-16":
+        assert not apply(FILE.replace("\n", "\r\n"), encoding=encoding)
+    longer = FILE.replace("last 7", "last 14")
+    for text, why in (longer.encode("cp1252"), "line 10 is neither"), (longer.replace('policy = "nightly"', 'policy = "none"').encode(), "line 9"), (longer.encode(), "--yes"):
+        Path("all.toml").write_bytes(text)
+        fails(why, "apply", "-f", "all.toml")
+    assert sh("tresor", "export") == exported
+    assert apply(longer.split("[[limit]]")[0], "--prune", "--yes") == ["change policy", "remove channel", "remove limit"]
+    fails("no protected item matches", "item", "each", "--label", "team=hr", "--unprotect", "--yes")
+    assert len(tresor("item", "each", "--policy", "nightly", "--unprotect", "--yes")["items"]) == 1
+    assert "[[item]]" not in sh("tresor", "export")
+
+
+def long_round_trip():
+    start_cluster(one={})
+    more = f"""
+[[vault]]
+name = "shop"
+store = "file://{Path.cwd()}/shop"
+quota = 1000000000
+replicas = [{{ store = "file://{Path.cwd()}/replica", region = "ams" }}]
+
+[[rule]]
+name = "shops"
+pattern = "shop-*"
+vault = "shop"
+policy = "nightly"
+"""
+    assert len(apply(FILE + more)) == 6
+    exported = sh("tresor", "export")
+    while children:
+        children[-1].kill()
+        children.pop().wait()
+    sh("rm", "-rf", "home", "coordinator", "one", "store", "shop", "replica")
+    del os.environ["TRESOR_CLUSTER"]
+    start_cluster(one={})
+    assert len(apply(exported)) == 6 and sh("tresor", "export") == exported and not apply(exported, "--prune")
+
+
+def long_benchmark():
+    start_cluster(one={})
+    item = '[[item]]\nname = "vm-{0}"\npolicy = "nightly"\nhost = "one"\ndisks = [{{ name = "vda", path = "/vm/{0}.img" }}]\n'
+    text = FILE.split("[[item]]")[0] + "".join(map(item.format, range(10_000)))
+    for _ in range(2):
+        begun = time.monotonic()
+        print(f"{len(apply(text))} changes in {time.monotonic() - begun:.1f} s", flush=True)
+
+
+if __name__ == "__main__":
+    main(globals())

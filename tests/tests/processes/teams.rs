@@ -1,0 +1,23 @@
+//! Tenants, single sign-on and configuration files, with the real program. The cases are in `tests/teams`.
+
+use super::providers::run_case;
+
+#[test]
+fn a_configuration_file_is_applied_once_in_any_encoding() {
+    run_case("teams/config.py", "home");
+}
+
+#[test]
+fn long_an_export_fills_an_empty_cluster() {
+    run_case("teams/config.py", "long_round_trip");
+}
+
+#[test]
+fn long_a_tenant_finds_no_foreign_name() {
+    run_case("teams/tenants.py", "long_names");
+}
+
+#[test]
+fn long_people_sign_in_at_a_real_provider() {
+    run_case("teams/sign_in.py", "long_vault");
+}
