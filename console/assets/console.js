@@ -139,7 +139,7 @@ const look = async () => {
   // The user searched meanwhile.
   if (address !== location.href.split("#")[0]) return;
   if (found.status === 503) {
-    lostSince ||= new Date().toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
+    lostSince ||= new Date().toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
     return tell(`Connection lost at ${lostSince}. This page shows the last known state, and keeps retrying.`);
   }
   lostSince = "";

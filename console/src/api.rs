@@ -39,6 +39,11 @@ pub trait Upstream: Send + Sync + 'static {
     /// Reports that the endpoint is unreachable or cannot serve the call. `leader` is the address to try next, or empty if unknown.
     fn lost(&self, leader: &str);
 
+    /// Names the unreachable coordinators, as the end of a message.
+    async fn down(&self) -> String {
+        String::new()
+    }
+
     /// The standalone node's home; `None` for a cluster.
     fn home(&self) -> Option<Home> {
         None
@@ -104,9 +109,12 @@ impl Api {
                 Err(_) => Status::unavailable("no answer in time"),
             };
             let info = ErrorInfo::of(&status);
-            let trouble = PageError::from(status);
-            if !matches!(trouble, PageError::Away(_)) || begun.elapsed() > PATIENCE {
-                return Err(trouble);
+            match PageError::from(status) {
+                PageError::Away(why) if begun.elapsed() > PATIENCE => {
+                    return Err(PageError::Away(why + &self.upstream.down().await));
+                }
+                PageError::Away(_) => {}
+                trouble => return Err(trouble),
             }
             self.upstream
                 .lost(info.map(|info| info.leader).unwrap_or_default().as_str());

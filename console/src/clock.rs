@@ -34,6 +34,14 @@ impl Clock {
         self.shown(time, "%A %-d %B %Y, %H:%M")
     }
 
+    /// As [`Self::full`], with the seconds of a scheduled run that has some.
+    pub(crate) fn run(&self, time: &str) -> String {
+        match self.there(time).map_or(0, |there| there.second()) {
+            0 => self.full(time),
+            second => format!("{}:{second:02}", self.full(time)),
+        }
+    }
+
     /// `22:30` for today, else `20 Dec 22:30`. Adds the year if it differs.
     pub(crate) fn short(&self, time: &str) -> String {
         let today = self.now.to_zoned(self.zone.clone());
@@ -115,6 +123,7 @@ mod tests {
     fn times_are_told_as_far_as_somebody_needs_them() {
         let berlin = clock("Europe/Berlin");
         assert_eq!(berlin.full("2026-12-20T21:30:00Z"), "Sunday 20 December 2026, 22:30");
+        assert_eq!(berlin.run("2026-12-20T21:34:25Z"), "Sunday 20 December 2026, 22:34:25");
         assert_eq!(berlin.second("2026-12-20T21:30:07.25Z"), "22:30:07");
         for (time, short, ago) in [
             ("2026-12-21T01:31:00Z", "02:31", "41 min ago"),

@@ -19,11 +19,12 @@ pub(crate) enum Section {
     Vaults,
     Recovery,
     Cluster,
+    Reports,
     Audit,
 }
 
 impl Section {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Overview,
         Self::Items,
         Self::Jobs,
@@ -31,6 +32,7 @@ impl Section {
         Self::Vaults,
         Self::Recovery,
         Self::Cluster,
+        Self::Reports,
         Self::Audit,
     ];
 
@@ -43,6 +45,7 @@ impl Section {
             Self::Recovery => "Recovery",
             Self::Vaults => "Vaults",
             Self::Cluster => "Cluster",
+            Self::Reports => "Reports",
             Self::Audit => "Audit",
         }
     }
@@ -56,6 +59,7 @@ impl Section {
             Self::Recovery => "/plans",
             Self::Vaults => "/vaults",
             Self::Cluster => "/cluster",
+            Self::Reports => "/reports",
             Self::Audit => "/audit",
         }
     }

@@ -50,6 +50,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/channels/remove" RemoveChannel settings::remove_channel),
     route!(GET "/cluster" ListWorkers cluster::show),
     route!(POST "/cluster/join" CreateJoinToken cluster::join),
+    route!(POST "/cluster/limit" SetLimit settings::limit_store),
     route!(GET "/files" OpenFiles files::show),
     route!(GET "/files/archive" OpenFiles files::archive),
     route!(GET "/files/get" OpenFiles files::get),

@@ -1,17 +1,51 @@
-"""Single sign-on at the OpenID provider of a real `vault`. Its API takes the place of its login page."""
+"""Single sign-on at the OpenID provider of a real `vault`. A proxy in front of it has a login page, and can replace the ID token."""
 
 import base64
+import hashlib
+import http.server
 import json
 import os
 import re
 import subprocess
+import threading
+import time
 import urllib.parse
 from pathlib import Path
 
+from chromium import Chromium
 from tenants import call, fails, fetch, item, main, sh, start, start_cluster, start_console, tresor, until
 
 VAULT = "http://127.0.0.1:8200"
-REDIRECTS = ["http://127.0.0.1:7425/sign-in/done", "https://127.0.0.1:7424/sign-in/done"]
+# For a browser, this name is another site than the console's.
+PROXY = "http://localhost:8210"
+PROVIDER = "v1/identity/oidc/provider/default"
+REDIRECTS = ["http://127.0.0.1:7425/sign-in/done", "https://127.0.0.1:7424/sign-in/done", "https://127.0.0.1:7426/sign-in/done"]
+VERIFIER = "v" * 64
+
+
+def encoded(data):
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+class Proxy(http.server.BaseHTTPRequestHandler):
+    person = id_token = None
+
+    def do_GET(self):
+        if self.path.startswith("/ui/"):
+            self.answer(200, "text/html", f'<a href="{REDIRECTS[2]}?{authorise(self.path, self.person)}">Continue as ann</a>')
+        else:
+            self.answer(200, "application/json", sh("curl", "-s", VAULT + self.path))
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        answer = json.loads(sh("curl", "-s", "-H", f"Authorization: {self.headers['Authorization']}", "-d", body, VAULT + self.path))
+        self.answer(400 if "error" in answer else 200, "application/json", json.dumps(answer | ({"id_token": self.id_token} if self.id_token else {})))
+
+    def answer(self, status, kind, text):
+        self.send_response(status)
+        self.send_header("Content-Type", kind)
+        self.end_headers()
+        self.wfile.write(text.encode())
 
 
 def vault(path, token="root", **fields):
@@ -33,8 +67,10 @@ def provider():
         people[name] = login["client_token"]
     template = '{"groups": {{identity.entity.groups.names}}, "name": {{identity.entity.name}}}'
     vault("identity/oidc/scope/people", template=base64.b64encode(template.encode()).decode())
-    vault("identity/oidc/client/tresor", redirect_uris=REDIRECTS, assignments=["allow_all"])
-    vault("identity/oidc/provider/default", scopes_supported=["people"])
+    for name, valid in ("tresor", "1s"), ("other", "1h"):
+        vault(f"identity/oidc/client/{name}", redirect_uris=REDIRECTS, assignments=["allow_all"], id_token_ttl=valid)
+    vault("identity/oidc/provider/default", scopes_supported=["people"], issuer=PROXY)
+    threading.Thread(target=http.server.ThreadingHTTPServer(("127.0.0.1", 8210), Proxy).serve_forever, daemon=True).start()
     client = vault("identity/oidc/client/tresor")["data"]
     Path("secret").write_text(client["client_secret"])
     return people, client["client_id"]
@@ -43,6 +79,39 @@ def provider():
 def authorise(url, person):
     """The query with which the provider redirects this person."""
     return urllib.parse.urlencode(vault(f"identity/oidc/provider/default/authorize?{url.split('?')[1]}", person))
+
+
+def code_of(person, client):
+    """A code of the sign-in that has `VERIFIER`."""
+    fields = {"redirect_uri": REDIRECTS[0], "state": "s", "code_challenge": encoded(hashlib.sha256(VERIFIER.encode()).digest())}
+    url = json.loads(fetch("/tresor.v1.Admin/BeginSignIn", "-H", f"Authorization: Bearer {Path('token').read_text()}", "-d", json.dumps(fields))[1])["url"]
+    return urllib.parse.parse_qs(authorise(re.sub(r"client_id=\w+", f"client_id={client['client_id']}", url), person))["code"][0]
+
+
+def id_token(person, name):
+    client = vault(f"identity/oidc/client/{name}")["data"]
+    form = {"grant_type": "authorization_code", "code": code_of(person, client), "redirect_uri": REDIRECTS[0], "code_verifier": VERIFIER}
+    return json.loads(sh("curl", "-s", "-u", "{client_id}:{client_secret}".format(**client), "-d", urllib.parse.urlencode(form), f"{VAULT}/{PROVIDER}/token"))["id_token"]
+
+
+def finish(person, token):
+    """The answer to a sign-in in which the provider sends this ID token."""
+    code, Proxy.id_token = code_of(person, vault("identity/oidc/client/tresor")["data"]), token
+    status, text = call(Path("token").read_text(), "FinishSignIn", code=code, code_verifier=VERIFIER, redirect_uri=REDIRECTS[0])
+    Proxy.id_token = None
+    return f"{status} {text}"
+
+
+def in_chromium(person, fingerprint):
+    sh("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=127.0.0.1", "-keyout", "web.key", "-out", "web.crt")
+    door = ["--listen", "127.0.0.1:7426", "--certificate", "web.crt", "--key", "web.key"]
+    start("tresor", "-q", "--cluster", "127.0.0.1:7700", "console", "--ca-fingerprint", fingerprint, *door, stdout=subprocess.PIPE).stdout.readline()
+    Proxy.person, browser = person, Chromium()
+    browser.call("Page.navigate", url="https://127.0.0.1:7426/item?name=web")
+    browser.click("Single sign-on")
+    browser.click("Continue as ann")
+    browser.reads("Sign out")
+    assert browser.eval("location.pathname + location.search") == "/item?name=web"
 
 
 def login(person, fingerprint):
@@ -62,8 +131,15 @@ def long_vault():
     options = ["--client-id", client, "--client-secret-file", "secret", "--scope", "people"]
     fails("https", "cluster", "sign-in", "set", "http://id.example", *options)
     assert "Single sign-on" not in fetch("/sign-in")[1]
-    tresor("cluster", "sign-in", "set", f"{VAULT}/v1/identity/oidc/provider/default", *options)
+    tresor("cluster", "sign-in", "set", f"{PROXY}/{PROVIDER}", *options)
     tresor("cluster", "sign-in", "allow", "shop", "--role", "restorer", "--only-label", "team=shop")
+    expired, expiry = id_token(people["ann"], "tresor"), time.monotonic() + 63
+    vault("identity/oidc/client/tresor", id_token_ttl="1h")
+    header, claims, signature = id_token(people["bob"], "tresor").split(".")
+    altered = f"{header}.{encoded(base64.urlsafe_b64decode(claims + '==').replace(b'guests', b'shop'))}.{signature}"
+    for token, said in (id_token(people["ann"], "tresor"), "200 "), (id_token(people["ann"], "other"), "another client"), (altered, "no key of the provider"):
+        assert said in (answer := finish(people["ann"], token)), answer
+    in_chromium(people["ann"], fingerprint)
     said, code = login(people["bob"], fingerprint)
     assert code != 0 and "guests" in said, said
     said, code = login(people["ann"], fingerprint)
@@ -82,6 +158,8 @@ def long_vault():
     page = fetch("/items", "-b", session)[1]
     assert "sso:ann" in page and "web" in page and "hidden-db" not in page
 
+    time.sleep(max(0, expiry - time.monotonic()))
+    assert "has expired" in finish(people["ann"], expired)
     tresor("cluster", "sign-in", "remove", "shop")
     fails("revoked", "--cluster", "sso", "item", "list")
     assert call(session.split("=", 1)[1], "WhoAmI")[0] == 401

@@ -46,7 +46,7 @@ def item(name, host, vault, team):
 def finds_nothing(tenant, own, foreign):
     api = json.loads(fetch("/openapi.json")[1])
     names = ["", "web", "main", own["point"], "hidden-db", "hidden", *(made["point"] for made in foreign)]
-    jobs = [made["job"] for made in (own, *foreign)]
+    jobs = [job["id"] for job in json.loads(call(Path("token").read_text(), "ListJobs")[1])["jobs"]]
     for path, method in api["paths"].items():
         name = path.rsplit("/", 1)[1]
         request = method["post"]["requestBody"]["content"]["application/json"]["schema"]["$ref"].rsplit("/", 1)[1]

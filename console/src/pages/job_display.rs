@@ -79,6 +79,7 @@ pub(super) fn sign(job: &v1::Job) -> StatusBadge {
     };
     let word = match job.state.as_str() {
         "queued" => "waiting",
+        "done" if job.findings > 0 => "found damage",
         "running" if job.cancel_requested => "cancelling",
         state => state,
     };

@@ -1,6 +1,7 @@
 //! The job list: running, queued and ended jobs.
 
 use askama::Template;
+use futures::future::join_all;
 use tresor_proto::v1;
 
 use super::job_display::{Progress, job_url, place, progress, result, sign, subject, took};
@@ -14,6 +15,8 @@ use crate::reply::{PageError, Reply, page};
 
 /// Query fields that paging preserves.
 const KEPT: [&str; 5] = ["q", "state", "kind", "item", "vault"];
+/// So many of the oldest waiting jobs show their reason. Each costs the leader a pass over all workers.
+const EXPLAINED: usize = 10;
 
 struct Chip {
     text: &'static str,
@@ -94,6 +97,19 @@ fn row(job: &v1::Job, ask: &RequestContext) -> Row {
     }
 }
 
+async fn because(ask: &RequestContext, id: u64) -> Vec<String> {
+    let request = v1::ExplainRequest {
+        kind: String::from("job"),
+        name: id.to_string(),
+    };
+    // The job may have started meanwhile, so ignore errors.
+    let because = ask.api.explain(request).await.unwrap_or_default().because;
+    because
+        .iter()
+        .map(|sentence| ask.frame.clock.sentence(sentence))
+        .collect()
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let fields = &ask.fields;
     let text = |name: &str| fields.get(name).trim().to_owned();
@@ -109,17 +125,17 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let list = ask.api.list_jobs(request).await?;
     let (back, next) = links(fields, "/jobs", &KEPT, &list.next_page_token);
+    let mut rows: Vec<Row> = list.jobs.iter().map(|job| row(job, &ask)).collect();
+    let queued = rows
+        .iter_mut()
+        .rev()
+        .filter(|row| row.sign.word == "waiting" && row.result.is_empty());
+    join_all(queued.take(EXPLAINED).map(|row| async {
+        row.result = because(&ask, row.id).await.into_iter().next().unwrap_or_default();
+    }))
+    .await;
     let waits = match list.jobs.last() {
-        Some(job) if fields.is("state", "queued") => {
-            let request = v1::ExplainRequest {
-                kind: String::from("job"),
-                name: job.id.to_string(),
-            };
-            // The job may have started meanwhile, so ignore errors.
-            let explained = ask.api.explain(request).await.unwrap_or_default();
-            let because = explained.because.iter();
-            because.map(|sentence| ask.frame.clock.sentence(sentence)).collect()
-        }
+        Some(job) if fields.is("state", "queued") => because(&ask, job.id).await,
         _ => Vec::new(),
     };
     let only = ["kind", "item", "vault"]
@@ -138,7 +154,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .collect(),
         chips: chips(fields, &list),
         waits,
-        rows: list.jobs.iter().map(|job| row(job, &ask)).collect(),
+        rows,
         forgotten: match (next.as_str(), list.forgotten_before.as_str()) {
             ("", before) if !before.is_empty() => ask.frame.clock.short(before),
             _ => String::new(),
@@ -204,7 +220,8 @@ mod tests {
         };
         let cluster = Cluster::new().answers("ListJobs", &list).answers("Explain", &explained);
         assert!(html(&cluster, "state=queued").await.contains("limited to 4 jobs"));
-        assert!(!html(&cluster, "").await.contains("limited to 4 jobs"));
+        let all = html(&cluster, "").await;
+        assert!(all.contains("limited to 4 jobs") && !all.contains("Oldest waiting") && all.contains("backup 812"));
     }
 
     #[test]

@@ -126,7 +126,7 @@ async fn previewed(
     };
     let clock = Clock::new(ask.now, &preview.zone);
     Ok(Ok(Preview {
-        runs: preview.runs.iter().map(|run| clock.full(run)).collect(),
+        runs: preview.runs.iter().map(|run| clock.run(run)).collect(),
         zone: clock.name().to_owned(),
         held: count(preview.points_held),
         points: points(&clock, &preview.points),

@@ -182,7 +182,7 @@ async fn plan(ask: &RequestContext, chosen: &[v1::Machine], policy: &str) -> Res
         plan.first = preview
             .runs
             .first()
-            .map(|run| ask.frame.clock.full(run))
+            .map(|run| ask.frame.clock.run(run))
             .unwrap_or_default();
     }
     Ok(Some(plan))
@@ -202,12 +202,21 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         ask.api.list_policies(policies),
         ask.api.list_vaults(vaults)
     )?;
+    // Preselect the most used policy that makes backups.
+    let has_schedule = |policy: &&v1::Policy| policy.spec.as_ref().is_some_and(|spec| !spec.schedule.is_empty());
+    let usual = policies
+        .policies
+        .iter()
+        .rev()
+        .filter(has_schedule)
+        .max_by_key(|policy| policy.items);
+    let usual = usual.and_then(|policy| policy.spec.clone()).unwrap_or_default().name;
     let names = policies.policies.into_iter().filter_map(|policy| policy.spec);
     let policies: Vec<String> = names.map(|spec| spec.name).collect();
     // In a submitted form, an empty value means "no policy".
     let policy = match ask.fields.get("policy") {
         "" if !ask.fields.is("asked", "1") && policies.iter().any(|name| name == DEFAULT) => DEFAULT.to_owned(),
-        "" if !ask.fields.is("asked", "1") => policies.first().cloned().unwrap_or_default(),
+        "" if !ask.fields.is("asked", "1") => usual,
         policy => policy.to_owned(),
     };
     let rows: Vec<Row> = found.iter().take(ROWS).map(|machine| row(machine, &ask)).collect();

@@ -48,7 +48,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             ("audit", "Audit", "Who did what, and is the audit trail intact?"),
         ],
         audit_why: ask.frame.who.may("ListAudit"),
-        frame: ask.frame.titled("Reports", Section::Audit),
+        frame: ask.frame.titled("Reports", Section::Reports),
     })
 }
 

@@ -1,4 +1,6 @@
-//! The settings of the cluster: API tokens, notification channels, and new vaults.
+//! The settings of the cluster: API tokens, notification channels, limits of stores, and new vaults.
+
+use std::num::NonZeroU32;
 
 use askama::Template;
 use tresor_proto::v1;
@@ -151,6 +153,52 @@ pub(crate) async fn remove_channel(ask: RequestContext) -> Result<Reply, PageErr
         })
         .await?;
     Ok(Reply::Go("/channels".into()))
+}
+
+pub(crate) async fn limit_store(ask: RequestContext) -> Result<Reply, PageError> {
+    let number = |name: &str| {
+        let text = tresor_proto::some(ask.text(name));
+        let parsed = text.map(|text| text.parse::<NonZeroU32>().map(u32::from)).transpose();
+        parsed.map_err(|_| {
+            PageError::refused(
+                Kind::Invalid,
+                format!("{name} is no whole number above 0"),
+                "go back, and correct it",
+            )
+        })
+    };
+    let rule = v1::LimitRule {
+        upload: number("upload")?.map(|rate| u64::from(rate) << 20),
+        download: number("download")?.map(|rate| u64::from(rate) << 20),
+        concurrency: number("jobs")?,
+        ..Default::default()
+    };
+    let (idempotency_key, subject) = (
+        ask.key()?,
+        Some(v1::LimitSubject {
+            store: ask.text("store"),
+            ..Default::default()
+        }),
+    );
+    if rule == v1::LimitRule::default() {
+        ask.api
+            .remove_limit(v1::RemoveLimitRequest {
+                idempotency_key,
+                subject,
+                windows: Vec::new(),
+                only_always: true,
+            })
+            .await?;
+    } else {
+        ask.api
+            .set_limit(v1::SetLimitRequest {
+                idempotency_key,
+                subject,
+                rule: Some(rule),
+            })
+            .await?;
+    }
+    Ok(Reply::Go("/cluster#limits".into()))
 }
 
 pub(crate) async fn new_vault(ask: RequestContext) -> Result<Reply, PageError> {

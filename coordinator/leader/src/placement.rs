@@ -605,7 +605,9 @@ pub fn explain(
     if is_backup && state.lacks_second_key(job.spec.vault) {
         return Some(WaitReason::SecondKey);
     }
-    if is_backup && presence.holds_backups(now_ms) {
+    let mut present = state.workers().iter().filter(|(_, worker)| !worker.removed);
+    let is_fit = |(id, worker): (&WorkerId, _)| unfit_for_work(state, presence, *id, worker, job).is_none();
+    if is_backup && presence.holds_backups(now_ms) && present.any(is_fit) {
         return Some(WaitReason::Index);
     }
     if is_backup && is_turning(state, job.spec.vault) {

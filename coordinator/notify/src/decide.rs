@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::outages::{self, Outages};
@@ -397,16 +398,20 @@ fn look_at_vault(
     let harmed = state.points_in(id).harmed;
     let verified = state.found_wrong(id);
     let job = verified.map_or(0, |verified| verified.job.0);
+    let damaged = format!(
+        "{harmed} {} damaged",
+        if harmed == 1 { "point is" } else { "points are" }
+    );
     let mut note = MessageEntry {
         since: verified.map_or(now, |verified| verified.at),
         job,
         count: harmed,
         why: match verified {
             Some(verified) => format!(
-                "a verify found {} problems; {harmed} points are damaged",
-                verified.findings
+                "a verify found {}; {damaged}",
+                human::many(verified.findings as usize, "problem")
             ),
-            None => format!("{harmed} points are damaged"),
+            None => damaged,
         },
         hint: String::from("back up the items of damaged points again, and check the store"),
         ..vault_note(vault)

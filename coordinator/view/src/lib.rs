@@ -25,6 +25,7 @@ pub mod error;
 pub mod explain;
 pub mod field_mask;
 pub mod fields;
+pub mod foreign_hosts;
 pub mod intruder;
 pub mod keys;
 pub mod limits;

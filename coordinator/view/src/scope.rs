@@ -7,6 +7,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::{failure, human};
 
 use super::error::RequestError;
+use super::foreign_hosts::ForeignHosts;
 use super::machine::machine_at;
 use super::{convert, resolve};
 use crate::lead::presence::Presence;
@@ -119,6 +120,12 @@ impl Holdings {
             }
         }
         Some(all)
+    }
+
+    pub fn foreign_hosts(&self, state: &State) -> ForeignHosts {
+        let names = state.workers().values().map(|row| [&row.name, &row.facts.host]);
+        let foreign = names.filter(|names| !names.iter().any(|name| self.hosts.contains(*name)));
+        ForeignHosts(foreign.flatten().filter(|name| !name.is_empty()).cloned().collect())
     }
 
     pub fn has_vault(&self, vault: VaultId) -> bool {

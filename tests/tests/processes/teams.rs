@@ -21,3 +21,18 @@ fn long_a_tenant_finds_no_foreign_name() {
 fn long_people_sign_in_at_a_real_provider() {
     run_case("teams/sign_in.py", "long_vault");
 }
+
+#[test]
+fn long_a_generated_client_backs_up_and_restores() {
+    run_case("teams/openapi.py", "long_client");
+}
+
+#[test]
+fn long_schemathesis_finds_no_server_error() {
+    run_case("teams/openapi.py", "long_schemathesis");
+}
+
+#[test]
+fn long_the_chart_installs_upgrades_and_rolls_back() {
+    run_case("teams/kubernetes.py", "long_chart");
+}

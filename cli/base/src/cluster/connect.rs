@@ -103,6 +103,26 @@ impl ClusterTransport {
         }
     }
 
+    /// Names the coordinators whose port takes no connection, as the end of a message. Without a quorum, no coordinator can tell this.
+    pub(super) async fn down(&self) -> String {
+        let Self::Members { addresses, .. } = self else {
+            return String::new();
+        };
+        let probes = addresses.iter().map(|address| async move {
+            let connected = timeout(Duration::from_secs(1), tokio::net::TcpStream::connect(address)).await;
+            (!matches!(connected, Ok(Ok(_)))).then_some(address.as_str())
+        });
+        let down = Vec::from_iter(futures::future::join_all(probes).await.into_iter().flatten());
+        match down.len() {
+            0 => String::new(),
+            some => format!(
+                "; {some} of {} known coordinators cannot be reached: {}",
+                addresses.len(),
+                down.join(", ")
+            ),
+        }
+    }
+
     pub(super) fn connected_to(&self) -> Option<Address> {
         match self {
             Self::Socket(_) | Self::Home(_) => None,

@@ -221,7 +221,7 @@ impl Cluster {
                 continue;
             }
             if !patience.wait(&refusal.to_string()).await {
-                return Err(self.unreachable(&refusal));
+                return Err(self.unreachable(&refusal).await);
             }
         }
     }
@@ -259,10 +259,15 @@ impl Cluster {
         Ok(became)
     }
 
-    fn unreachable(&self, refusal: &Refusal) -> ClusterError {
+    /// Names the unreachable coordinators, as the end of a message.
+    pub async fn down(&self) -> String {
+        self.way.down().await
+    }
+
+    async fn unreachable(&self, refusal: &Refusal) -> ClusterError {
         ClusterError::Unreachable {
             cluster: self.name.clone(),
-            why: refusal.to_string(),
+            why: format!("{refusal}{}", self.down().await),
         }
     }
 }

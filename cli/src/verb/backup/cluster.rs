@@ -524,9 +524,9 @@ fn text(shown: &BackupOutput) -> String {
         (
             "stored",
             format!(
-                "{} with {} puts",
+                "{} with {}",
                 human::size(shown.bytes_stored),
-                human::count(shown.requests.put)
+                human::many(shown.requests.put as usize, "put")
             ),
         ),
         (

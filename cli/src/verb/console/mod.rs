@@ -63,6 +63,10 @@ impl Upstream for ConsoleUpstream {
         }
     }
 
+    async fn down(&self) -> String {
+        self.cluster.down().await
+    }
+
     fn home(&self) -> Option<Home> {
         let is_brief = match self.home.as_ref()?.0.access() {
             Access::Host { .. } => true,

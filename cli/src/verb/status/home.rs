@@ -95,6 +95,15 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     };
     let mut policies = BTreeMap::new();
     if let Some(node) = node {
+        // A node answers a moment before its worker has sent the first heartbeat.
+        let is_starting = |worker: &tresor_proto::v1::Worker| ["joined", "silent"].contains(&worker.state.as_str());
+        for _ in 0..30 {
+            let workers = node.list_workers(Default::default()).await;
+            if !workers.is_ok_and(|list| list.workers.iter().any(is_starting)) {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
         let says = cluster::ask(node).await?;
         shown.warnings.extend(says.warnings.iter().cloned());
         shown.verdict.clone_from(&says.verdict);

@@ -14,6 +14,7 @@ use crate::reply::PageError;
 pub(in crate::pages) struct RestorePlanView {
     /// A worker has inspected the target.
     pub(super) is_looked: bool,
+    pub(super) is_damaged: bool,
     pub(super) reads: String,
     pub(super) writes: String,
     pub(super) files: Vec<String>,
@@ -121,6 +122,7 @@ pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock
     };
     RestorePlanView {
         is_looked: plan.is_some(),
+        is_damaged: of.point.harmed,
         reads: match disks {
             [] => String::new(),
             _ => format!(
@@ -147,7 +149,11 @@ pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock
         },
         then: then(of, host),
         refused: plan.map(|plan| clock.sentence(&plan.refused)).unwrap_or_default(),
-        hint: plan.map(|plan| plan.hint.clone()).unwrap_or_default(),
+        hint: match plan.map_or("", |plan| &plan.hint) {
+            // The page has no such option.
+            hint if hint.contains("--overwrite") => String::from("choose another directory or name"),
+            hint => hint.to_owned(),
+        },
         key_access: plan.map(|plan| plan.key_access.clone()).unwrap_or_default(),
         warnings: plan.map_or_else(Vec::new, |plan| {
             plan.warnings.iter().map(|warning| clock.sentence(warning)).collect()

@@ -60,9 +60,8 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      {{- with .Values.workers.serviceAccountName }}
-      serviceAccountName: {{ . }}
-      {{- end }}
+      # Kubernetes keeps the old name if a rollback only omits this field.
+      serviceAccountName: {{ .Values.workers.serviceAccountName | default "default" }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}

@@ -101,11 +101,30 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
         "/audit",
         "/restore-many?all=1&q=machine-0001",
     ];
+    // The first tenant has every item, and the second has one in fifty.
+    let tenants = [["--only-vault", "main"], ["--only-label", "rack=0"]].map(|scope| {
+        let create = [
+            "cluster",
+            "api-token",
+            "create",
+            "--name",
+            "tenant",
+            "--role",
+            "operator",
+        ];
+        let made = cluster.verb(&[&create[..], &scope].concat());
+        format!("__Host-tresor={}", made["token"].as_str().unwrap())
+    });
+    let is_open = |page: &&str| !["/protect", "/plans", "/cluster", "/audit"].contains(page);
+    let limited = tenants
+        .iter()
+        .flat_map(|cookie| pages.into_iter().filter(is_open).map(move |page| (page, cookie)));
     let mut slow = Vec::new();
-    for page in pages {
+    for (page, cookie) in pages.into_iter().map(|page| (page, &cookie)).chain(limited) {
         let address = console.at(page).replace("https://", "http://");
-        let all = (0..TRIES).map(|_| fetched(&address, &cookie));
+        let all = (0..TRIES).map(|_| fetched(&address, cookie));
         let (seconds, size) = all.min_by(|one, other| one.0.total_cmp(&other.0)).unwrap();
+        eprintln!("{page}: {seconds} s");
         if seconds > SECONDS || size > SIZE {
             slow.push(format!("{page}: {seconds} s, {size} bytes"));
         }

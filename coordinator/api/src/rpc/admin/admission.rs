@@ -10,6 +10,7 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::State;
+use crate::view::foreign_hosts::{ForeignHosts, texts};
 use crate::view::scope::Holdings;
 use crate::view::tenant::{self, Tenant};
 
@@ -67,6 +68,21 @@ impl Services {
         let presence = self.presence();
         self.look(|state| Ok(Holdings::of(state, &presence, &caller.scope)))
             .await
+    }
+
+    pub(super) async fn foreign_hosts(&self, caller: &Caller) -> Answer<ForeignHosts> {
+        match self.holdings(caller).await? {
+            Some(own) => Ok(self.handle.read(|state| own.foreign_hosts(state))),
+            None => Ok(ForeignHosts::default()),
+        }
+    }
+
+    pub(super) async fn redacted<T: Any + Send>(&self, caller: &Caller, mut response: T) -> Answer<T> {
+        if caller.scope.is_limited() && !texts(&mut response).is_empty() {
+            let foreign = self.foreign_hosts(caller).await?;
+            texts(&mut response).into_iter().for_each(|text| foreign.hide(text));
+        }
+        Ok(response)
     }
 
     /// Fills in a restore's own target, and refuses a foreign one.

@@ -115,15 +115,16 @@ macro_rules! calls {
                 let answer = async {
                     $(message.$key = self.services.bound_key(&caller, stringify!($name), &message.$key, &message.encode_to_vec()).await?;)?
                     self.services.confine(&caller, stringify!($name), &mut message).await?;
-                    self.services.$name(&caller, message).await
+                    let response = self.services.$name(&caller, message).await?;
+                    self.services.redacted(&caller, response).await
                 };
                 self.services.answer(answer.await)
             })*
 
             type WatchJobStream = MessageStream<v1::Job>;
             async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<MessageStream<v1::Job>>, Status> {
-                let (_, message) = self.confined("watch_job", request).await?;
-                self.services.answer(watch::watch_job(&self.services, &self.watches, message.id).await)
+                let (caller, message) = self.confined("watch_job", request).await?;
+                self.services.answer(watch::watch_job(&self.services, &self.watches, &caller, message.id).await)
             }
 
             type LendKeyStream = MessageStream<v1::KeyLent>;

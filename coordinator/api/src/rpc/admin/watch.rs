@@ -11,8 +11,10 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
 use crate::node::{Leadership, NodeError};
+use crate::rpc::caller::Caller;
 use crate::rpc::context::{MessageStream, Services};
 use crate::rpc::refused::{Answer, Refused};
+use crate::view::foreign_hosts::texts;
 
 /// Maximum concurrent watchers per coordinator. Each polls one job at most ten times a second, and costs a few kilobytes.
 pub(super) const WATCHES_MAX: usize = 1000;
@@ -38,7 +40,12 @@ struct JobWatch {
 }
 
 /// Watches a job. This runs only when the caller reads, so a slow caller misses some changes.
-pub(super) async fn watch_job(services: &Services, watches: &Arc<Semaphore>, id: u64) -> Answer<JobStream> {
+pub(super) async fn watch_job(
+    services: &Services,
+    watches: &Arc<Semaphore>,
+    caller: &Caller,
+    id: u64,
+) -> Answer<JobStream> {
     let permit = Arc::clone(watches)
         .try_acquire_owned()
         .map_err(|_| Refused::Busy("too many commands watch jobs now"))?;
@@ -59,7 +66,15 @@ pub(super) async fn watch_job(services: &Services, watches: &Arc<Semaphore>, id:
         _permit: permit,
     };
     let changes = stream::unfold(watching.unless_ended(), step);
-    Ok(stream::once(async { Ok(sent) }).chain(changes).boxed())
+    let foreign = services.foreign_hosts(caller).await?;
+    let redacted = move |mut job: v1::Job| {
+        texts(&mut job).into_iter().for_each(|text| foreign.hide(text));
+        job
+    };
+    Ok(stream::once(async { Ok(sent) })
+        .chain(changes)
+        .map(move |job| job.map(&redacted))
+        .boxed())
 }
 
 async fn step(watching: Option<JobWatch>) -> Option<(Result<v1::Job, Status>, Option<JobWatch>)> {
