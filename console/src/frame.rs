@@ -97,6 +97,12 @@ impl CurrentUser {
         let holders = self.denied.get(method)?;
         Some(format!("your role is {}, and this needs {holders}", self.role))
     }
+
+    /// As [`Self::may`], for a restore to new files on any host.
+    pub(crate) fn may_restore_many(&self) -> Option<String> {
+        let why = || String::from("a limited role restores each item on its own page");
+        self.may("StartRestore").or_else(|| self.is_limited.then(why))
+    }
 }
 
 /// The state of the node in standalone mode.

@@ -187,7 +187,7 @@ def fleet():
             stat("Expiry", "Expiry removes old points. It stops until somebody confirms a clock that jumped, or a recovered cluster.", "short", f"max({C}expiry_stopped)", BAD_ABOVE_ZERO, text=[(0, "runs"), (1, "stopped")]),
         ]),
         ("In a minute", [
-            table("VMs that are not safe", "The value is the age of the newest point. Without a point, it counts from 1970.", "s", "time() - max by (item, vault, state, policy, host) (tresor_item_not_safe_timestamp_seconds)", width=24),
+            table("VMs that are not safe", "The value is the age of the newest point. Without a point, it counts from 1970.", "s", "time() - max by (item, vault, state, policy, host) (tresor_coordinator_not_safe_item_timestamp_seconds)", width=24),
             series("Items by state", "Each item counts in one state.", "short", [(f"max by (state) ({C}items_by_state)", "{{state}}")], stack=True),
             bars("Age of the newest point, worst item of each policy", "Each bar shows the item of a policy whose newest point is the oldest.", "s", (f"time() - max by (policy) ({C}policy_point_timestamp_seconds)", "{{policy}}")),
             table("Items by policy and state", "`tresor status` shows the same numbers.", "short", f"max by (policy, state) ({C}policy_items) > 0"),

@@ -63,6 +63,14 @@ pub mod v1 {
 }
 
 impl v1::Scope {
+    /// What a list of tokens says about the scope of this role.
+    pub fn summary(&self, role: &str) -> String {
+        match role == "restorer" && self.overwrite_any {
+            true => String::from("may overwrite any disk"),
+            false => self.limits(),
+        }
+    }
+
     /// The limits as text; empty without any.
     pub fn limits(&self) -> String {
         let vaults = self.vaults.iter().map(|name| format!("vault {name}"));

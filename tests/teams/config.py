@@ -74,6 +74,9 @@ vault = "shop"
 policy = "nightly"
 """
     assert len(apply(FILE + more)) == 6
+    Path("all.toml").write_text(FILE.replace('"web"', '"www"').replace('"one"', '"kvm-9"'))
+    notes = str(tresor("apply", "-f", "all.toml", "--dry-run")["notes"])
+    assert "there is no worker kvm-9" in notes and "tresor item rename web www" in notes, notes
     exported = sh("tresor", "export")
     while children:
         children[-1].kill()
@@ -82,6 +85,9 @@ policy = "nightly"
     del os.environ["TRESOR_CLUSTER"]
     start_cluster(one={})
     assert len(apply(exported)) == 6 and sh("tresor", "export") == exported and not apply(exported, "--prune")
+    Path("all.toml").write_text(f'[[vault]]\nname = "bad"\nstore = "file://{Path.cwd()}/all.toml/store"')
+    for why in "could not add vault bad", "is not made yet":
+        fails(why, "apply", "-f", "all.toml")
 
 
 def long_benchmark():

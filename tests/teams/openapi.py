@@ -24,6 +24,17 @@ def done(job):
 point = done(start_backup.sync(client=client, body=models.StartBackupRequest(item="web"))).point
 done(start_restore.sync(client=client, body=models.StartRestoreRequest(point=point, host="one", path=os.path.abspath("again.img"))))
 """
+# Without real names and a valid key, most requests would end at their first check.
+HOOKS = """
+import schemathesis
+
+@schemathesis.hook
+def map_body(context, body):
+    real = {"item": "web", "point": "web", "vault": "main", "policy": "web", "host": "one", "name": "web"}
+    if not isinstance(body, dict) or len(str(body)) % 4 == 0:
+        return body
+    return {key: real.get(key, value) if isinstance(value, str) else value for key, value in body.items() if key != "idempotency_key"}
+"""
 
 
 def cluster():
@@ -43,9 +54,11 @@ def long_client():
 
 def long_schemathesis():
     cluster()
+    Path("hooks.py").write_text(HOOKS)
+    os.environ["SCHEMATHESIS_HOOKS"] = "hooks.py"
     # The first two are streams without an end. The third would sign the test out.
     skipped = "--exclude-operation-id-regex=^(WatchJob|WatchAudit|EndSession)$"
-    options = ["--checks=not_a_server_error,response_schema_conformance", "--phases=fuzzing", "--max-examples=20", "--suppress-health-check=all"]
+    options = ["--checks=not_a_server_error,response_schema_conformance", "--phases=fuzzing", "--max-examples=30", "--suppress-health-check=all"]
     seed, token = os.environ.get("TEST_SEED", "1"), Path("token").read_text()
     print(sh("schemathesis", "run", f"{CONSOLE}/openapi.json", "-H", f"Authorization: Bearer {token}", f"--seed={seed}", skipped, *options), file=sys.stderr)
 

@@ -9,7 +9,7 @@ import uuid
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "providers"))
-from kit import MIB, ROOT, fails, main, sh, start, start_cluster, tresor, until
+from kit import MIB, ROOT, children, fails, main, sh, start, start_cluster, tresor, until
 
 CONSOLE = "http://127.0.0.1:7424"
 # A method that is not here must refuse a limited caller.
@@ -66,7 +66,7 @@ def finds_nothing(tenant, own, foreign):
             status, text = fetch(f"{path}?{query}", "-b", f"__Host-tresor={tenant}")
             assert status < 500 and not re.search(r"hidden-|[>/=]hidden", text.replace('"hidden"', "")), (path, query, status, text)
     for path in "/", "/items", "/item?name=web", "/jobs", f"/job?id={own['job']}", "/policies", "/vaults", "/vault?name=main", "/restore?item=web":
-        status, text = fetch(path, "-b", f"__Host-tresor={tenant}")
+        status, text = fetch(path, "-L", "-b", f"__Host-tresor={tenant}")
         assert status == 200, (path, status, text)
 
 
@@ -88,7 +88,10 @@ def long_names():
     Path("tenant").write_text(tenant)
     tresor("login", "127.0.0.1:7700", "--name", "shop", "--token-file", "tenant", "--ca-fingerprint", fingerprint)
     Path("web.img").write_bytes(bytes(MIB))
-    tresor("--cluster", "shop", "restore", "web", "--in-place")
+    restore = tresor("--cluster", "shop", "restore", "web", "--in-place")
+    assert call(tenant, "RetryJob", id=restore["job"])[0] == 403
+    for check in "hook:db", "hook db":
+        assert call(tenant, "StartDrill", point="web", checks={"checks": [check]})[0] == 403
     assert Path("web.img").read_bytes().startswith(b"web.") and Path("hidden-mail.img").read_bytes().startswith(b"hidden")
 
     tresor("vault", "quota", "main", "1B")
@@ -99,7 +102,9 @@ def long_names():
     admin = Path("token").read_text()
     for key in str(uuid.uuid4()), base64.b64encode(uuid.uuid4().bytes).decode():
         first, again, other = (call(admin, "StartBackup", idempotency_key=key, item=name) for name in ("web", "web", "hidden-db"))
-        assert json.loads(first[1])["id"] == json.loads(again[1])["id"] and other[0] == 409, other
+        assert (first[0], again[0], other[0]) == (200, 200, 409), (first, again, other)
+        assert json.loads(first[1])["id"] == json.loads(again[1])["id"]
+        tresor("job", "watch", json.loads(first[1])["id"])
     spec = json.loads(call(admin, "UpdatePolicy", name="web", spec={"retention": "last 9"}, update_mask=["retention"])[1])["spec"]
     assert (spec["schedule"], spec["retention"]) == ("daily 02:00", "last 9")
     spec = json.loads(call(admin, "UpdateItem", name="web", spec={"labels": {"a": "b"}}, update_mask=["labels"])[1])["spec"]
@@ -110,6 +115,33 @@ def long_names():
     assert re.search("last 3.* -> .*last 9", Path("trail").read_text())
     tresor("vault", "quota", "main", "7GB")
     until("a new entry arrives", lambda: "7000000000" in Path("trail").read_text())
+
+
+def long_forms():
+    _, fingerprint = start_cluster(one={})
+    start_console(fingerprint)
+    item("web", "one", "main", "shop")
+
+    def post(path, status=303, /, **fields):
+        form = [word for name, value in (fields | {"key": uuid.uuid4().hex}).items() for word in ("--data-urlencode", f"{name}={value}")]
+        answer = fetch(path, "-b", f"__Host-tresor={Path('token').read_text()}", "-H", "Sec-Fetch-Site: same-origin", *form)
+        assert answer[0] == status, (path, answer)
+        return answer[1]
+
+    post("/item/edit", 400, item="web", name="web", host="kvm-9")
+    post("/item/edit", item="web", name="www", labels="a=b", host="one", path="/vm/moved.img")
+    post("/cluster/limit", store="main", upload=5)
+    post("/channels", name="ops", kind="webhook", url="http://127.0.0.1:9/")
+    post("/vaults/new", name="second", url=f"file://{Path.cwd()}/second")
+    exported = sh("tresor", "export")
+    assert all(text in exported for text in ('"www"', "/vm/moved.img", 'a = "b"', "upload = 5242880", '"ops"', '"second"')), exported
+    post("/cluster/limit", store="main")
+    post("/channels/remove", name="ops")
+    assert not re.search("limit|channel", sh("tresor", "export"))
+    made = re.search(r"tresor_api_\w+", post("/tokens", 200, name="shop", role="operator", vaults="main"))[0]
+    assert json.loads(call(made, "WhoAmI")[1])["scope"]["vaults"] == ["main"]
+    children[0].kill()
+    assert "1 of 1 known coordinators cannot be reached: 127.0.0.1:7700" in fetch("/", "-b", f"__Host-tresor={made}")[1]
 
 
 if __name__ == "__main__":

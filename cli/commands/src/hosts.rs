@@ -42,6 +42,12 @@ pub async fn unknown(cluster: &Cluster, host: &str) -> Option<String> {
     is_unknown.then(|| crate::human::plain(&format!("there is no worker {host}; there are {names}{more}")))
 }
 
+pub async fn warn_unknown(app: &crate::app::App, cluster: &Cluster, host: &str) {
+    if let Some(why) = unknown(cluster, host).await {
+        app.screen.say(&format!("warning: {why}"));
+    }
+}
+
 /// The host of these disks and their paths on it.
 pub async fn settle_disks(
     cluster: &Cluster,

@@ -158,7 +158,9 @@ async fn set(app: &App, args: LimitSetArgs) -> Result<Answer, CliError> {
         }),
         ..Default::default()
     };
-    let limit = app.need_cluster("limit set")?.set_limit(request).await;
+    let cluster = app.need_cluster("limit set")?;
+    crate::hosts::warn_unknown(app, &cluster, request.subject.as_ref().map_or("", |of| &of.host)).await;
+    let limit = cluster.set_limit(request).await;
     let limit = LimitOutput::from(limit.doing(|| format!("could not limit {} {name}", args.of))?);
     Ok(app.screen.answer(&limit, || {
         let name = human::plain(&limit.name);

@@ -2,7 +2,9 @@
 
 use askama::Template;
 use tresor_proto::v1;
+use tresor_vocabulary::failure::Kind;
 
+use super::restore::hosts;
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
 use crate::labels::url;
@@ -49,7 +51,21 @@ pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
         spec.labels = ask.labels()?;
     }
     if spec.machine.is_none() {
-        spec.host = ask.text("host");
+        let host = ask.text("host");
+        if host != spec.host
+            && !host.is_empty()
+            && !hosts(&ask)
+                .await?
+                .iter()
+                .any(|known| known.name == host || known.machine == host)
+        {
+            return Err(PageError::refused(
+                Kind::Invalid,
+                format!("there is no worker {host}"),
+                "go back, and correct it; Cluster lists the workers",
+            ));
+        }
+        spec.host = host;
         spec.disks
             .iter_mut()
             .zip(ask.fields.all("path"))

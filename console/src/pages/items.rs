@@ -315,7 +315,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             false => String::new(),
         },
         protect_why: who.may("ProtectItem"),
-        restore_why: who.may("StartRestore"),
+        restore_why: who.may_restore_many(),
         backup_why: who.may("StartBackup"),
         change_why: who.may("UpdateItem"),
         frame: ask.frame.titled("Items", Section::Items),

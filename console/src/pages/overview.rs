@@ -173,7 +173,7 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
         "host" if cause.items > 0 => {
             // Include the host's items that have not missed a backup yet.
             let there = url("/restore-many", &[("all", "1"), ("host", name)]);
-            add(String::from("Restore them elsewhere…"), there, who.may("StartRestore"));
+            add(String::from("Restore them elsewhere…"), there, who.may_restore_many());
         }
         "limit" => add(String::from("See the limits"), String::from("/cluster#limits"), None),
         "store" | "vault" | "damage" if !name.is_empty() => {

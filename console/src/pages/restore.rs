@@ -25,7 +25,7 @@ const HOSTS: u32 = 1000;
 pub(super) struct Host {
     pub(super) name: String,
     /// The worker's host name. `name` is the name of the worker itself.
-    machine: String,
+    pub(super) machine: String,
     /// Why the host cannot be selected; empty if it can.
     pub(super) why_not: &'static str,
     running: u32,

@@ -300,6 +300,9 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
 }
 
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
+    if let Some(why) = ask.frame.who.may_restore_many() {
+        return Err(PageError::Denied(why));
+    }
     let BulkSelection { items, missing, older } = found(&ask).await?;
     let has_machines = items.iter().any(is_machine);
     let hosts = able(&ask, has_machines).await?;

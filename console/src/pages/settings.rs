@@ -97,7 +97,7 @@ pub(crate) async fn create_token(ask: RequestContext) -> Result<Reply, PageError
     let scope = Some(v1::Scope {
         vaults: ask.list("vaults"),
         labels: ask.labels()?,
-        overwrite_any: false,
+        overwrite_any: ask.fields.is("overwrite_any", "1"),
     });
     let request = v1::CreateApiTokenRequest {
         idempotency_key: ask.key()?,

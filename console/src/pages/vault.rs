@@ -178,6 +178,10 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let vault = ask.api.get_vault(v1::GetVaultRequest { name }).await?;
+    // A shared vault tells a limited role nothing but its items.
+    if ask.frame.who.is_limited && vault.url.is_empty() {
+        return Ok(Reply::Go(url("/items", &[("vault", &vault.name)])));
+    }
     let clock = &ask.frame.clock;
     let (copy, sign) = (copy(&vault), super::vaults::sign_of_vault(&vault));
     let has_several = vault.stores.len() > 1;
@@ -194,6 +198,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         ("Points", count(vault.points)),
         ("Total written", human::size(vault.bytes_stored)),
     ];
+    if vault.quota > 0 {
+        facts.push((
+            "Quota",
+            format!("{} of {}", human::size(vault.quota_used), human::size(vault.quota)),
+        ));
+    }
     if !vault.catalogue_at.is_empty() {
         facts.push(("Catalogue", clock.ago(&vault.catalogue_at)));
     }

@@ -120,12 +120,17 @@ pub(super) fn row(vault: v1::Vault) -> Row {
         name: vault.name,
         sign,
         stored: match sweep.stored {
+            _ if vault.url.is_empty() && vault.bytes_stored == 0 => String::from("shared with other teams"),
             0 => format!("{} written", human::size(vault.bytes_stored)),
             stored => human::size(stored),
         },
         to_free: to_free(&sweep).map(human::size),
         items: count(vault.items),
-        points: count(vault.points),
+        points: if vault.url.is_empty() && vault.points == 0 {
+            String::new()
+        } else {
+            count(vault.points)
+        },
         stores,
     }
 }

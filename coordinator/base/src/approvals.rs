@@ -147,7 +147,14 @@ impl Approvals {
         self.requests
             .values_mut()
             .for_each(|request| _ = request.approvals.remove(&token));
-        if is_admin && by != Some(token) && holds(Rule::Revocation) {
+        if is_admin && by != Some(token) {
+            self.note_lockout(now);
+        }
+    }
+
+    /// Suspends the delay, because some admins can no longer reject.
+    pub fn note_lockout(&mut self, now: Time) {
+        if holds(Rule::Revocation) {
             self.suspended_until = now.plus(MONTH);
         }
     }

@@ -83,6 +83,8 @@ impl State {
             .and_then(|request| Some(self.approvals.get_mut(&())?.pass(index, request)))
             .transpose()?;
         let was_admin = matches!(entry.command, Command::RevokeToken { token } if self.is_admin(token));
+        let is_lockout = matches!(&entry.command, Command::Access(super::access::AccessChange::Group(group, None))
+            if self.grants.get(group).is_some_and(|grant| grant.role == "admin"));
         let (reply, now) = (self.decide(index, entry)?, self.clock.now);
         // The removal of a large store takes several entries.
         if let Some(id) = passed.filter(|_| {
@@ -103,6 +105,7 @@ impl State {
             Command::RevokeToken { token } => self
                 .approvals
                 .change(&(), |row| row.note_revoked(*token, was_admin, by, now)),
+            _ if is_lockout => self.approvals.change(&(), |row| row.note_lockout(now)),
             Command::StopExpiry { step } => self.approvals.change(&(), |row| {
                 row.note_clock_step(before.min(now.plus(step.saturating_neg())), now);
             }),

@@ -106,6 +106,9 @@ impl State {
         self.outbox.clear();
         self.tokens.change_all(|token| token.revoked = true);
         self.visits.clear();
+        // A group may have lost its role since, like a token.
+        self.grants.clear();
+        self.provider.clear();
         // Nobody could approve the join tokens. Whoever recovers a cluster has its key anyway.
         self.approvals.clear();
         self.manual.clear();

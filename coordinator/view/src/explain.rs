@@ -12,6 +12,7 @@ use super::error::RequestError;
 use super::fields::one_of;
 use super::status::ClusterView;
 use super::{convert, resolve};
+use crate::state::access::Scope;
 
 pub(crate) use item::explain_item;
 pub use job::{explain_job, why_no_log};
@@ -26,7 +27,11 @@ pub struct Explanation {
     pub because: Vec<String>,
 }
 
-pub fn explain(seen: ClusterView<'_>, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, RequestError> {
+pub fn explain(
+    seen: ClusterView<'_>,
+    scope: &Scope,
+    request: &v1::ExplainRequest,
+) -> Result<v1::ExplainResponse, RequestError> {
     let (state, name) = (seen.state, &request.name);
     let kind = one_of("kind", &request.kind, &KINDS)?;
     let (explained, item) = match kind.as_str() {
@@ -38,7 +43,7 @@ pub fn explain(seen: ClusterView<'_>, request: &v1::ExplainRequest) -> Result<v1
         }
         "item" => {
             let id = resolve::item(state, name, "")?;
-            (explain_item(seen, id)?, Some(id))
+            (explain_item(seen, scope, id)?, Some(id))
         }
         _ => {
             // Times without a zone are in UTC, like all times on the wire.

@@ -35,6 +35,7 @@ pub fn texts(response: &mut dyn Any) -> Vec<&mut String> {
         Job job => of_job(job),
         ListJobsResponse list => list.jobs.iter_mut().flat_map(of_job),
         StatusReport report => report.running.iter_mut().flat_map(of_job),
+        FilesOpened opened => opened.job.iter_mut().flat_map(of_job).chain([&mut opened.worker]),
         JobLog log => log.attempts.iter_mut().flat_map(of_log),
         ExplainResponse explained => explained.because.iter_mut().chain([&mut explained.what]),
     }

@@ -6,7 +6,7 @@ use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
 
 use super::error::{RequestError, found};
-use super::machine::machine_at;
+use super::scope::own_machine_at;
 use super::{convert, resolve};
 use crate::lead::placement::unreached;
 use crate::lead::presence::Presence;
@@ -40,6 +40,9 @@ pub fn settle(
     if !request.provider.is_empty() {
         // A provider only creates machines.
         Ok(())
+    } else if is_bound && !item.protected && request.machine.as_ref().is_some_and(|vm| vm.same_identity) {
+        // ◆ The VM of an unprotected item may belong to somebody else by now.
+        Err(foreign())
     } else if request.machine.is_some() {
         machine(state, presence, (id, &item.spec), is_bound, request)
     } else if replaces && item.protected && !state.machines().contains(&id) {
@@ -70,6 +73,7 @@ fn check_tenant(state: &State, item: ItemId, request: &v1::StartRestoreRequest) 
     let mut networks = request.machine.iter().flat_map(|machine| &machine.networks);
     let what = match () {
         () if wanted.is_some() && wanted != own.map(|(provider, _)| provider) => "use another provider",
+        () if wanted.is_some() && !request.host.is_empty() => "name a provider's host",
         () if networks.any(|(old, new)| old != new) => "connect a VM to another network",
         () if request.decrypt => "decrypt disks",
         () => return Ok(()),
@@ -93,7 +97,7 @@ fn machine(
             .unwrap_or_default()
             .to_owned()
     };
-    let hosts = [machine_at(state, presence, id), item.host.clone(), newest()];
+    let hosts = [own_machine_at(state, presence, id), item.host.clone(), newest()];
     let own = hosts
         .into_iter()
         .find(|host| !host.is_empty())
@@ -133,7 +137,10 @@ fn disk(
             .ok_or_else(|| RequestError::invalid("host", "is missing, and the item names no worker's host"))?;
     }
     // The same path on another host is another disk.
-    let worker = state.workers().get(&resolve::worker(state, &request.host)?);
+    let worker = match resolve::worker(state, &request.host) {
+        Err(_) if is_bound => return Err(foreign()),
+        worker => state.workers().get(&worker?),
+    };
     let is_here = worker.is_some_and(|worker| unreached(state, worker, item).is_none());
     let is_own = is_here
         && (request.path.is_empty() || request.path == disk.path)

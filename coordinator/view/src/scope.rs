@@ -53,6 +53,14 @@ pub fn has_item(state: &State, scope: &Scope, id: ItemId) -> bool {
     !scope.is_limited() || state.items().get(&id).is_some_and(|item| scope.has_item(&item.spec))
 }
 
+/// The worker that sees a protected item's VM. The VM of an unprotected item may belong to somebody else by now.
+pub(crate) fn own_machine_at(state: &State, presence: &Presence, id: ItemId) -> String {
+    match state.machines().contains(&id) && state.items().get(&id).is_some_and(|item| item.protected) {
+        true => machine_at(state, presence, id),
+        false => String::new(),
+    }
+}
+
 /// The items that a job backs up or reads.
 pub fn items_of(state: &State, job: &Job) -> Vec<ItemId> {
     let mut items = job.spec.work.all_items();
@@ -113,7 +121,7 @@ impl Holdings {
                 .policy
                 .iter()
                 .for_each(|policy| *all.policies.entry(*policy).or_default() += 1);
-            for host in [&item.spec.host, &machine_at(state, presence, *id)] {
+            for host in [&item.spec.host, &own_machine_at(state, presence, *id)] {
                 if !host.is_empty() && !all.hosts.contains(host) {
                     all.hosts.insert(host.clone());
                 }

@@ -73,7 +73,7 @@ rules! { tenant, m;
     get_job_log: GetJobLogRequest => tenant.job(m.id).map(drop),
     watch_job: WatchJobRequest => tenant.job(m.id).map(drop),
     cancel_job: CancelJobRequest => tenant.steer(m.id),
-    retry_job: RetryJobRequest => tenant.steer(m.id),
+    retry_job: RetryJobRequest => tenant.retry(m.id),
 }
 
 fn without(what: &str, is_absent: bool) -> Checked {
@@ -131,6 +131,16 @@ impl Tenant<'_> {
             .ok_or_else(|| RequestError::denied(why))
     }
 
+    /// ◆ The target of an old restore may belong to somebody else by now.
+    fn retry(&self, id: u64) -> Checked {
+        match self.job(id)?.spec.work.profile().word {
+            "backup" | "verify" | "drill" => self.steer(id),
+            _ => Err(RequestError::denied(
+                "a limited role may not retry this job; start it again",
+            )),
+        }
+    }
+
     fn preview(&self, request: &mut v1::PreviewPolicyRequest) -> Checked {
         self.policy(&request.name)?;
         request.spec.iter().try_for_each(|spec| self.policy(&spec.name))?;
@@ -179,7 +189,7 @@ impl Tenant<'_> {
             .checks
             .iter()
             .flat_map(|of| &of.checks)
-            .any(|check| check.contains("hook:"));
+            .any(|check| matches!(check.parse(), Ok(tresor_proto::drill::Check::Hook(_))));
         without(
             "a host, a hook or a lab",
             request.host.is_empty() && request.lab == 0 && !has_hook,

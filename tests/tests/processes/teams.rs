@@ -36,3 +36,8 @@ fn long_schemathesis_finds_no_server_error() {
 fn long_the_chart_installs_upgrades_and_rolls_back() {
     run_case("teams/kubernetes.py", "long_chart");
 }
+
+#[test]
+fn long_the_consoles_forms_change_the_settings() {
+    run_case("teams/tenants.py", "long_forms");
+}

@@ -38,7 +38,16 @@ pub(super) async fn run(app: &App, args: ItemEachArgs) -> Result<Answer, CliErro
     if items.is_empty() {
         return Err(CliError::usage("no protected item matches"));
     }
-    let question = format!("This changes {}. Continue?", human::many(items.len(), "item"));
+    let question = format!(
+        "{} {}, such as {}?",
+        if args.unprotect {
+            "Unprotect"
+        } else {
+            "Change the policy of"
+        },
+        human::many(items.len(), "item"),
+        human::plain(items[0].spec.as_ref().map_or("", |spec| &spec.name))
+    );
     confirm(&app.screen, args.yes || args.back_up, &question)?;
     let act = async |item: v1::Item| {
         let (name, mut spec) = (item.id, item.spec.unwrap_or_default());

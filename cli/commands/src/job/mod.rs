@@ -45,6 +45,9 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
             }
             let job = cluster.get_job(id).await;
             let job = JobOutput::from(job.doing(|| format!("could not show job {id}"))?);
+            if job.state == "queued" {
+                app.screen.note(&format!("`tresor explain job {id}` says why it waits"));
+            }
             Ok(app.screen.answer(&job, || job.text()))
         }
         JobVerb::Watch(args) => watch(app, args.job).await,

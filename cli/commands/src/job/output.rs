@@ -187,8 +187,10 @@ impl JobOutput {
 
     /// When the job may start, if that is later than its creation.
     fn waits_until(&self) -> Option<&str> {
-        let until = self.not_before.as_deref()?;
-        (self.state == "queued" && until != self.created).then_some(until)
+        let (until, time) = (self.not_before.as_deref()?, |text: &str| {
+            text.parse::<jiff::Timestamp>().ok()
+        });
+        (self.state == "queued" && time(until) > time(&self.created)).then_some(until)
     }
 
     /// Formats a time in the zone of the item's policy.
@@ -202,7 +204,7 @@ impl JobOutput {
             ("running", 0) => self.stage.clone().unwrap_or_else(|| self.state.clone()),
             ("running", total) => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
             ("failed" | "cancelled", _) => self.why.clone().unwrap_or_default(),
-            ("done", _) if self.findings > 0 => format!("{} findings", human::count(self.findings)),
+            ("done", _) if self.findings > 0 => human::many(self.findings as usize, "finding"),
             ("done", _) => self
                 .counts
                 .as_ref()

@@ -75,6 +75,8 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
             ));
         }
     }
+    let cluster = app.need_cluster("item rule add")?;
+    crate::hosts::warn_unknown(app, &cluster, &args.host).await;
     let rule = v1::Rule {
         name: args.name,
         pattern: args.pattern,
@@ -88,7 +90,7 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
         rule: Some(rule),
         ..Default::default()
     };
-    let rule = app.need_cluster("item rule add")?.add_rule(request).await;
+    let rule = cluster.add_rule(request).await;
     let rule = RuleOutput::from(rule.doing(|| format!("could not add rule {name}"))?);
     Ok(app.screen.answer(&rule, || {
         human::plain(&format!(

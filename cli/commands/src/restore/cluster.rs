@@ -189,7 +189,12 @@ pub(super) async fn place(
     let to = match (&args.to, otherwise) {
         (Some(to), _) => to.clone(),
         (None, Some(folder)) => PathBuf::from(folder),
-        (None, None) => return Err(CliError::usage("name the target with --to PATH")),
+        (None, None) => {
+            return Err(CliError::usage_hint(
+                "name the target with --to PATH",
+                "one item at a time can also go to its own disk, with --in-place",
+            ));
+        }
     };
     let not_text = || CliError::usage(format!("{}: paths in a cluster must be UTF-8", to.display()));
     let placed = parse_place(to.to_str().ok_or_else(not_text)?)?;

@@ -60,6 +60,7 @@ struct TokenOutput {
 
 impl From<v1::Token> for TokenOutput {
     fn from(token: v1::Token) -> Self {
+        let limits = token.scope.clone().unwrap_or_default().summary(&token.role);
         Self {
             id: token.id,
             name: some(token.name),
@@ -70,7 +71,7 @@ impl From<v1::Token> for TokenOutput {
             uses_left: token.uses_left,
             revoked: token.revoked,
             scope: token.scope.as_ref().map(crate::verb::sign_in::scope_json),
-            limits: token.scope.unwrap_or_default().limits(),
+            limits,
         }
     }
 }

@@ -289,9 +289,13 @@ fn nodes(shown: &StatusOutput) -> String {
     } else {
         format!(": {}", states.join(", "))
     };
+    let coordinators = match shown.coordinators.len() {
+        // A limited caller sees none.
+        0 => String::new(),
+        count => format!("{}{silent}, {leader}; ", human::many(count, "coordinator")),
+    };
     format!(
-        "{}{silent}, {leader}; {}{states}; {}",
-        human::many(shown.coordinators.len(), "coordinator"),
+        "{coordinators}{}{states}; {}",
         human::many(shown.workers.len(), "worker"),
         human::many(shown.vaults.len(), "vault")
     )

@@ -413,14 +413,16 @@ fn table(vaults: &[VaultOutput]) -> String {
         "catalogue",
     ]);
     for vault in vaults {
+        // A limited caller gets neither the store nor the figures of a shared vault.
+        let known = |text: String| if vault.url.is_empty() { String::new() } else { text };
         table.row([
             vault.vault.clone(),
             vault.state.clone(),
             vault.url.clone(),
             human::count(vault.items),
-            human::count(vault.points),
-            human::size(vault.bytes_stored),
-            human::size(vault.space.as_ref().map_or(0, SpaceOutput::bytes_to_free)),
+            known(human::count(vault.points)),
+            known(human::size(vault.bytes_stored)),
+            known(human::size(vault.space.as_ref().map_or(0, SpaceOutput::bytes_to_free))),
             vault.catalogue_at.clone().unwrap_or_default(),
         ]);
     }

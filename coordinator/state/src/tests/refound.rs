@@ -96,8 +96,17 @@ fn a_pause_outlives_the_cluster_and_a_cycle_does_not() {
         paused: Some(true),
         min_age: Some(30 * DAY),
     });
+    let admins = crate::access::Grant {
+        role: "admin".into(),
+        scope: Default::default(),
+    };
+    bench.does(Command::Access(crate::access::AccessChange::Group(
+        "admins".into(),
+        Some(admins),
+    )));
     let mut state = reread(&bench);
     state.refound(bench.index, &refounding()).unwrap();
+    assert!(state.grants().is_empty(), "a group may have lost its role since");
     let row = state.sweeps().get(&VAULT).unwrap();
     assert_eq!((row.is_paused, row.min_age), (true, 30 * DAY));
     assert_eq!((&row.cycle, &row.list, &row.strikes[..]), (&None, &None, &[][..]));

@@ -1,6 +1,7 @@
 //! Compares a configuration file with the state.
 
 mod prune;
+mod vaults;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,12 @@ use crate::error::{RequestError, found};
 use crate::lead::presence::Presence;
 use crate::lead::sites::members;
 use crate::state::State;
-use crate::state::access::AccessChange;
 use crate::state::channels::ChannelSpec;
-use crate::state::command::{Command, StoreChange, StoreSpec, VaultOrigin, VaultSpec};
+use crate::state::command::{Command, ItemSpec};
 use crate::state::limits::LimitSubject;
 use crate::state::reply::{Refusal, Reply};
 use crate::state::trial::Trial;
-use crate::{convert, drills, field_mask, fields, limits, machine, plan_file, policy, resolve, sites, stores};
+use crate::{convert, drills, field_mask, limits, machine, plan_file, policy, resolve, sites};
 
 type Planned<T = ()> = Result<T, RequestError>;
 
@@ -38,6 +38,10 @@ pub struct Planner<'s> {
     zone: &'s str,
     /// The policies of items that have points. The trial knows no points.
     with_points: BTreeMap<ItemId, PolicyId>,
+    /// The names of protected items, by the host and path of their first disk.
+    by_disk: BTreeMap<(String, String), String>,
+    /// The two-person rule is on.
+    needs_approvals: bool,
     seen: BTreeSet<(&'static str, String)>,
     result: v1::ConfigChanges,
 }
@@ -49,6 +53,10 @@ fn names<'f>(entries: &'f [Entry], key: &'f str) -> impl Iterator<Item = &'f str
         .filter_map(move |entry| entry.get_ref().get(key)?.as_str())
 }
 
+fn first_disk(spec: &ItemSpec) -> Option<(String, String)> {
+    Some((spec.host.clone(), spec.disks.first()?.path.clone()))
+}
+
 impl<'s> Planner<'s> {
     /// Copies what it needs, so that the state is free again while a large file is checked.
     pub fn new(state: &State, presence: &'s Presence, zone: &'s str) -> Self {
@@ -57,11 +65,17 @@ impl<'s> Planner<'s> {
             .iter()
             .filter(|(id, _)| state.points_of(**id).next().is_some());
         let with_points = items.filter_map(|(id, item)| Some((*id, item.spec.policy?))).collect();
+        let protected = state.items().values().filter(|item| item.protected);
+        let by_disk = protected
+            .filter_map(|item| Some((first_disk(&item.spec)?, item.spec.name.clone())))
+            .collect();
         Self {
+            by_disk,
             trial: Trial::of(state),
             presence,
             zone,
             with_points,
+            needs_approvals: state.approvals().is_some(),
             seen: BTreeSet::new(),
             result: Default::default(),
         }
@@ -99,7 +113,31 @@ impl<'s> Planner<'s> {
         if request.prune {
             self.prune_others()?;
         }
+        self.note_unknown_hosts(&file);
         Ok(self.result)
+    }
+
+    /// An unknown host is no error, because its worker may join later.
+    fn note_unknown_hosts(&mut self, file: &file::File) {
+        let workers = self.state().workers().values().filter(|row| !row.removed);
+        let known = BTreeSet::from_iter(workers.flat_map(|row| [row.name.clone(), row.facts.host.clone()]));
+        let named = BTreeSet::from_iter(
+            [&file.item, &file.rule, &file.limit]
+                .into_iter()
+                .flat_map(|entries| names(entries, "host")),
+        );
+        let unknown = Vec::from_iter(
+            named
+                .into_iter()
+                .filter(|host| !host.is_empty() && !known.contains(*host))
+                .take(8),
+        );
+        if !unknown.is_empty() && !self.presence.is_of_home() {
+            self.result.notes.push(format!(
+                "there is no worker {}; backups there wait until it joins",
+                unknown.join(", ")
+            ));
+        }
     }
 
     fn state(&self) -> &State {
@@ -152,168 +190,6 @@ impl<'s> Planner<'s> {
                 requests,
             );
         }
-    }
-
-    fn vault(&mut self, entry: &file::Vault) -> Planned {
-        self.once("vault", &entry.name)?;
-        let (name, url) = (entry.name.clone(), fields::store_url("store", &entry.store)?);
-        let (known, mut requests) = (self.state().vault_named(&name), Vec::new());
-        let (id, before) = (
-            known.unwrap_or(VaultId(self.new_id())),
-            known.and_then(|id| export::vault(self.state(), id)),
-        );
-        if let Some(spec) = self.state().vaults().get(&id).map(|row| &row.spec) {
-            let manager = export::key_manager(self.state(), id);
-            let fixed = [
-                ("store", &url, &spec.url),
-                ("region", &entry.region, &spec.region),
-                ("profile", &entry.profile, &spec.profile),
-                ("key_manager", &entry.key_manager, &manager),
-            ];
-            if let Some((field, _, is)) = fixed
-                .into_iter()
-                .find(|(_, wanted, is)| !wanted.is_empty() && wanted != is)
-            {
-                return Err(RequestError::invalid(
-                    field,
-                    format!("is {is:?} in vault {name}, and a file cannot change that"),
-                ));
-            }
-        } else if self.presence.is_of_home() {
-            return Err(RequestError::invalid(
-                "name",
-                "a home makes its vaults with `tresor vault create`",
-            ));
-        } else {
-            let (region, profile) = (entry.region.clone(), fields::profile(&entry.profile)?);
-            let key_manager = tresor_proto::some(entry.key_manager.clone());
-            let parse = |text: &String| text.parse::<tresor_vocabulary::key_manager::ManagedKey>().map(drop);
-            key_manager
-                .iter()
-                .try_for_each(parse)
-                .map_err(|why| RequestError::invalid("key_manager", why.to_string()))?;
-            let managed = key_manager.map(|key_manager| v1::ManagedSlots {
-                key_manager,
-                ..Default::default()
-            });
-            let request = v1::CreateVaultRequest {
-                name: name.clone(),
-                url: url.clone(),
-                region: region.clone(),
-                profile: profile.clone(),
-                managed,
-                ..Default::default()
-            };
-            requests.push(Request::CreateVault(request));
-            self.apply(Command::AddVault(VaultSpec {
-                vault: id,
-                name: name.clone(),
-                url,
-                region,
-                profile,
-                origin: VaultOrigin::Make,
-                key: vec![0],
-            }))?;
-        }
-        if self.state().quota(id).map_or(0, |(quota, _)| quota) != entry.quota {
-            self.apply(Command::Access(AccessChange::Quota(
-                id,
-                Some(entry.quota).filter(|quota| *quota > 0),
-            )))?;
-            requests.push(Request::SetQuota(v1::SetQuotaRequest {
-                vault: name.clone(),
-                bytes: entry.quota,
-                ..Default::default()
-            }));
-        }
-        for replica in &entry.replicas {
-            requests.extend(self.replica(id, &name, replica)?);
-        }
-        let least = entry.write_quorum.max(1);
-        if self
-            .state()
-            .stores()
-            .get(&id)
-            .map_or(1, |row| u32::from(row.least).max(1))
-            != least
-        {
-            let written = self
-                .state()
-                .stores()
-                .get(&id)
-                .map_or(1, |row| row.written(|_, store| !store.follows));
-            if least as usize > written {
-                return Err(RequestError::invalid(
-                    "write_quorum",
-                    format!("exceeds the number of synchronous stores, {written}"),
-                ));
-            }
-            self.apply(Command::SetLeast {
-                vault: id,
-                least: least as u16,
-            })?;
-            requests.push(Request::SetStore(v1::SetStoreRequest {
-                vault: name.clone(),
-                least,
-                ..Default::default()
-            }));
-        }
-        let mut after = export::vault(self.state(), id).unwrap_or_default();
-        after.extend(
-            (!entry.key_manager.is_empty())
-                .then(|| ("key_manager".into(), toml::Value::from(&*entry.key_manager).to_string())),
-        );
-        self.compare("vault", &name, [before, Some(after)], requests);
-        Ok(())
-    }
-
-    fn replica(&mut self, id: VaultId, vault: &str, entry: &file::Replica) -> Planned<Option<Request>> {
-        let (url, role) = (fields::store_url("replicas.store", &entry.store)?, entry.role.clone());
-        let follows = match &*role {
-            "" => None,
-            role => Some(fields::one_of("replicas.role", role, &["direct", "follows"])? == "follows"),
-        };
-        let Ok(store) = resolve::store(self.state(), id, &url) else {
-            let (vault, region) = (vault.to_owned(), entry.region.clone());
-            let follows = follows.unwrap_or_else(|| stores::follows(self.state(), id, &url, &region));
-            self.apply(Command::AddStore {
-                vault: id,
-                spec: StoreSpec {
-                    url: url.clone(),
-                    region: region.clone(),
-                    follows,
-                    replaces: None,
-                },
-            })?;
-            return Ok(Some(Request::AddStore(v1::AddStoreRequest {
-                vault,
-                url,
-                region,
-                role,
-                ..Default::default()
-            })));
-        };
-        let present = self.state().stores().get(&id).and_then(|row| row.stores.get(&store));
-        if present.is_some_and(|present| !entry.region.is_empty() && present.region != entry.region) {
-            return Err(RequestError::invalid(
-                "replicas.region",
-                format!("a file cannot change the region of {url}"),
-            ));
-        }
-        let Some(follows) = follows.filter(|follows| present.is_some_and(|present| present.follows != *follows)) else {
-            return Ok(None);
-        };
-        self.apply(Command::SetStore {
-            vault: id,
-            store,
-            change: StoreChange::Follows(follows),
-        })?;
-        Ok(Some(Request::SetStore(v1::SetStoreRequest {
-            vault: vault.into(),
-            store: url,
-            role,
-            ..Default::default()
-        })))
     }
 
     fn policy(&mut self, entry: v1::PolicySpec) -> Planned {
@@ -402,6 +278,12 @@ impl<'s> Planner<'s> {
         }
         message.vault.clone_from(&vault);
         let spec = convert::item_spec(self.state(), &message, id)?;
+        let former = first_disk(&spec).and_then(|disk| self.by_disk.get(&disk));
+        if let Some(former) = former.filter(|former| known.is_none() && **former != name) {
+            self.result.notes.push(format!(
+                "{name} has the disk of {former}, but not its points; `tresor item rename {former} {name}` keeps them"
+            ));
+        }
         let machine = message
             .machine
             .as_ref()
@@ -425,11 +307,8 @@ impl<'s> Planner<'s> {
                 machine,
             },
         };
-        let item = if let Reply::Item(former) = self.apply(command)? {
-            former
-        } else {
-            item
-        };
+        let (unused, reply) = (item, self.apply(command)?);
+        let item = if let Reply::Item(former) = reply { former } else { item };
         let (spec, mut after, mut requests) = (Some(message), export::item(self.state(), item), Vec::new());
         if known.is_none() {
             requests.push(Request::ProtectItem(v1::ProtectItemRequest {
@@ -473,6 +352,12 @@ impl<'s> Planner<'s> {
             after = export::item(self.state(), item);
         }
         self.compare("item", &title, [before, after], requests);
+        if let Some(change) = self.result.changes.last_mut().filter(|_| item != unused) {
+            change.action = String::from("change");
+            change
+                .differences
+                .push("it is protected again, and its policy applies to its old points".into());
+        }
         Ok(())
     }
 
@@ -495,6 +380,13 @@ impl<'s> Planner<'s> {
         }
         let (before, mut requests) = (export::rule(self.state(), &name), Vec::new());
         if before.is_some() {
+            if self.needs_approvals {
+                // Its removal would work at once, and its successor would wait. New VMs would be unprotected meanwhile.
+                return Err(RequestError::invalid(
+                    "name",
+                    "under the two-person rule, give a changed rule a new name",
+                ));
+            }
             self.apply(Command::RemoveRule { name: name.clone() })?;
             requests.push(Request::RemoveRule(v1::RemoveRuleRequest {
                 name: name.clone(),

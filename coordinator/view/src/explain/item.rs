@@ -7,10 +7,12 @@ use super::job::explain_job;
 use crate::compliance::ComplianceEvaluator;
 use crate::convert;
 use crate::error::{RequestError, found};
+use crate::scope::has_job;
+use crate::state::access::Scope;
 use crate::state::rows::VaultState;
 use crate::status::{ClusterView, failing_because, never_because, unscheduled_because};
 
-pub(crate) fn explain_item(seen: ClusterView<'_>, id: ItemId) -> Result<Explanation, RequestError> {
+pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> Result<Explanation, RequestError> {
     let state = seen.state;
     let item = found(state.items().get(&id), "item", id)?;
     let board = ComplianceEvaluator::new(state, seen.plans, seen.now);
@@ -66,7 +68,8 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, id: ItemId) -> Result<Explanat
         let harm = if harmed { ", but it is damaged" } else { "" };
         say(format!("Its newest point is {point} of {time}{harm}."));
     }
-    if let Some(job) = state.open_backup(id) {
+    let is_own = |job: &_| state.jobs().get(job).is_some_and(|job| has_job(state, scope, job));
+    if let Some(job) = state.open_backup(id).filter(is_own) {
         let explained = explain_job(seen, job)?;
         say(format!("Now {}.", explained.what));
         explained.because.into_iter().for_each(&mut say);

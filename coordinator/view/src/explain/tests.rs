@@ -49,7 +49,10 @@ fn job(story: &Story, presence: &Presence, id: JobId) -> Explanation {
 }
 
 fn item(story: &Story, id: ItemId) -> Explanation {
-    seen(story, &present(story), |seen| explain_item(seen, id)).unwrap()
+    seen(story, &present(story), |seen| {
+        explain_item(seen, &Default::default(), id)
+    })
+    .unwrap()
 }
 
 fn point(story: &Story, id: PointId) -> Explanation {

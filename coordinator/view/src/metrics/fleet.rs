@@ -425,7 +425,7 @@ impl Fleet {
 
     fn show_items(&self, page: &Page) {
         page.gauges(
-            "tresor_item_not_safe_timestamp_seconds",
+            "tresor_coordinator_not_safe_item_timestamp_seconds",
             "For at most 500 items that are not safe: the time of the newest point, or 0 without one.",
             ["item", "vault", "state", "policy", "host"],
             self.not_safe.iter().map(|(labels, newest)| {
@@ -524,6 +524,7 @@ mod tests {
             r#"tresor_coordinator_items_by_state{state="late"} 0"#,
             r#"tresor_coordinator_policy_items{policy="gold",state="ok"} 1"#,
             r#"tresor_coordinator_points_by_consistency{consistency="crash"} 2"#,
+            r#"item="new",policy="gold",state="never",vault="main"} 0"#,
         ] {
             assert!(shown.contains(line), "{line}\nis not in\n{shown}");
         }

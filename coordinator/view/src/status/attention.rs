@@ -133,13 +133,17 @@ fn counted(notes: &Notes) -> String {
     format!("{} item{plural} ({}{more})", notes.count, names.join(", "))
 }
 
-fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
-    if items.harmed.count > 0 {
-        said.push(format!(
+pub(super) fn damaged_items(items: &Items) -> Option<String> {
+    (items.harmed.count > 0).then(|| {
+        format!(
             "The newest point of {} is damaged. Back up these items again, and check the store.",
             counted(&items.harmed)
-        ));
-    }
+        )
+    })
+}
+
+fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+    said.extend(damaged_items(items));
     for (name, id) in seen.state.vaults_by_name() {
         let harmed = seen.state.points_in(id).harmed;
         if harmed > 0 {

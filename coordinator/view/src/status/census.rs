@@ -91,7 +91,11 @@ impl Census {
             scope: scope.clone(),
             holdings: Holdings::of(state, seen.presence, scope),
             causes: causes.told(&warnings),
-            attention: attention::sentences(warnings, &items),
+            attention: (attention::damaged_items(&items)
+                .into_iter()
+                .filter(|_| scope.is_limited()))
+            .chain(attention::sentences(warnings, &items))
+            .collect(),
             silent,
             tonight,
             items,

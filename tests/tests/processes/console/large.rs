@@ -115,7 +115,9 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
         let made = cluster.verb(&[&create[..], &scope].concat());
         format!("__Host-tresor={}", made["token"].as_str().unwrap())
     });
-    let is_open = |page: &&str| !["/protect", "/plans", "/cluster", "/audit"].contains(page);
+    let is_open = |page: &&str| {
+        !["/protect", "/plans", "/cluster", "/audit"].contains(page) && !page.starts_with("/restore-many")
+    };
     let limited = tenants
         .iter()
         .flat_map(|cookie| pages.into_iter().filter(is_open).map(move |page| (page, cookie)));

@@ -58,6 +58,10 @@ impl Services {
         message: v1::WatchAuditRequest,
     ) -> Answer<v1::ListAuditResponse> {
         self.handle.barrier().await?;
+        if message.from > self.handle.read(|state| state.marks().audit_next) {
+            let why = "is beyond the newest entry; after a cluster recovery, delete the cursor";
+            return Err(crate::rpc::refused::Refused::invalid("from", why));
+        }
         let mut applied = self.handle.applied();
         let next = async {
             while self

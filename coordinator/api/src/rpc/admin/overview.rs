@@ -92,7 +92,7 @@ impl Services {
         Ok(made)
     }
 
-    pub(crate) async fn explain(&self, _: &Caller, message: v1::ExplainRequest) -> Answer<v1::ExplainResponse> {
+    pub(crate) async fn explain(&self, caller: &Caller, message: v1::ExplainRequest) -> Answer<v1::ExplainResponse> {
         self.handle.barrier().await?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let plans = self.plans();
@@ -105,7 +105,7 @@ impl Services {
                 now_ms,
                 coordinators: &[],
             };
-            explain(seen, &message)
+            explain(seen, &caller.scope, &message)
         })?;
         Ok(explained)
     }

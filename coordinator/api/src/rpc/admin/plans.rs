@@ -7,6 +7,7 @@ use tresor_proto::v1;
 
 use super::jobs::{restore_target, restore_worker, vault_of_point};
 use super::points::point_named;
+use crate::lead::presence::LastHeartbeat;
 use crate::rpc::agent::lease;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
@@ -35,6 +36,15 @@ impl Services {
             .look(|state| {
                 let point = point_named(state, &message.point)?;
                 let worker = restore_worker(state, &seen, &message, point)?;
+                let (presence, now_ms) = &seen;
+                let is_silent = |heard: LastHeartbeat| now_ms.saturating_sub(heard.at) >= presence.timing().silent_ms;
+                if !presence.is_of_home() && presence.heard(worker).is_some_and(is_silent) {
+                    let host = convert::worker_name(state, worker);
+                    return Err(Refused::held(
+                        format!("worker {host} is offline"),
+                        "choose another host, or wait for it",
+                    ));
+                }
                 let id = vault_of_point(state, point)?;
                 self.check_unlocked(state, id)?;
                 let vault = found(state.vaults().get(&id), "vault", id)?;

@@ -63,8 +63,12 @@ async fn every_method_of_the_table_is_served() {
         let response = channel.clone().oneshot(request).await.unwrap();
         let code = tonic::Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         let is_closed = [Code::Unimplemented, Code::Unauthenticated, Code::PermissionDenied];
-        // A join without a token is refused by the service itself.
-        let is_open = !is_closed.contains(&code) || (*path == "/tresor.v1.Join/Join" && code == Code::Unauthenticated);
+        // The service itself refuses a join without a token, and a sign-in without a code.
+        let own = [
+            ("/tresor.v1.Join/Join", Code::Unauthenticated),
+            ("/tresor.v1.Admin/FinishSignIn", Code::PermissionDenied),
+        ];
+        let is_open = !is_closed.contains(&code) || own.contains(&(*path, code));
         assert!(is_open, "{path}: {code:?}");
     }
 }

@@ -23,7 +23,7 @@ fn sign_in(bench: &mut Bench, number: u8) {
     let Grant { role, scope } = grant("restorer");
     let expires = Some(bench.now.plus(8 * HOUR));
     let spec = ApiTokenSpec {
-        token: TokenId([100 + number; 16]),
+        token: TokenId(std::array::from_fn(|at| if at == 0 { 100 + number } else { 100 })),
         name: "ann".into(),
         role,
         hash: [number; 32],
@@ -101,5 +101,22 @@ fn sign_ins_are_bounded_and_end_with_a_changed_right() {
             Command::Access(AccessChange::Group(group.into(), Some(grant(role)))),
         );
         assert_eq!(valid(&bench), left, "{group} {role}");
+    }
+}
+
+#[test]
+fn removing_the_admins_group_suspends_the_delay() {
+    let (_, mut bench) = super::keys();
+    let admins = Grant {
+        role: "admin".into(),
+        scope: Scope::default(),
+    };
+    bench.by(
+        Actor::Cluster,
+        Command::Access(AccessChange::Group("admins".into(), Some(admins))),
+    );
+    for (group, suspends) in [("shop", false), ("admins", true)] {
+        bench.does(Command::Access(AccessChange::Group(group.into(), None)));
+        assert_eq!(bench.state.approvals().unwrap().suspended_until > bench.now, suspends);
     }
 }

@@ -37,10 +37,13 @@ impl Planner<'_> {
             if listed.contains(&(spec.name.clone(), spec.vault)) {
                 continue;
             }
+            // Rules match the VM's name, which may differ from the item's. If no worker reports it, any rule may match.
+            let machine = self.state().machines().get(&item);
+            let seen = machine.and_then(|row| self.presence.machines().place(row.spec.at.id()?));
             let has_rule = patterns.iter().any(|(pattern, vault)| {
-                *vault == spec.vault && fits(if pattern.is_empty() { "*" } else { pattern }, &spec.name)
+                *vault == spec.vault && (pattern.is_empty() || seen.is_none_or(|(_, vm)| fits(pattern, &vm.name)))
             });
-            if has_rule && self.state().machines().contains(&item) {
+            if has_rule && machine.is_some() {
                 kept += 1;
                 continue;
             }
@@ -63,7 +66,7 @@ impl Planner<'_> {
             );
         }
         let note = format!(
-            "rules of the file match {} that it does not list, and those stay",
+            "rules of the file may match {} that it does not list, and those stay",
             tresor_vocabulary::human::many(kept, "VM")
         );
         self.result.notes.extend((kept > 0).then_some(note));
@@ -79,7 +82,7 @@ impl Planner<'_> {
                 lacks("vault", name)
                     .then(|| format!("vault {name} is not in the file; only `tresor vault remove` removes a vault")),
             );
-            if let Some(plan) = state.recovery_plan(id).filter(|plan| lacks("plan", &plan.name)) {
+            if let Some(plan) = state.recovery_plan(id).filter(|_| lacks("the plan of vault", name)) {
                 gone.push((
                     "plan",
                     plan.name.clone(),

@@ -160,7 +160,7 @@ async fn a_job_that_ended_before_its_limit_was_set_is_answered_as_it_is() {
         limit: None,
         ..asked.clone()
     };
-    let job = call!(cluster, start_backup, half).unwrap();
+    let job = cluster.service.services.start_backup(&alice(), half).await.unwrap();
     let cancel = v1::CancelJobRequest {
         idempotency_key: key(2),
         id: job.id,

@@ -346,3 +346,55 @@ async fn a_restore_makes_a_machine_of_all_disks_of_a_point() {
         ("web-again", true, false)
     );
 }
+
+#[tokio::test]
+async fn pruning_keeps_a_vm_whose_own_name_a_rule_matches() {
+    let cluster = Cluster::start();
+    cluster.sees(cluster.worker, &[(WEB, "web-prod"), (DB, "db-test")]);
+    call!(cluster, protect_item, protect(1, "renamed", by_uuid(WEB))).unwrap();
+    call!(cluster, protect_item, protect(2, "db-prod", by_uuid(DB))).unwrap();
+    let request = v1::PreviewConfigRequest {
+        toml: "[[policy]]\nname = 'p'\n[[rule]]\nname = 'r'\npattern = '*-prod'\npolicy = 'p'".into(),
+        prune: true,
+        ..Default::default()
+    };
+    let changes = call!(cluster, preview_config, request).unwrap().changes;
+    let items = changes.iter().filter(|change| change.kind == "item");
+    assert_eq!(
+        Vec::from_iter(items.map(|change| &*change.name)),
+        ["db-prod in vault main"]
+    );
+}
+
+#[tokio::test]
+async fn a_restorer_does_not_replace_the_vm_of_an_unprotected_item() {
+    let mut cluster = Cluster::start();
+    cluster.sees(cluster.worker, &[(WEB, "web")]);
+    let item = call!(cluster, protect_item, protect(1, "web", by_uuid(WEB)))
+        .unwrap()
+        .id
+        .parse()
+        .unwrap();
+    cluster.node.makes_point(item, MAIN, cluster.worker);
+    let mut restorer = alice();
+    restorer.scope.own_disks_only = true;
+    let mut request = v1::StartRestoreRequest {
+        point: "web".into(),
+        overwrite: true,
+        machine: Some(v1::MachineTarget {
+            name: "web".into(),
+            same_identity: true,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    cluster.service.services.settle(&restorer, &mut request).await.unwrap();
+    cluster.node.does(Command::Unprotect { item });
+    let refused = cluster
+        .service
+        .services
+        .settle(&restorer, &mut request)
+        .await
+        .unwrap_err();
+    assert!(refused.to_string().contains("own disks"), "{refused}");
+}
