@@ -94,9 +94,11 @@ def long_benchmark():
     start_cluster(one={})
     item = '[[item]]\nname = "vm-{0}"\npolicy = "nightly"\nhost = "one"\ndisks = [{{ name = "vda", path = "/vm/{0}.img" }}]\n'
     text = FILE.split("[[item]]")[0] + "".join(map(item.format, range(10_000)))
-    for _ in range(2):
+    for changes, seconds in (10_001, 30), (0, 3):
         begun = time.monotonic()
-        print(f"{len(apply(text))} changes in {time.monotonic() - begun:.1f} s", flush=True)
+        assert len(apply(text)) == changes
+        print(f"{changes} changes in {(took := time.monotonic() - begun):.1f} s", flush=True)
+        assert took <= seconds
 
 
 if __name__ == "__main__":

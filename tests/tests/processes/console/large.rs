@@ -133,3 +133,9 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
     }
     assert!(slow.is_empty(), "{}", slow.join("\n"));
 }
+
+#[test]
+fn long_a_file_of_10_000_items_is_applied_quickly() {
+    start_from_now_on(Some(&optimised()));
+    crate::processes::providers::run_case("teams/config.py", "long_benchmark");
+}

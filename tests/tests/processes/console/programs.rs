@@ -64,12 +64,13 @@ fn long_the_commands_of_the_page_work() {
             answer
         })
         .collect();
-    let [list, admin, _, started] = answers.as_slice() else {
+    let [list, described, admin, _, started] = answers.as_slice() else {
         panic!("the page has other commands than this test knows: {answers:?}");
     };
     let list: Value = serde_json::from_str(list).unwrap();
     assert!(list["items"].is_array() && list["next_page_token"] == "", "{list}");
     assert_eq!(admin, v1::ADMIN);
+    assert!(described.contains("/tresor.v1.Admin/StartBackup"));
     let started: Value = serde_json::from_str(started).unwrap();
     let id = started["id"].as_u64().unwrap();
     cluster.job_is(id, "done");

@@ -354,7 +354,7 @@ async fn pruning_keeps_a_vm_whose_own_name_a_rule_matches() {
     call!(cluster, protect_item, protect(1, "renamed", by_uuid(WEB))).unwrap();
     call!(cluster, protect_item, protect(2, "db-prod", by_uuid(DB))).unwrap();
     let request = v1::PreviewConfigRequest {
-        toml: "[[policy]]\nname = 'p'\n[[rule]]\nname = 'r'\npattern = '*-prod'\npolicy = 'p'".into(),
+        toml: "[[policy]]\nname = 'gold'\n[[rule]]\nname = 'prod'\npattern = '*-prod'\npolicy = 'gold'".into(),
         prune: true,
         ..Default::default()
     };
