@@ -12,8 +12,10 @@ use crate::error::{CliError, ResultContext as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
 
+/// It has no nested object, because scripts split the list of tokens at its braces.
 pub fn scope_json(scope: &v1::Scope) -> Value {
-    json!({"vaults": scope.vaults, "labels": scope.labels, "overwrite_any": scope.overwrite_any})
+    let labels = Vec::from_iter(scope.labels.iter().map(|(key, value)| format!("{key}={value}")));
+    json!({"only_vaults": scope.vaults, "only_labels": labels, "overwrite_any": scope.overwrite_any})
 }
 
 pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {

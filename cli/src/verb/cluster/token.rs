@@ -53,6 +53,7 @@ struct TokenOutput {
     uses_left: u32,
     revoked: bool,
     /// None if the coordinators have an earlier version.
+    #[serde(flatten)]
     scope: Option<serde_json::Value>,
     #[serde(skip)]
     limits: String,
