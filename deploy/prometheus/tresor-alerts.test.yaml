@@ -947,3 +947,20 @@ tests:
             exp_annotations:
               summary: "Key access of vault main has a warning, and its jobs may stop"
               runbook_url: docs/runbooks/TresorKeyAccess.md
+  - name: an alert names the items of its own cluster
+    interval: 1m
+    input_series:
+      - series: 'tresor_coordinator_items_failing{cluster="a"}'
+        values: "1x10"
+      - series: 'tresor_coordinator_not_safe_item_timestamp_seconds{cluster="a",item="web",state="failing"}'
+        values: "0x10"
+      - series: 'tresor_coordinator_not_safe_item_timestamp_seconds{cluster="b",item="db",state="failing"}'
+        values: "0x10"
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: TresorItemsFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: "The newest job of 1 items failed, such as web"
+              runbook_url: docs/runbooks/TresorItemsFailing.md

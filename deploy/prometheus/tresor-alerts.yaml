@@ -22,7 +22,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} items have no backup as fresh as their policy wants"
+          summary: "{{ $value }} items have no backup as fresh as their policy wants{{ range $n, $of := query (printf `bottomk(5, tresor_coordinator_not_safe_item_timestamp_seconds{cluster=%q,state='late'})` $labels.cluster) }}{{ if $n }},{{ else }}, such as{{ end }} {{ $of.Labels.item }}{{ end }}"
           runbook_url: docs/runbooks/TresorItemsLate.md
       - alert: TresorDrillFailed
         expr: max by (cluster) (tresor_coordinator_items_by_drill{state="failed"}) > 0
@@ -43,14 +43,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The newest job of {{ $value }} items failed"
+          summary: "The newest job of {{ $value }} items failed{{ range $n, $of := query (printf `bottomk(5, tresor_coordinator_not_safe_item_timestamp_seconds{cluster=%q,state='failing'})` $labels.cluster) }}{{ if $n }},{{ else }}, such as{{ end }} {{ $of.Labels.item }}{{ end }}"
           runbook_url: docs/runbooks/TresorItemsFailing.md
       - alert: TresorItemsNeverBackedUp
         expr: max by (cluster) (tresor_coordinator_items_without_point) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} protected items have had no recovery point for more than a day"
+          summary: "{{ $value }} protected items have had no recovery point for more than a day{{ range $n, $of := query (printf `bottomk(5, tresor_coordinator_not_safe_item_timestamp_seconds{cluster=%q,state='never'})` $labels.cluster) }}{{ if $n }},{{ else }}, such as{{ end }} {{ $of.Labels.item }}{{ end }}"
           runbook_url: docs/runbooks/TresorItemsNeverBackedUp.md
       - alert: TresorItemsWithoutSchedule
         expr: max by (cluster) (tresor_coordinator_items_by_state{state="no_schedule"}) > 0
@@ -63,7 +63,7 @@ groups:
         expr: max by (cluster) (tresor_coordinator_items_harmed) > 0
         labels: {severity: critical}
         annotations:
-          summary: "The newest point of {{ $value }} items is damaged"
+          summary: "The newest point of {{ $value }} items is damaged{{ range $n, $of := query (printf `bottomk(5, tresor_coordinator_not_safe_item_timestamp_seconds{cluster=%q,state='damaged'})` $labels.cluster) }}{{ if $n }},{{ else }}, such as{{ end }} {{ $of.Labels.item }}{{ end }}"
           runbook_url: docs/runbooks/TresorItemsHarmed.md
       - alert: TresorJobsFailing
         expr: sum by (cluster, kind) (increase(tresor_coordinator_jobs_ended_total{outcome="failed"}[15m])) > 0
