@@ -424,7 +424,7 @@ mod tests {
         };
         insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: all 2 items are safe
-        0 coordinators, none leads; 0 workers; 2 vaults
+        0 workers; 2 vaults
         vault main: 12.0 GiB will be freed in 24 h
         ");
     }
