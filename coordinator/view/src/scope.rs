@@ -14,6 +14,7 @@ use crate::lead::presence::Presence;
 use crate::state::State;
 use crate::state::access::Scope;
 use crate::state::command::Failure;
+use crate::state::entry::Actor;
 use crate::state::rows::Job;
 
 /// Parses the scope of a role. Only a restorer can lack the right to overwrite, because an operator may make any disk an item's own.
@@ -68,8 +69,26 @@ pub fn items_of(state: &State, job: &Job) -> Vec<ItemId> {
     items
 }
 
+/// An unlimited caller may restore to any path, and that may name another tenant.
+fn has_foreign_target(state: &State, job: &Job) -> bool {
+    let Some((_, _, target)) = job.spec.work.restore() else {
+        return false;
+    };
+    let is_limited = |token| {
+        state
+            .token_access(token)
+            .is_some_and(|access| access.scope.is_limited())
+    };
+    let item = convert::item_of(state, job).and_then(|item| state.items().get(&item));
+    let is_own = item.is_some_and(|item| item.spec.disks.iter().any(|disk| disk.path == target.path));
+    !is_own && !matches!(job.by, Actor::Token(token) if is_limited(token))
+}
+
 /// A job with one foreign item is foreign. A job without items needs its whole vault.
 pub fn has_job(state: &State, scope: &Scope, job: &Job) -> bool {
+    if scope.is_limited() && has_foreign_target(state, job) {
+        return false;
+    }
     if scope.owns_vault(job.spec.vault) {
         return true;
     }

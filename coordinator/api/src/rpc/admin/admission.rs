@@ -14,19 +14,21 @@ use crate::view::foreign_hosts::{ForeignHosts, texts};
 use crate::view::scope::Holdings;
 use crate::view::tenant::{self, Tenant};
 
-/// These bytes of a stored key depend on the caller's key and the method. The other six also depend on the request.
+/// These bytes of a stored key depend on the caller's key and the kind of change. The other six also depend on the request.
 const KEY_BYTES: usize = 10;
 
 impl Services {
-    /// The key under which the log stores this request. It is refused if the caller's key has served another request of this method.
+    /// The key under which the log stores this request. It is refused if the caller's key has served another request of this kind.
     pub(super) async fn bound_key(&self, caller: &Caller, method: &str, key: &Bytes, request: &[u8]) -> Answer<Bytes> {
         if key.len() != 16 {
             return Ok(key.clone());
         }
         // The request contains the key, which the log never has. So nobody can guess the request's secrets from this hash.
         let whole = postcard::to_stdvec(&(&caller.actor, method, request)).expect("plain data, and memory can be had");
+        // One key may serve different kinds of changes, as in earlier versions. All jobs are of one kind.
+        let kind = if method.starts_with("start_") { "start" } else { method };
         let bound = [
-            &blake3::hash(&[key, method.as_bytes()].concat()).as_bytes()[..KEY_BYTES],
+            &blake3::hash(&[key, kind.as_bytes()].concat()).as_bytes()[..KEY_BYTES],
             &blake3::hash(&whole).as_bytes()[KEY_BYTES..16],
         ]
         .concat();

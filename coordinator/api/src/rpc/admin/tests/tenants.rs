@@ -59,7 +59,8 @@ async fn a_tenant_sees_and_overwrites_only_its_own() {
         ..Default::default()
     };
     refused(ask!(start_restore, foreign.clone()), "denied");
-    call!(cluster, start_restore, foreign).unwrap();
+    let id = call!(cluster, start_restore, foreign).unwrap().id;
+    refused(ask!(get_job, v1::GetJobRequest { id }), "missing");
 }
 
 #[tokio::test]
