@@ -214,6 +214,15 @@ fn play(site: &Site, release: Release, file: &str, places: &[(&str, String)]) {
             });
         }
         let ran = match words(&command).as_slice() {
+            // An idle worker may begin a job before the command has its answer. A drained one leaves it queued.
+            ["tresor", args @ ..] if args.contains(&"--detach") && site.path("node.log").exists() => {
+                let workers = site.json(&["worker", "list"]);
+                let worker = workers["workers"][0]["worker"].as_str().unwrap();
+                site.json(&["worker", "drain", worker]);
+                let ran = site.run(&[&["--json"], args].concat());
+                site.json(&["worker", "undrain", worker]);
+                ran
+            }
             ["tresor", args @ ..] => site.run(&[&["--json"], args].concat()),
             ["rm", "-r", path] => {
                 std::fs::remove_dir_all(site.path(path)).unwrap();
