@@ -1,5 +1,7 @@
 //! Points of several disks, restored side by side.
 
+use tresor_worker::source::{DiskFormat, in_use};
+
 use super::*;
 
 /// Disks of the point, in its order. What the second one consists of lies in packs of its own.
@@ -163,6 +165,12 @@ async fn disks_that_a_killed_restore_has_begun_are_told_until_a_restore_finishes
     };
     until("two disks are begun", || told() == ["vda", "vdc"]).await;
     first.kill().await;
+    // A real kill closes all files at once. Here a blocking write may outlive its task, and hold the file's lock.
+    for name in DISKS {
+        let file = std::fs::File::open(several.to.join(format!("{name}.raw"))).unwrap();
+        let is_free = || in_use::user(&file, DiskFormat::Raw).unwrap().is_none();
+        until("the killed worker has closed the disk", is_free).await;
+    }
     cluster.fake.expire(job, false);
 
     let second = cluster.start("worker");
