@@ -196,7 +196,9 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
     if !is_short && state.store_in_doubt(id).is_some() {
         return false;
     }
-    let has_given_up = state.given_up_in(id) > 0;
+    // Only a run that began after a purge request completes it, although an earlier run may have deleted its manifests.
+    let mut purges = state.forgotten().range(row.known..);
+    let has_given_up = state.given_up_in(id) > 0 || purges.any(|(_, purge)| purge.vault == id);
     if !has_given_up && row.strikes.is_empty() && !is_short && !has_many_packs(state, (id, row), now) {
         return false;
     }

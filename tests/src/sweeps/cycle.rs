@@ -244,7 +244,7 @@ impl Cluster {
                 cluster: Arc::clone(self),
                 vault: Arc::clone(&vault),
                 lease,
-                forgotten_before: (part == SweepPart::Delete).then_some(begin),
+                is_deleting: part == SweepPart::Delete,
                 slow,
                 gate: Arc::clone(&gate),
             }),
@@ -496,8 +496,7 @@ struct Port {
     cluster: Arc<Cluster>,
     vault: Arc<Vault>,
     lease: Lease,
-    /// Whoever deletes leaves points out that people forgot by this entry of the log or later.
-    forgotten_before: Option<u64>,
+    is_deleting: bool,
     slow: Slow,
     /// Where it waits before it asks something.
     gate: Arc<Gate>,
@@ -537,14 +536,12 @@ impl Port {
 #[async_trait]
 impl SweepPort for Port {
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
-        let before = self.forgotten_before.unwrap_or(u64::MAX);
         let points = self.cluster.log.read(|state| {
             let row = state.stores().get(&self.vault.id);
-            let main = row.map(|row| row.main).filter(|_| self.forgotten_before.is_some());
+            let main = row.map(|row| row.main).filter(|_| self.is_deleting);
             points_of(state, share, main)
         });
-        let points = points.into_iter().filter(|point| point.given_up < Some(before));
-        Ok(points.collect())
+        Ok(points)
     }
 
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError> {
@@ -587,13 +584,13 @@ impl SweepPort for Port {
     async fn dropped(&self, points: &[PointId]) -> Result<(), ControlError> {
         let (vault, points) = (self.vault.id, points.to_vec());
         let worker = Actor::Worker(self.cluster.worker);
-        let command = match self.forgotten_before {
-            Some(_) => {
+        let command = match self.is_deleting {
+            true => {
                 self.cluster.ground.is_over(points.iter().copied());
                 Command::DropGivenUp { vault, points }
             }
             // A backup deleted their manifests while they were handed over. Nobody was promised these points.
-            None => Command::LosePoints { vault, points },
+            false => Command::LosePoints { vault, points },
         };
         self.cluster.log.asks(worker, command)?;
         Ok(())

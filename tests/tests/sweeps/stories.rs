@@ -10,7 +10,7 @@ use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_tests::sweeps::{Cluster, Due, How, STILL, Slow};
 
-use super::{MOVING, damage_pack, disk, flip_bits, make_small_packs, of_parts, run, tell_damage};
+use super::{MOVING, damage_pack, disk, flip_bits, forget, make_small_packs, of_parts, run, tell_damage};
 
 /// Flips a bit of the newest object in a folder.
 fn damage_newest(cluster: &Cluster, folder: &str) {
@@ -51,6 +51,29 @@ fn what_nobody_needs_goes_and_the_rest_is_moved_together() {
         assert_eq!(cluster.loses().await, None);
         assert_eq!(cluster.finds().await, Vec::<String>::new());
     }));
+}
+
+#[test]
+fn a_point_forgotten_during_a_run_keeps_its_manifest_only_with_its_data() {
+    for is_marked in [false, true] {
+        run(Box::pin(async {
+            let cluster = Cluster::new().await;
+            let item = cluster.protects();
+            let point = cluster.backs_up(item, &disk(1), How::default()).await;
+            let pack = *cluster.ground.stage.packs().keys().next().unwrap();
+            make_small_packs(&cluster).await;
+            cluster.frees_space(MOVING).await;
+            match is_marked {
+                true => cluster.marks(STILL).await,
+                false => drop(cluster.begins_cycle(STILL).unwrap()),
+            }
+            forget(&cluster, point);
+            cluster.ends_cycle().await;
+            let objects = cluster.ground.stage.memory.objects();
+            assert_eq!(objects.contains_key(&names::pack(pack)), is_marked);
+            assert_eq!(objects.contains_key(&names::point(item, point)), is_marked);
+        }));
+    }
 }
 
 #[test]

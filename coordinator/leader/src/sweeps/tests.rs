@@ -178,6 +178,21 @@ fn a_cycle_begins_when_points_are_given_up_and_goes_on_to_its_end() {
 }
 
 #[test]
+fn a_purge_request_gets_a_run_although_its_manifests_are_deleted() {
+    let mut lead = Lead::new();
+    lead.story.protect("web", None);
+    let (vault, points) = (MAIN, vec![lead.story.backs_up(item_id("web", MAIN))]);
+    lead.story.does(Command::ForgetPoints {
+        vault,
+        points: points.clone(),
+    });
+    lead.story.does(Command::DropGivenUp { vault, points });
+    assert!(lead.begins().is_some());
+    lead.whole_cycle();
+    assert_eq!(lead.story.state.forgotten().len(), 0);
+}
+
+#[test]
 fn a_day_lies_between_the_strike_and_the_cycle_that_deletes() {
     let mut lead = Lead::new();
     lead.gives_up();

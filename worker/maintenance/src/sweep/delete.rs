@@ -134,6 +134,7 @@ pub(super) async fn make_room(engine: &SweepEngine, before: Option<&PreviousList
 ///
 /// ◆ A cluster that takes the vault over uses this list. The list hides a point only if the marks missed it and its session had ended at Begin.
 /// All other points therefore keep their manifests until a later list has released their data.
+/// The marks decide, not the time of the removal. A point forgotten between Begin and Mark may lose its data in this run.
 async fn give_up(main: &MainStoreTarget<'_>, list: &List) -> Result<u64, WorkerError> {
     let (engine, here) = (main.engine, &main.here);
     let mut count = 0;

@@ -120,13 +120,6 @@ impl AgentService {
                 vault,
                 number: request.number,
                 parts: request.parts,
-                forgotten_before: match work {
-                    Work::Sweep(SweepJob {
-                        begin,
-                        part: SweepPart::Delete,
-                    }) => begin,
-                    _ => u64::MAX,
-                },
                 shown_in: match work {
                     Work::Store(StoreJob { store, .. }) => Some(store),
                     Work::Sweep(SweepJob {
@@ -218,9 +211,6 @@ struct ItemPartition {
     number: u32,
     /// 0: all items.
     parts: u32,
-    /// Omits points that users forgot at or after this log index. This run's mark phase may not have seen them as forgotten.
-    /// So their manifests must stay for the next run, which uses them to find their data.
-    forgotten_before: u64,
     /// Omits given-up points whose manifests this store no longer has.
     shown_in: Option<u16>,
     /// Omits live points that are not yet replicated to this store, so that a verify does not report them as missing.
@@ -275,7 +265,7 @@ fn some_given_up(
     for (looked_at, (id, row)) in state.given_up().range((from, Bound::Unbounded)).enumerate() {
         let forgotten = forgotten.get(id).copied().unwrap_or(0);
         let is_shown = share.shown_in.is_none_or(|store| state.may_show(store, *id));
-        if row.vault == share.vault && share.has(row.item) && forgotten < share.forgotten_before && is_shown {
+        if row.vault == share.vault && share.has(row.item) && is_shown {
             points.push(v1::AgentPoint {
                 point: id.0.to_vec().into(),
                 item: row.item.0.to_vec().into(),

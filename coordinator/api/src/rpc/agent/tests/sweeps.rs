@@ -163,7 +163,7 @@ async fn marks_are_shared_by_items_and_know_what_people_want_to_be_deleted() {
         .filter(|(_, given_up, _)| *given_up)
         .map(|(point, ..)| *point)
         .collect();
-    assert_eq!(given_up, [1], "the next marks need the manifest of the other one");
+    assert_eq!(given_up, [1, 3], "the list decides which manifests stay");
     let request = v1::AdoptPointsRequest {
         id: delete.id,
         deleted: vec![vec![1; 16].into()],
