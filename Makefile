@@ -80,8 +80,8 @@ bench: ## compare Tresor with other installed backup tools on small disks, and w
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@scripts/bench.sh small
 
-bench-full: ## compare them on large disks (22 GiB; needs root, 60 GB of space and half an hour)
-	@scripts/install-deps.sh build bench
+bench-full: ## compare them on large disks and a running VM (22 GiB; needs root, 60 GB of space and half an hour)
+	@scripts/install-deps.sh build bench machines
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@scripts/bench.sh full
 

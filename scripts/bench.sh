@@ -24,3 +24,7 @@ trap 'rm -rf "$work/run"' EXIT
 options=(--disks "$disks" --work "$work" --tresor "${TRESOR:-$release/tresor}" --rounds "${ROUNDS:-2}" --set "$set_name" --out benches/results)
 [ -z "${TOOLS:-}" ] || options+=(--tools "$TOOLS")
 "$release/tresor-bench" "${options[@]}"
+if [ "$set_name" = full ]; then
+    reports=(benches/results/*-full.md)
+    scripts/bench-running.sh "${TRESOR:-$release/tresor}" "$disks" "$work" | tee -a "${reports[-1]}"
+fi

@@ -2,6 +2,7 @@
 # Builds the disks of the benchmark: three machines (web, db, app) on two days, as raw ext4 images.
 #
 #   scripts/disks.sh [--small | --full] [--rebuild]      prints the folder that holds them
+#   scripts/disks.sh --day IMAGE TRANSACTIONS            runs one more day of pgbench on a copy of the db disk
 #
 # Each machine is installed on its own with mmdebstrap from this machine's Debian mirror. Its day-2 image is the same
 # file system a day later: a copy of the day-1 image, mounted and used, so that what was not written stays in place.
@@ -13,7 +14,7 @@
 set -euo pipefail
 
 usage() {
-    sed -n '2,4p' "$0" | sed 's/^# \{0,1\}//'
+    sed -n '2,5p' "$0" | sed 's/^# \{0,1\}//'
     exit "${1:-2}"
 }
 
@@ -21,11 +22,13 @@ suite=bookworm
 set_name=small
 rebuild=
 inner=
+day=()
 while [ $# -gt 0 ]; do
     case $1 in
         --small) set_name=small ;;
         --full) set_name=full ;;
         --rebuild) rebuild=1 ;;
+        --day) day=("$2" "$3"); shift 2 ;;
         --inner) inner=$2; shift ;; # one machine, already inside its namespaces
         -h | --help) usage 0 ;;
         *) usage ;;
@@ -37,7 +40,7 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor/disks
 out=$cache/$set_name
 say() { echo "disks: $*" >&2; }
 
-# What each machine is: size of its disk, packages, and for the database its scale and its minutes of work.
+# What each machine is: size of its disk, packages, and for the database its scale and its transactions of a day.
 common=linux-image-amd64,openssh-server,systemd-sysv
 # shellcheck disable=SC2034 # They are read by their names.
 case $set_name in
@@ -46,14 +49,14 @@ case $set_name in
         packages_web=nginx,php-fpm,python3,$common
         packages_db=postgresql,$common
         packages_app=openjdk-17-jre-headless,nodejs,git,$common
-        pgbench_scale=60 pgbench_seconds=30
+        pgbench_scale=60 transactions=10000
         ;;
     small)
         size_web=1G size_db=2G size_app=1G
         packages_web=nginx-light,python3
         packages_db=postgresql
         packages_app=nodejs,git
-        pgbench_scale=5 pgbench_seconds=5
+        pgbench_scale=5 transactions=2000
         ;;
 esac
 
@@ -93,7 +96,7 @@ db_day1() {
 }
 
 db_day2() {
-    as_postgres "$1" "$2/pgbench -c 4 -T $pgbench_seconds bench" >&2
+    as_postgres "$1" "$2/pgbench -c 4 -t $((transactions / 4)) bench" >&2
     as_postgres "$1" "psql -q -c checkpoint bench"
 }
 
@@ -155,6 +158,14 @@ build_one() { # name
     e2fsck -fn "$work/day2.img" >/dev/null 2>&1 || { say "$name: day 2 is not a clean file system"; exit 1; }
     rm -rf "$work/root"
 }
+
+if [ ${#day[@]} != 0 ]; then
+    [ -n "$inner" ] || exec unshare --mount --pid --fork --kill-child -- bash "$0" --day "${day[@]}" --inner db
+    transactions=${day[1]}
+    mount -o loop "${day[0]}" /mnt
+    with_postgres /mnt db_day2
+    exec umount /mnt
+fi
 
 if [ -n "$inner" ]; then
     trap '[ $? = 0 ] || touch "$out/.work/failed"' EXIT

@@ -234,9 +234,12 @@ demo() {
 bench() {
     disk_makers
     command_from curl
-    command_from restic
     command_from borg borgbackup
+    command_from virtnbdbackup
     flush
+    # Debian 12 has restic 0.14, which restores no holes.
+    "$(dirname "$0")/conda.sh" "$cache/peers" restic=0.18.1 9>&-
+    ln -sf "$cache/peers/conda/bin/restic" "$cache/bin/restic"
 }
 
 [ $# -gt 0 ] || set -- build

@@ -22,7 +22,7 @@ const LOSSES: usize = 9;
 /// A cluster founded by the coordinator of the first folder.
 pub(crate) struct Founded {
     folder: PathBuf,
-    addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     authority: Fingerprint,
     runtime: Runtime,
 }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use tresor_coordinator::node::Handle;
-use tresor_coordinator::state::Reply;
 use tresor_coordinator::state::command::{
-    Command, CommittedPoint, Completion, Outcome, VaultClaim, WorkerCapabilities, WorkerSpec,
+    Command, CommittedPoint, Completion, Outcome, VaultClaim, VaultSpec, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Time};
+use tresor_coordinator::state::{Reply, VAULT_POINTS_MAX};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
@@ -17,7 +17,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use crate::passes::{adopted, backup_of, id, item_spec, vault_spec};
 use crate::percentile;
 
-const LIFE: [u8; 16] = [1; 16];
+pub(crate) const LIFE: [u8; 16] = [1; 16];
 /// Points that one entry enters: half of what fits.
 const ADOPTED: u64 = 4000;
 
@@ -25,16 +25,16 @@ fn vault() -> VaultId {
     VaultId(id(0, 0))
 }
 
-fn now() -> Time {
+pub(crate) fn now() -> Time {
     jiff::Timestamp::now().into()
 }
 
-async fn change(handle: &Handle, actor: Actor, key: Option<[u8; 16]>, command: Command) -> Reply {
+pub(crate) async fn change(handle: &Handle, actor: Actor, key: Option<[u8; 16]>, command: Command) -> Reply {
     let applied = handle.change(actor, key, command).await;
     applied.expect("a leader with a majority takes it").reply
 }
 
-async fn makes(handle: &Handle, command: Command) -> u64 {
+pub(crate) async fn makes(handle: &Handle, command: Command) -> u64 {
     match change(handle, Actor::Cluster, None, command).await {
         Reply::Made(number) => number,
         other => panic!("made nothing: {other:?}"),
@@ -43,7 +43,7 @@ async fn makes(handle: &Handle, command: Command) -> u64 {
 
 /// A client's worker and item.
 #[derive(Clone, Copy)]
-struct Client {
+pub(crate) struct Client {
     worker: WorkerId,
     item: ItemId,
 }
@@ -56,6 +56,22 @@ impl Client {
         if let Some(worker) = handle.read(|state| state.worker_named(&name)) {
             return Self { worker, item };
         }
+        let client = Self::add(handle, number).await;
+        if handle.read(|state| state.vaults().is_empty()) {
+            client.adds_vault(handle, vault_spec(vault(), "main")).await;
+        }
+        let protect = Command::Protect {
+            item,
+            spec: item_spec(&format!("vm-{number}"), vault(), None, ""),
+            also: false,
+        };
+        change(handle, Actor::Cluster, None, protect).await;
+        client
+    }
+
+    /// Adds only the worker.
+    pub(crate) async fn add(handle: &Handle, number: u64) -> Self {
+        let (name, item) = (format!("w{number}"), ItemId(id(3, number)));
         let spec = WorkerSpec {
             name: name.clone(),
             token: None,
@@ -73,23 +89,17 @@ impl Client {
             kept_life: None,
         };
         change(handle, Actor::Cluster, None, register).await;
-        if handle.read(|state| state.vaults().is_empty()) {
-            let job = JobId(makes(handle, Command::AddVault(vault_spec(vault(), "main"))).await);
-            let claim = VaultClaim {
-                n: 1,
-                cluster: 5,
-                header: [3; 32],
-            };
-            let client = Self { worker, item };
-            client.completes(handle, job, |_| Outcome::Claimed(claim)).await;
-        }
-        let protect = Command::Protect {
-            item,
-            spec: item_spec(&format!("vm-{number}"), vault(), None, ""),
-            also: false,
-        };
-        change(handle, Actor::Cluster, None, protect).await;
         Self { worker, item }
+    }
+
+    pub(crate) async fn adds_vault(&self, handle: &Handle, spec: VaultSpec) {
+        let job = JobId(makes(handle, Command::AddVault(spec)).await);
+        let claim = VaultClaim {
+            n: 1,
+            cluster: 5,
+            header: [3; 32],
+        };
+        self.completes(handle, job, |_| Outcome::Claimed(claim)).await;
     }
 
     async fn leases(&self, handle: &Handle, job: JobId) -> Reply {
@@ -210,16 +220,23 @@ pub(crate) async fn events(handle: &Handle, clients: u64, count: u64) -> Found {
     }
 }
 
-/// Enters so many points of so many items.
+/// Enters so many points. They fill one vault after another, and each vault has so many items.
 pub(crate) async fn adopt(handle: &Handle, points: u64, items: u64) {
-    Client::of(handle, 0).await;
+    let client = Client::of(handle, 0).await;
     for first in (0..points).step_by(ADOPTED as usize) {
+        let number = first / VAULT_POINTS_MAX;
+        let vault = VaultId(id(0, number));
+        if !handle.read(|state| state.vaults().contains(&vault)) {
+            client
+                .adds_vault(handle, vault_spec(vault, &format!("vault-{number}")))
+                .await;
+        }
         let points = (first..points.min(first + ADOPTED)).map(|n| {
-            let item = n % items;
+            let item = number * items + n % items;
             adopted(ItemId(id(6, item)), &format!("vm-{item}"), n, Time(n as i64 * 1000))
         });
         let adopt = Command::AdoptPoints {
-            vault: vault(),
+            vault,
             points: points.collect(),
         };
         change(handle, Actor::Cluster, None, adopt).await;

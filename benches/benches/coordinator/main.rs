@@ -9,6 +9,7 @@
 #![expect(clippy::print_stdout, reason = "the answers are this program's output")]
 
 mod cluster;
+mod hosts;
 mod load;
 mod node;
 mod passes;
@@ -20,9 +21,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// All questions, in the order in which they are asked.
-const QUESTIONS: [(&str, fn()); 7] = [
+const QUESTIONS: [(&str, fn()); 8] = [
     ("passes", passes::ask),
     ("points", points::ask),
+    ("hosts", hosts::ask),
     ("turns", turns::ask),
     ("idle", cluster::idle),
     ("events", cluster::events),

@@ -15,7 +15,7 @@ use tresor_coordinator::state::command::{Command, JoinTokenSpec};
 use tresor_coordinator::state::entry::{Actor, Time};
 use tresor_proto::token::JoinToken;
 
-use crate::load;
+use crate::{hosts, load};
 
 /// Serves the coordinator of a folder; answers each line with one of JSON, the first when it listens.
 pub(crate) fn run(folder: &Path, address: &str) {
@@ -30,7 +30,7 @@ pub(crate) fn run(folder: &Path, address: &str) {
         item_metrics: false,
         timing: Timing::default(),
     };
-    let folder = Folder::new(folder);
+    let home = Folder::new(folder);
     let stop = CancellationToken::new();
     let until = stop.clone();
     let serving = runtime.spawn(async move {
@@ -38,7 +38,7 @@ pub(crate) fn run(folder: &Path, address: &str) {
             // Who started this waits for it.
             let _ = ready_in.send(handle.clone());
         };
-        Box::pin(process::serve(&folder, settings, None, ready, until))
+        Box::pin(process::serve(&home, settings, None, ready, until))
             .await
             .expect("the coordinator serves until it is stopped");
     });
@@ -47,7 +47,7 @@ pub(crate) fn run(folder: &Path, address: &str) {
     for line in std::io::stdin().lock().lines() {
         let Ok(line) = line else { break };
         let words: Vec<&str> = line.split(' ').collect();
-        say(&runtime.block_on(does(&handle, &words)));
+        say(&runtime.block_on(does(&handle, folder, &words)));
     }
     stop.cancel();
     runtime.block_on(serving).expect("the coordinator stops");
@@ -58,7 +58,7 @@ fn say(answer: &Value) {
     std::io::stdout().flush().expect("who started this reads");
 }
 
-async fn does(handle: &Handle, words: &[&str]) -> Value {
+async fn does(handle: &Handle, folder: &Path, words: &[&str]) -> Value {
     let number = |text: &str| text.parse::<u64>().expect("a number");
     match words {
         ["token", authority] => token(handle, authority).await,
@@ -68,6 +68,8 @@ async fn does(handle: &Handle, words: &[&str]) -> Value {
             load::adopt(handle, number(points), number(items)).await;
             json!({})
         }
+        ["hosts", count] => hosts::enter(handle, folder, number(count)).await,
+        ["night", count] => hosts::queue(handle, number(count)).await,
         ["first-commit", after] => first_commit(handle, number(after)).await,
         ["caught-up", index] => caught_up(handle, number(index)).await,
         other => panic!("nobody asks {other:?}"),

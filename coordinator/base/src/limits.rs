@@ -84,6 +84,13 @@ pub struct LimitRates {
     pub concurrency: Option<u32>,
 }
 
+impl LimitRates {
+    /// Whether workers must divide something. The leader enforces concurrency itself.
+    pub fn needs_shares(&self) -> bool {
+        self.upload.is_some() || self.download.is_some() || self.requests.is_some()
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LimitRule {
     /// When the rule applies: `mon-fri 08:00-18:00`; empty: always.

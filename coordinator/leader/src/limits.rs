@@ -140,6 +140,10 @@ pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64>
 
 /// Running jobs that count towards a concurrency limit; for a host, those of all its workers. Detached jobs may take weeks and are exempt.
 pub fn running_at_once(state: &State, subject: &LimitSubject) -> u64 {
+    if let LimitSubject::Store(_) = subject {
+        let is_in_store = |(vault, _): &(VaultId, u64)| state.urls_of(*vault).any(|url| subject.has_store(url));
+        return state.permits_by_vault().filter(is_in_store).map(|(_, jobs)| jobs).sum();
+    }
     running_of(state, subject, |work| !work.is_detached()).values().sum()
 }
 
@@ -165,6 +169,14 @@ fn binds(state: &State, subject: &LimitSubject, worker: WorkerId, vault: VaultId
         LimitSubject::Worker(of) => *of == worker,
         LimitSubject::Job(_) => false,
     }
+}
+
+/// Whether each store of a vault has a concurrency limit now.
+pub(crate) fn covers_stores(state: &State, limits: &LimitPlans, vault: VaultId, now: Timestamp) -> bool {
+    state.urls_of(vault).all(|url| {
+        let mut all = limits.all(now);
+        all.any(|(subject, rates)| rates.concurrency.is_some() && subject.has_store(url))
+    })
 }
 
 /// The concurrency limit that keeps a worker from starting another job in a vault, if any.

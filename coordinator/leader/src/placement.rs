@@ -11,7 +11,7 @@ use std::fmt;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId, WorkerId};
 
-use super::limits::full;
+use super::limits::{covers_stores, full};
 use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
@@ -24,7 +24,7 @@ use crate::state::stores::Stores;
 use crate::state::work::StoreJob;
 use crate::state::{DETACHED_MAX, State};
 
-/// Maximum concurrent jobs in one vault. It caps the load on the store, whatever the number of workers.
+/// Maximum concurrent jobs in one vault, unless its stores have concurrency limits. It protects a store of unknown capacity.
 pub const VAULT_JOBS_MAX: u64 = 256;
 /// How long a job that failed on one worker waits for another eligible worker, in milliseconds.
 pub(crate) const ELSEWHERE_MS: i64 = 120_000;
@@ -104,7 +104,7 @@ impl fmt::Display for WaitReason {
             Self::Window => f.write_str("the backup windows of its policy are closed"),
             Self::VaultBusy => write!(
                 f,
-                "its vault already has {VAULT_JOBS_MAX} running jobs, which is the limit"
+                "its vault already has {VAULT_JOBS_MAX} running jobs, which is the limit; `tresor limit set store VAULT --concurrency N` sets another"
             ),
             Self::FailOver => {
                 f.write_str("its vault is about to change to other stores, and these still lack something")
@@ -354,6 +354,10 @@ pub fn has_worker(state: &State, presence: &Presence, job: &Job, now_ms: u64) ->
     })
 }
 
+fn is_vault_busy(state: &State, plans: &Plans, vault: VaultId, now: Time) -> bool {
+    state.running_in(vault) >= VAULT_JOBS_MAX && !covers_stores(state, plans.limits(), vault, now.timestamp())
+}
+
 /// The concurrency limit of a store, worker or host that keeps a worker from this job, if any.
 fn limited(state: &State, plans: &Plans, worker: WorkerId, job: &Job, now: Time) -> Option<Unfit> {
     if plans.limits().is_empty() {
@@ -502,7 +506,7 @@ pub fn choose(
             let urgency = (kind.urgency, in_vault, state.running_under(kind.policy));
             if kind.is_detached
                 || is_held(kind)
-                || in_vault >= VAULT_JOBS_MAX
+                || is_vault_busy(state, plans, kind.vault, now)
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
                 || best.is_some_and(|(found, ..)| urgency > found)
                 || kind.reach.needs_key() && presence.lacks_key(state, kind.vault)
@@ -540,21 +544,24 @@ pub fn choose(
 
 /// Whether a worker could read disks for another worker's job, regardless of load. Only the worker that began a VM's backup reads it.
 pub fn can_help(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> bool {
-    let reads_machines = job.spec.work.items().iter().any(|item| state.machines().contains(item));
-    !worker.removed && !reads_machines && unfit_for_work(state, presence, id, worker, job).is_none()
+    !worker.removed && !reads_machines(state, job) && unfit_for_work(state, presence, id, worker, job).is_none()
+}
+
+fn reads_machines(state: &State, job: &Job) -> bool {
+    job.spec.work.items().iter().any(|item| state.machines().contains(item))
 }
 
 /// Other workers that could read a job's disks, the least busy first. They reach the disks and the store, and have a free permit.
 /// They also own index slots, and therefore have the vault's key.
 pub fn helpers(state: &State, presence: &Presence, of: WorkerId, job: JobId, now_ms: u64) -> Vec<WorkerId> {
-    let Some(job) = state.jobs().get(&job) else {
+    let Some(job) = state.jobs().get(&job).filter(|job| !reads_machines(state, job)) else {
         return Vec::new();
     };
     let answer: BTreeSet<WorkerId> = state.slots().values().map(|slot| slot.worker).collect();
-    let mut fit: Vec<(usize, WorkerId)> = state
-        .workers()
+    let mut fit: Vec<(usize, WorkerId)> = answer
         .iter()
-        .filter(|(id, _)| **id != of && answer.contains(*id))
+        .filter(|id| **id != of)
+        .filter_map(|id| Some((id, state.workers().get(id)?)))
         .filter(|(id, worker)| {
             unfit_now(state, presence, **id, worker, now_ms).is_none() && can_help(state, presence, **id, worker, job)
         })
@@ -587,7 +594,7 @@ pub fn explain(
     if !window_is_open(state, plans, job, now) {
         return Some(WaitReason::Window);
     }
-    if state.running_in(job.spec.vault) >= VAULT_JOBS_MAX {
+    if is_vault_busy(state, plans, job.spec.vault, now) {
         return Some(WaitReason::VaultBusy);
     }
     if state.running_in(job.spec.vault) > 0 && is_being_deleted(state, job.spec.vault) {

@@ -110,6 +110,8 @@ pub struct Presence {
     timing: Timing,
     /// In an `Arc`, because the whole struct is cloned for every pass.
     machines: Arc<VmInventory>,
+    /// The log index of the last removal of a worker that `machines` reflects.
+    removals: u64,
     pub providers: Arc<Providers>,
     /// Barriers of consistency groups in progress.
     pub moments: GroupBarriers,
@@ -302,12 +304,13 @@ impl Presence {
     /// Replaces the full list of VMs that a worker sees.
     pub fn note_machines(&mut self, state: &State, worker: WorkerId, machines: BTreeMap<MachineId, ReportedVm>) {
         let is_there = |worker: WorkerId| state.workers().get(&worker).is_some_and(|row| !row.removed);
-        if self.machines.are(worker, &machines) && self.machines.workers().all(is_there) {
-            return;
+        let removals = state.marks().removals;
+        if std::mem::replace(&mut self.removals, removals) != removals {
+            Arc::make_mut(&mut self.machines).keep(is_there);
         }
-        let known = Arc::make_mut(&mut self.machines);
-        known.keep(is_there);
-        known.note(worker, machines);
+        if is_there(worker) && !self.machines.are(worker, &machines) {
+            Arc::make_mut(&mut self.machines).note(worker, machines);
+        }
     }
 
     /// Replaces a worker's providers, and drops the listings of providers that no worker has.
@@ -389,6 +392,7 @@ impl Presence {
             LimitSubject::Worker(_) | LimitSubject::Job(_) => false,
         });
         shared
+            .filter(|(_, limit)| limit.rules.iter().any(|rule| rule.rates.needs_shares()))
             .map(|(subject, limit)| {
                 let jobs = running(state, subject);
                 let shared = SharedLimit {

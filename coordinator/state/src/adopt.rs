@@ -10,7 +10,7 @@ use super::entry::Time;
 use super::reply::{Refusal, Reply};
 use super::rows::{Item, Point};
 use super::texts::{check_batch, cleaned};
-use super::{ITEMS_MAX, POINTS_MAX, State};
+use super::{ITEMS_MAX, State};
 
 /// Builds an item for adopted points. It has no backups and no expiry until a user configures it.
 fn item_of(found: &AdoptedPoint, vault: VaultId, version: u64, now: Time) -> Item {
@@ -82,16 +82,9 @@ impl State {
             .map(|found| found.item)
             .filter(|item| !self.items.contains(item))
             .collect();
-        for (what, have, come, max) in [
-            ("points", self.points.len(), new_points.len(), POINTS_MAX),
-            ("items", self.items.len(), new_items.len(), ITEMS_MAX),
-        ] {
-            if come > 0 && (have + come) as u64 > max {
-                return Err(Refusal::Full {
-                    what: what.to_owned(),
-                    max,
-                });
-            }
+        self.check_room_for_points(vault, new_points.len())?;
+        if !new_items.is_empty() {
+            Refusal::check_room("items", self.items.len() + new_items.len() - 1, ITEMS_MAX)?;
         }
         let now = self.clock.now;
         let mut adopted = 0;

@@ -9,6 +9,7 @@ use tresor_vocabulary::ids::{
 };
 use tresor_vocabulary::lineage::Lineage;
 
+use super::bounds::BOUNDS_FORM;
 use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
 use super::drills::DRILLS_FORM;
@@ -522,6 +523,8 @@ impl Command {
             (CommandKind::Keys, KEYS_FORM),
         ];
         match self {
+            // ◆ This entry changes what later ones may do, so an older member must stop at it.
+            Self::RaiseVersion { to: BOUNDS_FORM } => BOUNDS_FORM,
             Self::Complete(completion) => completion.outcome.form(),
             Self::ProtectMachine { machine, .. } | Self::SetMachine { machine, .. } if !machine.at.is_qemu() => {
                 PROVIDERS_FORM

@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, SessionId, VaultId};
 
+use super::State;
 use super::command::{CommittedPoint, Failure, JobSpec, MemberBackupCounts, PolicySpec, Work};
 use super::entry::Time;
 use super::machines::QuiesceMode;
 use super::reply::{Refusal, Reply};
 use super::rows::Item;
 use super::texts::{cleaned, cleaned_lines};
-use super::{POINTS_MAX, State};
 use crate::work::GroupBackupJob;
 
 /// The most VMs per job. All of them are quiesced while their backups start.
@@ -152,7 +152,7 @@ impl State {
         if points.len() != done.made.len() {
             return Err(Refusal::invalid("point", "must be drawn for each machine"));
         }
-        Refusal::check_room("points", self.points.len() + points.len() - 1, POINTS_MAX)?;
+        self.check_room_for_points(vault, points.len())?;
         for made in &done.made {
             if made.note.moment != 0 && made.note.moment != moment {
                 return Err(Refusal::invalid("moment", "is not the job's"));

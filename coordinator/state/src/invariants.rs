@@ -37,7 +37,7 @@ use super::sign_ins::VISITS_MAX;
 use super::sweep_runs::FORGOTTEN_MAX;
 use super::{
     ANSWERS_MAX, AUDIT_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, ITEMS_MAX, NODES_MAX, OPEN_JOBS_MAX, POINTS_MAX, SLOTS,
-    State, TOKENS_MAX, VAULTS_MAX,
+    State, TOKENS_MAX, VAULTS_MAX, WORKERS_MAX,
 };
 
 /// Up to this many rows, the invariants are checked after every entry. Above that, the interval grows with the row count.
@@ -159,7 +159,7 @@ impl State {
             ("vaults", self.vaults.len(), VAULTS_MAX as usize),
             ("policies", self.policies.len(), VAULTS_MAX as usize),
             // After a cluster recovery, the lost cluster's nodes stay beside the new ones.
-            ("workers", self.workers.len(), 2 * NODES_MAX as usize),
+            ("workers", self.workers.len(), 2 * WORKERS_MAX as usize),
             ("coordinators", self.members.len(), 2 * NODES_MAX as usize),
             ("tokens", self.tokens.len(), TOKENS_MAX as usize),
             ("browsers that are signed in", self.visits.len(), VISITS_MAX as usize),

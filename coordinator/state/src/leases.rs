@@ -18,7 +18,7 @@ use super::slots::check_bits;
 use super::stores::Stores;
 
 use super::work::{AttemptEnding, Completed};
-use super::{ATTEMPTS_KEPT, DETACHED_MAX, POINTS_MAX, State};
+use super::{ATTEMPTS_KEPT, DETACHED_MAX, State};
 use crate::work::{GroupBackupJob, StoreJob};
 
 impl State {
@@ -398,7 +398,7 @@ impl State {
         if self.points.contains(&point.point) || self.given_up.contains(&point.point) {
             return Err(Refusal::exists("point", point.point));
         }
-        Refusal::check_room("points", self.points.len(), POINTS_MAX)?;
+        self.check_room_for_points(vault, 1)?;
         // A version that the log has not reached yet is invalid, and would pass every check below.
         if point.slot_map >= index || point.findings_seen >= index {
             return Err(Refusal::invalid("slot_map", "is of a later log than this"));

@@ -50,6 +50,7 @@ mod adopt;
 pub mod approvals;
 mod audit;
 pub mod backlog;
+mod bounds;
 pub mod certificates;
 pub mod channels;
 mod clock;
@@ -151,8 +152,10 @@ pub use tresor_coordinator_site as site;
 
 /// The log version until an entry raises it.
 const FIRST_FORM: u16 = 1;
-/// The most points per cluster: 3 million take about 800 MB of memory, with their indexes (`tests/memory.rs`).
-pub const POINTS_MAX: u64 = 3_000_000;
+/// The most points per cluster: a year of daily points for 100,000 VMs. They take about 11 GB of memory (`tests/memory.rs`).
+pub const POINTS_MAX: u64 = 40_000_000;
+/// The most points per vault. They fit into its catalogue, and into the memory of a worker that lists them.
+pub const VAULT_POINTS_MAX: u64 = 3_000_000;
 /// The most items per cluster, including unprotected ones that still have points.
 pub const ITEMS_MAX: u64 = 200_000;
 /// The most given-up points on record. A full table refuses new ones; it never drops old ones, whose chunks may be under deletion.
@@ -166,7 +169,9 @@ pub const ATTEMPTS_KEPT: usize = 8;
 pub const DETACHED_MAX: u64 = 16;
 /// The most vaults, and the most policies, per cluster.
 pub const VAULTS_MAX: u64 = 1000;
-/// The most workers, and the most coordinators, including removed ones.
+/// The most workers, including removed ones: 10,000 hosts that are replaced four times.
+pub const WORKERS_MAX: u64 = 50_000;
+/// The most coordinators, including removed ones. Released log versions have this bound for workers, too.
 pub const NODES_MAX: u64 = 10_000;
 /// The most tokens, including revoked ones.
 pub const TOKENS_MAX: u64 = 10_000;

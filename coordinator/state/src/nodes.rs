@@ -98,7 +98,7 @@ impl State {
             return Err(Refusal::exists("worker", &spec.name));
         }
         let joined = self.workers.values().filter(|row| self.is_of_this_cluster(row.joined));
-        Refusal::check_room(NODES, joined.count(), NODES_MAX)?;
+        Refusal::check_room(NODES, joined.count(), self.workers_max())?;
         self.use_join_token(spec.token, "worker")?;
         let id = WorkerId(index);
         self.views.worker_names.insert(spec.name.clone(), id);

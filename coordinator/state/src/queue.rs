@@ -55,6 +55,7 @@ type Line = BTreeSet<(Time, JobId)>;
 pub(super) struct Queue {
     waiting: BTreeMap<JobLocation, BTreeMap<JobClass, Line>>,
     running_in: BTreeMap<VaultId, u64>,
+    detached_in: BTreeMap<VaultId, u64>,
     running_under: BTreeMap<Option<PolicyId>, u64>,
 }
 
@@ -130,6 +131,9 @@ impl Queue {
                 let (_, kind) = place_and_kind(job, needs);
                 count(&mut self.running_in, job.spec.vault, change);
                 count(&mut self.running_under, kind.policy, change);
+                if kind.is_detached {
+                    count(&mut self.detached_in, job.spec.vault, change);
+                }
             }
             JobState::Done { .. } | JobState::Failed | JobState::Cancelled => {}
         }
@@ -161,6 +165,13 @@ impl State {
 
     pub fn running_in(&self, vault: VaultId) -> u64 {
         self.views.queue.running_in.get(&vault).copied().unwrap_or(0)
+    }
+
+    /// Each vault with running jobs, and how many of them are not detached.
+    pub fn permits_by_vault(&self) -> impl Iterator<Item = (VaultId, u64)> + '_ {
+        let queue = &self.views.queue;
+        let running = queue.running_in.iter();
+        running.map(|(vault, all)| (*vault, all - queue.detached_in.get(vault).unwrap_or(&0)))
     }
 
     /// The number of running backups under this policy. `None` also counts all jobs that are not backups.

@@ -8,7 +8,7 @@
 //! …        the header, in postcard
 //! rows     each in postcard: table · key · row
 //! ```
-//! The rows of a large vault span several parts, with at most `CATALOGUE_BYTES_MAX` in total. That fits all points that a cluster may have.
+//! The rows of a large vault span several parts, with at most `CATALOGUE_BYTES_MAX` in total. That fits all points that a vault may have.
 //! If there is still too much, visible points are left out, because they have manifests in the vault. The rows are collected a few thousand
 //! at a time, so that the log is not blocked. If a collected row changes meanwhile, the catalogue is outdated again, and the next one has the change.
 
@@ -28,7 +28,7 @@ use crate::state::{RowSelector, State};
 
 /// The current format version.
 const FORM: u8 = 1;
-/// Size limit of a catalogue's rows; the worker can seal 960 MiB in parts. A point's row has about 110 bytes, so a cluster's maximum of
+/// Size limit of a catalogue's rows; the worker can seal 960 MiB in parts. A point's row has about 110 bytes, so a vault's maximum of
 /// points takes a third of a gigabyte. Items with many disks take as much again.
 pub(crate) const CATALOGUE_BYTES_MAX: usize = 900 << 20;
 /// Limit of soft-deleted points: two thirds of the format's limit. The newest are kept, because the oldest will soon be purged.
@@ -37,8 +37,8 @@ pub(crate) const HIDDEN_MAX: usize = 100_000;
 pub(crate) const HELD_MAX: usize = 20_000;
 /// Both lists, the inline rows and the hashes of the parts must fit into one small object of the store.
 const _: () = assert!(HIDDEN_MAX * 72 + HELD_MAX * 280 + DAMAGE_BYTES_MAX + (1 << 20) < (15 << 20));
-/// A cluster's maximum of points, and ten thousand of the largest items, must fit.
-const _: () = assert!(crate::state::POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
+/// A vault's maximum of points, and ten thousand of the largest items, must fit.
+const _: () = assert!(crate::state::VAULT_POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
 /// Space reserved for the header, whose texts have their own bounds.
 const HEADER_BYTES_MAX: usize = 4096;
 /// Longest key and row that the decoder accepts.

@@ -35,8 +35,8 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
 /// Most concurrent handshakes. Each holds some tens of KiB, about 10 MiB in total, and far fewer saturate the cores.
 const HANDSHAKES_MAX: usize = 256;
-/// Most open connections: a thousand workers with a few each, plus API clients.
-const CONNECTIONS_MAX: usize = 8 << 10;
+/// Most open connections: 10,000 workers with two each, plus API clients.
+const CONNECTIONS_MAX: usize = 32 << 10;
 /// Most connections without a valid certificate. Anybody can open those, so this limit reserves capacity for nodes.
 const ANONYMOUS_MAX: usize = 2 << 10;
 const _: () = assert!(ANONYMOUS_MAX + HANDSHAKES_MAX < CONNECTIONS_MAX);

@@ -156,9 +156,9 @@ impl Report {
         )?;
         writeln!(
             out,
-            "| | first backup, s | unchanged, re-read, s | day 2, s | restore day 2, s | stored day 1 | + day 2 | peak memory: backup, restore | objects | processor time of the first backup, s |"
+            "| | first backup, s | unchanged, re-read, s | day 2, s | restore day 2, s | stored day 1 | + day 2 | peak memory: backup, restore | objects | processor time of the first backup, s | processor time of the restore, s | restore into tmpfs, s |"
         )?;
-        writeln!(out, "|---|---|---|---|---|---|---|---|---|---|")?;
+        writeln!(out, "|---|---|---|---|---|---|---|---|---|---|---|---|")?;
         for tool in &self.tools {
             self.write_row(out, tool)?;
         }
@@ -220,7 +220,7 @@ impl Report {
         };
         writeln!(
             out,
-            "| {} | {} | {} | {} | {} | {} | {} | {} MB, {} MB | {} | {} |",
+            "| {} | {} | {} | {} | {} | {} | {} | {} MB, {} MB | {} | {} | {} | {} |",
             tool.name,
             wall(&|run| Some(run.first?.cost)),
             wall(&|run| Some(run.unchanged?.cost)),
@@ -235,6 +235,8 @@ impl Report {
             runs.median(|run| Some(run.day2?.objects as f64))
                 .map_or(String::from("–"), |value| format!("{value:.0}")),
             best_and_median(&runs.values(|run| Some(run.first?.cost.cpu_seconds)), 1.0),
+            best_and_median(&runs.values(|run| Some(run.restore?.cost.cpu_seconds)), 1.0),
+            wall(&|run| Some(run.into_memory?.cost)),
         )
     }
 }
@@ -355,6 +357,24 @@ fn goals(runs: &[Run], bare: &Bare, allocated: u64, has_avx512: bool) -> Vec<Goa
     against_others("stored, day 1", 0.75, "smallest", size, &stored_day1);
     against_others("added on day 2", 0.90, "smallest", size, &added_day2);
 
+    let mut against_restic = |what, factor: f64, value: fn(&Run) -> Option<f64>| {
+        let both = ours.median(value).zip(Runs::of(runs, "restic").median(value));
+        goals.extend(both.map(|(reached, theirs)| Goal {
+            what,
+            goal: format!("≤ {factor:.2} × restic"),
+            against: format!("restic: {}", seconds(theirs)),
+            reached: seconds(reached),
+            ratio: Some(reached / theirs),
+            met: reached <= factor * theirs,
+        }));
+    };
+    against_restic("processor time of a restore", 0.45, |run| {
+        Some(run.restore?.cost.cpu_seconds)
+    });
+    against_restic("restore into tmpfs", 0.5, |run| {
+        Some(run.into_memory?.cost.wall_seconds)
+    });
+
     if let (Some(reached), Some(unique)) = (
         ours.median(|run| Some(run.first?.cost.wall_seconds)),
         ours.median(|run| Some(run.first?.said?.bytes_new as f64)),
@@ -469,6 +489,7 @@ mod tests {
                 cost,
                 allocated_bytes: 4000 * MB,
             }),
+            into_memory: None,
             failure: None,
         }
     }

@@ -18,6 +18,8 @@ pub(crate) struct Run {
     pub(crate) unchanged: Option<Backup>,
     pub(crate) day2: Option<Backup>,
     pub(crate) restore: Option<Restore>,
+    /// The same restore into tmpfs, where no disk sets the pace.
+    pub(crate) into_memory: Option<Restore>,
     /// Why it stopped early.
     pub(crate) failure: Option<String>,
 }
@@ -49,6 +51,7 @@ pub(crate) fn run(tool: &dyn Tool, workload: &Workload, work: &Path) -> Result<R
         unchanged: None,
         day2: None,
         restore: None,
+        into_memory: None,
         failure: None,
     };
     match steps(tool, workload, work, &mut run) {
@@ -68,6 +71,14 @@ fn steps(tool: &dyn Tool, workload: &Workload, work: &Path, run: &mut Run) -> Re
     run.unchanged = Some(backup(tool, &repository, &workload.day1, "day1-again")?);
     run.day2 = Some(backup(tool, &repository, &workload.day2, "day2")?);
     run.restore = Some(restore(tool, &repository, &workload.day2, work)?);
+    crate::folder::remove(&work.join("restored"))?;
+    let memory = Path::new("/dev/shm");
+    let room = rustix::fs::statvfs(memory).map_or(0, |found| found.f_bavail * found.f_frsize);
+    // A tool that fills holes would exhaust the memory.
+    if run.restore.is_some_and(|restore| restore.allocated_bytes < room / 2) {
+        let folder = tempfile::tempdir_in(memory).map_err(io("create a folder in", memory))?;
+        run.into_memory = Some(restore(tool, &repository, &workload.day2, folder.path())?);
+    }
     Ok(())
 }
 

@@ -6,18 +6,22 @@ use tresor_coordinator::lead::pass::due_backups;
 use tresor_coordinator::lead::plans::Plans;
 use tresor_coordinator::lead::{Presence, SlotBalancer, choose};
 use tresor_coordinator::state::command::{
-    BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, ItemSpec, MemberSpec, Outcome, PolicySpec,
-    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
+    AdoptedPoint, BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, ItemSpec, MemberSpec, Outcome,
+    PolicySpec, VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
-use tresor_coordinator::state::entry::{Actor, Entry, Time};
+use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
+use tresor_coordinator::state::limits::{LimitRule, LimitSubject};
+use tresor_coordinator::state::queue::JobLocation;
 use tresor_coordinator::state::work::BackupJob;
-use tresor_coordinator::state::{Reply, SLOTS, State};
+use tresor_coordinator::state::{Reply, SLOTS, State, VAULT_POINTS_MAX};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, PolicyId, SessionId, VaultId, WorkerId};
 
+use crate::inputs::Inputs;
+
 const LIFE: [u8; 16] = [1; 16];
-const VAULT: VaultId = VaultId([7; 16]);
+const STORE: &str = "s3://bucket";
 const POLICY: PolicyId = PolicyId([8; 16]);
 /// 2026-11-20 12:00 UTC.
 const BEFORE: Time = Time(1_795_176_000_000);
@@ -53,8 +57,8 @@ fn id(n: usize) -> [u8; 16] {
 }
 
 impl Control {
-    /// A cluster with so many workers that answer for slots, and an item for each disk, all of which are due at the same time.
-    pub(crate) fn new(workers: u32, disks: usize, permits: u32) -> Self {
+    /// A cluster with so many workers, and an item for each disk, all of which are due at the same time.
+    pub(crate) fn new(workers: u32, disks: usize, is_local: bool, inputs: &Inputs) -> Self {
         let mut control = Self {
             state: State::default(),
             index: 0,
@@ -78,19 +82,29 @@ impl Control {
             },
             admin: None,
         }));
-        for worker in 0..workers {
-            control.adds_worker(worker, permits);
+        for to in 1..=LOG_VERSION {
+            control.does(Command::RaiseVersion { to });
         }
-        let claim = JobId(control.makes(Command::AddVault(VaultSpec {
-            vault: VAULT,
-            name: String::from("main"),
-            url: String::from("s3://bucket/main"),
-            region: String::new(),
-            profile: String::new(),
-            origin: VaultOrigin::Make,
-            key: b"wrapped".to_vec(),
-        })));
-        control.claims_the_vault(claim);
+        for worker in 0..workers {
+            control.adds_worker(worker, inputs);
+        }
+        let points = inputs.points as usize;
+        let in_vault = (VAULT_POINTS_MAX as usize / points.max(1)).max(1);
+        for number in 0..disks.div_ceil(in_vault) {
+            let claim = JobId(control.makes(Command::AddVault(VaultSpec {
+                vault: VaultId(id(number)),
+                name: format!("vault-{number}"),
+                url: format!("{STORE}/vault-{number}"),
+                region: String::new(),
+                profile: String::new(),
+                origin: VaultOrigin::Make,
+                key: b"wrapped".to_vec(),
+            })));
+            control.claims_the_vault(claim);
+        }
+        let (subject, mut rule) = (LimitSubject::Store(STORE.to_owned()), LimitRule::default());
+        rule.rates.concurrency = Some(inputs.store_jobs as u32);
+        control.does(Command::SetLimit { subject, rule });
         control.does(Command::CreatePolicy {
             policy: POLICY,
             spec: PolicySpec {
@@ -105,7 +119,11 @@ impl Control {
             },
         });
         for number in 0..disks {
-            control.protects(number);
+            let vault = VaultId(id(number / in_vault));
+            // Without a host, any worker may read the disk.
+            let host = is_local.then(|| format!("host-{}", number % workers as usize));
+            control.protects(number, vault, host.unwrap_or_default());
+            control.adopts(number, vault, points);
         }
         control.plans.refresh(&control.state);
         control.grants_slots();
@@ -113,7 +131,7 @@ impl Control {
         control
     }
 
-    fn adds_worker(&mut self, number: u32, permits: u32) {
+    fn adds_worker(&mut self, number: u32, inputs: &Inputs) {
         let name = format!("host-{number}");
         let worker = WorkerId(self.makes(Command::AddWorker(WorkerSpec {
             name: name.clone(),
@@ -124,8 +142,11 @@ impl Control {
             life: LIFE,
             facts: WorkerCapabilities {
                 host: name.clone(),
-                permits,
-                serves: format!("{name}:7422"),
+                permits: inputs.permits as u32,
+                serves: match f64::from(number) < inputs.index_workers {
+                    true => format!("{name}:7422"),
+                    false => String::new(),
+                },
                 ..WorkerCapabilities::default()
             },
             kept_life: None,
@@ -150,7 +171,29 @@ impl Control {
         }));
     }
 
-    fn protects(&mut self, number: usize) {
+    /// Enters an item's points of earlier nights.
+    fn adopts(&mut self, number: usize, vault: VaultId, nights: usize) {
+        let points = (1..nights).map(|night| AdoptedPoint {
+            point: PointId(id(number * nights + night)),
+            item: ItemId(id(number)),
+            item_name: format!("vm-{number}"),
+            time: NIGHT.plus(-(night as i64) * 24 * 3600 * 1000),
+            keep_until: None,
+            manifest: [4; 32],
+            consistency: Consistency::Crash,
+            hidden: None,
+        });
+        let points = points.collect();
+        self.does(Command::AdoptPoints { vault, points });
+    }
+
+    /// Whether a job waits that this worker could run.
+    pub(crate) fn has_queued(&self, worker: usize) -> bool {
+        let places = [JobLocation::Anywhere, JobLocation::Host(format!("host-{worker}"))];
+        places.iter().any(|place| self.state.waiting_at(place).next().is_some())
+    }
+
+    fn protects(&mut self, number: usize, vault: VaultId, host: String) {
         let item = ItemId(id(number));
         let name = format!("vm-{number}");
         self.does(Command::Protect {
@@ -162,10 +205,9 @@ impl Control {
                     format: String::new(),
                 }],
                 name,
-                vault: VAULT,
+                vault,
                 policy: Some(POLICY),
-                // Any worker may read it.
-                host: String::new(),
+                host,
                 worker_labels: BTreeMap::new(),
                 labels: BTreeMap::new(),
                 allow_live: false,
@@ -186,14 +228,18 @@ impl Control {
         assert_eq!(self.state.slots().iter().count(), usize::from(SLOTS));
     }
 
-    /// Of each worker, the share of all chunk ids that it answers for.
+    /// Of each index worker, the share of all chunk ids that it answers for.
     pub(crate) fn shares(&self) -> Vec<f64> {
         let mut slots: BTreeMap<WorkerId, u32> = BTreeMap::new();
         for (_, row) in self.state.slots().iter() {
             *slots.entry(row.worker).or_default() += 1;
         }
         let share = |worker: &WorkerId| f64::from(slots.get(worker).copied().unwrap_or(0)) / f64::from(SLOTS);
-        self.workers.iter().map(share).collect()
+        self.workers
+            .iter()
+            .map(share)
+            .take_while(|share| *share > 0.0)
+            .collect()
     }
 
     /// One pass of the leader: queues what is due. Returns how many.
@@ -265,7 +311,7 @@ impl Control {
 
     /// Points that count.
     pub(crate) fn points(&self) -> usize {
-        self.state.points().iter().count()
+        self.state.points().len()
     }
 
     fn does(&mut self, command: Command) -> Reply {

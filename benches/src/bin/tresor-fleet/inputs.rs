@@ -63,6 +63,9 @@ inputs! {
     chunk_bytes = 32768.0, "B", "the mean of profile grain-32k";
     cores = 8.0, "a worker", "assumption";
     permits = 2.0, "jobs a worker", "assumption";
+    points = 1.0, "of each disk", "setting: the points after this night; disks fill one vault after another";
+    index_workers = 100.0, "at most", "setting: further workers have `--no-slots`";
+    store_jobs = 4096.0, "at a time", "setting: the store's `--concurrency`";
     source_bytes_per_s = 2e9, "B/s a worker", "assumption: a local NVMe disk, or storage behind 25 Gbit/s";
     nic_bytes_per_s = 3.1e9, "B/s a worker", "assumption: 25 Gbit/s";
     unchanged_bytes_per_s = 2.6e9, "B/s a core", "2026-11-22-full.md in git history: reads 4.87 GB again in 0.92 s on two cores";
@@ -83,8 +86,10 @@ inputs! {
     commit_s = 0.0032, "s", "2026-11-22-coordinator.md: p99 of one client";
     pass_s_per_item = 3e-7, "s", "2026-11-22-coordinator.md: 30 ms for 100,000 items that are all due";
     choice_s = 0.000_02, "s", "2026-11-22-coordinator.md: 96,000 jobs wait, 4,000 run";
+    host_cores = 0.000_06, "cores of the leader", "2026-11-22-coordinator.md: 10,000 idle hosts";
+    job_s = 0.001, "s of the leader", "2026-11-22-coordinator.md: 10,000 busy hosts";
     pass_every_s = 0.5, "s", "docs/coordinator.md: the leader plans jobs twice a second";
-    connections_max = 8192.0, "a process", "proto/src/tls/accept.rs";
+    connections_max = 32768.0, "a process", "proto/src/tls/accept.rs";
     coordinators = 3.0, "", "assumption";
     connections_per_worker = 2.0, "", "one for calls, one to follow the map of slots";
 }

@@ -30,11 +30,14 @@ use usage::Usage;
 #[command(name = "tresor-fleet", version)]
 struct Args {
     /// How many workers there are, one run for each.
-    #[arg(long, value_delimiter = ',', default_value = "1,2,10,100", value_parser = clap::value_parser!(u32).range(1..=5000))]
+    #[arg(long, value_delimiter = ',', default_value = "1,2,10,100", value_parser = clap::value_parser!(u32).range(1..=20_000))]
     workers: Vec<u32>,
     /// How many disks there are, each an item of its own.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     disks: u32,
+    /// Only one worker can read each disk, as with running VMs.
+    #[arg(long)]
+    local: bool,
     /// What the sizes of the disks are drawn by.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -68,7 +71,7 @@ fn run(args: &Args) -> Result<(), inputs::WrongInput> {
     let usages: Vec<Usage> = args
         .workers
         .iter()
-        .map(|workers| Night::run(*workers, &disks, &inputs))
+        .map(|workers| Night::run(*workers, &disks, args.local, &inputs))
         .collect();
     println!("{}", report::inputs(&inputs));
     println!("{}", report::speeds(&disks, &usages));
@@ -81,7 +84,10 @@ fn run(args: &Args) -> Result<(), inputs::WrongInput> {
         // Half as many again: what is full is then wanted more than anything else.
         let workers = next.workers.saturating_mul(3).div_ceil(2);
         if workers <= 5000 {
-            println!("{}", report::check(&Night::run(workers, &disks, &inputs), next));
+            println!(
+                "{}",
+                report::check(&Night::run(workers, &disks, args.local, &inputs), next)
+            );
         }
     }
     Ok(())

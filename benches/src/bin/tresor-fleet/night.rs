@@ -91,14 +91,15 @@ pub(crate) struct Night<'a> {
     requests: Resource,
     log: Resource,
     leader: Resource,
+    leases: Resource,
     busy_workers: f64,
     stored: f64,
 }
 
 impl<'a> Night<'a> {
     /// Lets so many workers back all disks up.
-    pub(crate) fn run(workers: u32, disks: &'a [Disk], inputs: &'a Inputs) -> Usage {
-        let control = Control::new(workers, disks.len(), inputs.permits as u32);
+    pub(crate) fn run(workers: u32, disks: &'a [Disk], is_local: bool, inputs: &'a Inputs) -> Usage {
+        let control = Control::new(workers, disks.len(), is_local, inputs);
         let mut night = Self {
             inputs,
             disks,
@@ -109,11 +110,12 @@ impl<'a> Night<'a> {
             now: 0.0,
             workers: vec![Worker::default(); workers as usize],
             backups: Vec::with_capacity(disks.len()),
-            idle: (0..workers as usize).collect(),
+            idle: VecDeque::new(),
             store: Resource::default(),
             requests: Resource::default(),
             log: Resource::default(),
             leader: Resource::default(),
+            leases: Resource::default(),
             busy_workers: 0.0,
             stored: 0.0,
         };
@@ -122,7 +124,11 @@ impl<'a> Night<'a> {
             night.now = f64::from_bits(time);
             night.happens(event);
         }
-        assert_eq!(night.control.points(), disks.len(), "every disk has a point");
+        assert_eq!(
+            night.control.points(),
+            disks.len() * (inputs.points as usize).max(1),
+            "every disk has a point"
+        );
         night.usage()
     }
 
@@ -147,7 +153,7 @@ impl<'a> Night<'a> {
             }
             Event::Cut(backup, bytes) => {
                 let ids = bytes * self.backups[backup].changed_share / self.inputs.chunk_bytes;
-                let questions = ids / INDEX_BATCH as f64;
+                let questions = (ids / INDEX_BATCH as f64).max(ids.min(self.shares.len() as f64));
                 let seconds = ids / self.inputs.lookups_per_s + questions * self.inputs.question_s;
                 let done = self.ask_owners(seconds);
                 self.at(done, Event::Known(backup, bytes));
@@ -183,7 +189,8 @@ impl<'a> Night<'a> {
             }
             Event::Put(backup, bytes) => {
                 let entries = bytes / self.inputs.stored_share / self.inputs.chunk_bytes;
-                let done = self.ask_owners(entries / self.inputs.inserts_per_s + self.inputs.question_s);
+                let questions = entries.min(self.shares.len() as f64);
+                let done = self.ask_owners(entries / self.inputs.inserts_per_s + questions * self.inputs.question_s);
                 self.at(done, Event::Indexed(backup));
             }
             Event::Indexed(backup) => {
@@ -205,7 +212,8 @@ impl<'a> Night<'a> {
             self.log.serve(self.now, 1.0 / self.inputs.log_entries_per_s);
         }
         if count > 0 {
-            for worker in std::mem::take(&mut self.idle) {
+            self.idle.clear();
+            for worker in 0..self.workers.len() {
                 self.at(self.now, Event::Ask(worker));
             }
             self.at(self.now + self.inputs.pass_every_s, Event::Pass);
@@ -217,9 +225,9 @@ impl<'a> Night<'a> {
         if self.workers[worker].running >= self.inputs.permits as u32 {
             return;
         }
-        let chosen = self.leader.serve(self.now, self.inputs.choice_s);
+        self.leader.serve(self.now, self.inputs.choice_s);
         let Some(lease) = self.control.gives(worker) else {
-            if !self.idle.contains(&worker) {
+            if self.control.has_queued(worker) && !self.idle.contains(&worker) {
                 self.idle.push_back(worker);
             }
             return;
@@ -242,7 +250,9 @@ impl<'a> Night<'a> {
             putting: 0,
             is_ending: false,
         });
-        let leased = self.commit().max(chosen + self.inputs.commit_s);
+        let chosen = self.leader.serve(self.now, self.inputs.job_s);
+        // The leader commits one lease before it chooses the next.
+        let leased = self.commit().max(self.leases.serve(chosen, self.inputs.commit_s));
         self.at(leased, Event::Ask(worker));
         // Two thirds of a job's requests come before its first byte, one after another.
         let begun = self.request(leased, self.inputs.requests_per_job * 2.0 / 3.0);
@@ -330,7 +340,8 @@ impl<'a> Night<'a> {
             self.busy_workers += self.now - of.busy_since;
         }
         // One more may run in the vault: who has waited longest asks, and this one.
-        if let Some(waiting) = self.idle.pop_front() {
+        let mut idle = std::iter::from_fn(|| self.idle.pop_front());
+        if let Some(waiting) = idle.find(|worker| self.control.has_queued(*worker)) {
             self.at(self.now, Event::Ask(waiting));
         }
         self.at(self.now, Event::Ask(worker));
@@ -352,7 +363,8 @@ impl<'a> Night<'a> {
                 store: self.store.busy(),
                 requests: self.requests.busy(),
                 log: self.log.busy(),
-                leader: self.leader.busy() + looks,
+                leader: self.leader.busy() + looks + self.now * self.inputs.host_cores * self.workers.len() as f64,
+                leases: self.leases.busy(),
                 workers: self.busy_workers,
             },
         )

@@ -1,7 +1,5 @@
 //! What was used how much, and what is full next when there are more workers.
 
-use tresor_coordinator::lead::VAULT_JOBS_MAX;
-
 use crate::inputs::Inputs;
 
 /// Seconds for which something was busy, of all workers together where each has one.
@@ -15,6 +13,7 @@ pub(crate) struct Busy {
     pub(crate) requests: f64,
     pub(crate) log: f64,
     pub(crate) leader: f64,
+    pub(crate) leases: f64,
     /// For which workers ran anything.
     pub(crate) workers: f64,
 }
@@ -69,17 +68,19 @@ impl Usage {
                 own("reading disks", busy.sources),
                 own("workers' cores", busy.cores),
                 own("workers' links", busy.nics),
-                own("owners of slots: questions and inserts", busy.owners),
+                Used {
+                    what: "owners of slots: questions and inserts",
+                    share: busy.owners / took / count.min(inputs.index_workers),
+                    is_of_workers: count <= inputs.index_workers,
+                },
                 shared("store: bytes", busy.store / took),
                 shared("store: requests", busy.requests / took),
                 shared("log: entries", busy.log / took),
                 shared("leader: planning and placing jobs", busy.leader / took),
+                shared("leader: one lease after another", busy.leases / took),
                 // A worker that has one job is used, so only the first of each counts.
-                shared(
-                    "jobs of one vault at a time",
-                    busy.workers / took / VAULT_JOBS_MAX as f64,
-                ),
-                shared("connections of a worker", (count - 1.0) * 2.0 / inputs.connections_max),
+                shared("jobs of the store at a time", busy.workers / took / inputs.store_jobs),
+                shared("connections to an owner", (count - 1.0) / inputs.connections_max),
                 shared("connections of a coordinator", coordinators / inputs.connections_max),
             ],
         }
@@ -131,7 +132,7 @@ mod tests {
     }
 
     fn night(workers: u32, inputs: &Inputs) -> Usage {
-        Night::run(workers, &draw(DISKS, 1, inputs), inputs)
+        Night::run(workers, &draw(DISKS, 1, inputs), false, inputs)
     }
 
     #[test]
@@ -177,6 +178,15 @@ mod tests {
             faster < f64::from(next.workers + 1) / 2.0 * 1.05,
             "{faster} times as fast"
         );
+    }
+
+    #[test]
+    fn a_store_limit_lets_one_vault_run_more_than_256_jobs() {
+        let took = |jobs| {
+            let inputs = inputs(&["disk_bytes_max=1e9", "source_bytes_per_s=1e6", "points=3", jobs]);
+            Night::run(DISKS, &draw(DISKS, 1, &inputs), true, &inputs).took
+        };
+        assert!(took("store_jobs=399") > 1.9 * took("store_jobs=400"));
     }
 
     #[test]

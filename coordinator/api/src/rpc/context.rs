@@ -100,7 +100,7 @@ impl Services {
         self.presence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy of the presence table. It is small, because it has only workers and running jobs.
+    /// A copy of the presence table. It grows with workers and running jobs, so calls of workers use [`Self::known`] instead.
     pub fn presence(&self) -> Presence {
         self.known().clone()
     }

@@ -12,6 +12,7 @@ use crate::state::command::{
 };
 use crate::state::entry::Actor;
 use crate::state::key_slots::{KeyChange, SlotSecret};
+use crate::state::limits::{LimitRule, LimitSubject};
 use crate::state::reply::Reply;
 use crate::state::table::looks;
 use crate::state::work::{BackupJob, KeysJob, RestoreJob, VerifyJob};
@@ -494,4 +495,42 @@ fn a_key_job_needs_no_permit_and_its_key_starts_no_other_job() {
     assert_eq!(choose(&story.state, &presence, &plans, workers[0], story.now, 0), None);
     presence.note_lent([MAIN].into());
     assert!(choose(&story.state, &presence, &plans, workers[0], story.now, 0).is_some());
+}
+
+#[test]
+fn a_store_limit_replaces_the_bound_of_a_vault_and_is_cheap_to_check() {
+    let (mut story, mut presence, mut plans, workers) = story();
+    for number in 0..=VAULT_JOBS_MAX {
+        let name = format!("vm-{number}");
+        story.protect(&name, None);
+        let job = story.queues(crate::testing::item_id(&name, MAIN), MAIN);
+        if number < VAULT_JOBS_MAX {
+            let Reply::Made(worker) = story.does(Command::AddWorker(WorkerSpec { name, token: None })) else {
+                panic!("no worker");
+            };
+            story.does(Command::Register {
+                worker: WorkerId(worker),
+                life: LIFE,
+                facts: WorkerCapabilities {
+                    permits: 1,
+                    ..WorkerCapabilities::default()
+                },
+                kept_life: None,
+            });
+            story.leases(job, WorkerId(worker));
+        }
+    }
+    assert_eq!(choose(&story.state, &presence, &plans, workers[0], story.now, 0), None);
+    for more in [1, 0] {
+        let subject = LimitSubject::Store(story.state.urls_of(MAIN).next().unwrap().to_owned());
+        let mut rule = LimitRule::default();
+        rule.rates.concurrency = Some(VAULT_JOBS_MAX as u32 + more);
+        story.does(Command::SetLimit { subject, rule });
+        plans.refresh(&story.state);
+        let (job, looks) = looks::during(|| choose(&story.state, &presence, &plans, workers[0], story.now, 0));
+        assert_eq!(job.is_some(), more == 1);
+        assert!(looks <= 40, "{looks} rows were looked up");
+    }
+    let shares = presence.share(&story.state, workers[0], LIFE, &Default::default(), 0);
+    assert!(shares.is_empty(), "concurrency needs no shares");
 }

@@ -22,7 +22,7 @@ use crate::state::command::{
 use crate::state::groups::{GroupBackupResult, MachinePoint, PointNote};
 use crate::state::site::{Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind};
 use crate::state::work::{StoreJob, SweepJob};
-use crate::state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, POINTS_MAX};
+use crate::state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, VAULT_POINTS_MAX};
 use crate::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
 use crate::{checks, copies, pass, retries, sweeps};
 
@@ -335,7 +335,7 @@ fn replicate_for(days: i64, vms: usize) {
     let (made, entries) = (lead.points_made as u64, lead.story.state.marks().applied);
     println!("{made} points, {entries} log entries; at most {peaks:?} points, given-up points, jobs and audit entries");
     let bounds = [
-        POINTS_MAX as usize * vms / 1000,
+        VAULT_POINTS_MAX as usize * vms / 1000,
         GIVEN_UP_MAX * vms / 1000,
         ENDED_JOBS_MAX,
         AUDIT_MAX,

@@ -174,6 +174,20 @@ fn tokens_that_are_good_no_longer_make_room_and_good_ones_do_not() {
 }
 
 #[test]
+fn only_a_raised_log_has_more_points_than_one_vault_holds() {
+    let (mut bench, _) = Bench::with_points(1);
+    let (used, empty) = (*bench.state.vaults().last().unwrap().0, VaultId([99; 16]));
+    let most = crate::VAULT_POINTS_MAX as usize;
+    assert!(bench.state.check_room_for_points(empty, most).is_err());
+    for to in 1..=crate::bounds::BOUNDS_FORM {
+        bench.by(Actor::Cluster, Command::RaiseVersion { to });
+    }
+    bench.state.check_room_for_points(empty, most).unwrap();
+    bench.state.check_room_for_points(used, most - 1).unwrap();
+    assert!(bench.state.check_room_for_points(used, most).is_err());
+}
+
+#[test]
 fn nodes_vaults_and_policies_are_as_many_as_fit() {
     let mut bench = Bench::founded();
     let worker = |number: u64| {
@@ -182,10 +196,16 @@ fn nodes_vaults_and_policies_are_as_many_as_fit() {
             token: None,
         })
     };
+    assert_eq!(bench.state.lift_bounds(), None);
     for number in 0..NODES_MAX {
         bench.does(worker(number));
     }
     assert!(is_full(&bench.refuses(PERSON, worker(NODES_MAX)), NODES_MAX));
+    for to in 1..=bench.state.lift_bounds().unwrap().form() {
+        bench.by(Actor::Cluster, Command::RaiseVersion { to });
+    }
+    assert_eq!(bench.state.lift_bounds(), None);
+    bench.does(worker(NODES_MAX));
     let drawn = |number: u64| {
         let mut id = [0; 16];
         id[8..].copy_from_slice(&number.to_be_bytes());

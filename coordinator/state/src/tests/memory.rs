@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::rows::{GivenUp, Point};
-use crate::{GIVEN_UP_MAX, POINTS_MAX};
+use crate::{GIVEN_UP_MAX, POINTS_MAX, VAULT_POINTS_MAX};
 use std::mem::size_of;
 
 /// Bytes of an entry of a B-tree of the standard library: nodes have room for 11, and are two thirds full where keys come in no order.
@@ -17,8 +17,9 @@ fn a_point_takes_a_quarter_of_a_kilobyte_with_all_that_finds_it() {
     let by_item = in_a_tree(size_of::<(ItemId, Time, PointId)>(), 0);
     assert_eq!((row, by_item), (194, 62));
     // Measured: 278 bytes of resident memory per point, at a million points of 10,000 items.
-    let all = (row + by_item) as u64 * POINTS_MAX;
+    let all = (row + by_item) as u64 * VAULT_POINTS_MAX;
     assert!(all < 800_000_000, "{all}");
+    assert!((row + by_item) as u64 * POINTS_MAX < 11_000_000_000);
     assert!((row + by_item) * 1_000_000 < 1_000_000_000);
 }
 

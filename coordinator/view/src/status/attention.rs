@@ -15,7 +15,7 @@ use crate::state::command::{VaultOrigin, Work};
 use crate::state::entry::Time;
 use crate::state::rows::{JobState, VaultState};
 use crate::state::work::InstantRestoreJob;
-use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, POINTS_MAX, State};
+use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX};
 
 /// Warn when creating a vault takes longer, milliseconds. The job takes seconds once a worker has it.
 const MAKING_MS: i64 = 10 * 60 * 1000;
@@ -499,7 +499,12 @@ fn key_copy(seen: ClusterView<'_>, said: &mut Vec<String>) {
 
 fn bounds(seen: ClusterView<'_>, said: &mut Vec<String>) {
     for (what, count, max) in [
-        ("points", seen.state.points().len() as u64, POINTS_MAX),
+        ("points", seen.state.points().len() as u64, seen.state.points_max()),
+        (
+            "points in one vault",
+            seen.state.most_points_in_a_vault(),
+            VAULT_POINTS_MAX,
+        ),
         ("items", seen.state.items().len() as u64, ITEMS_MAX),
     ] {
         if count * 100 >= max * NEARLY_FULL {

@@ -99,14 +99,6 @@ fn answer(command: &mut Command) -> Option<String> {
     })
 }
 
-/// Everything a command prints as help, on either stream.
-fn help(command: &mut Command) -> String {
-    match command.stdin(Stdio::null()).output() {
-        Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr),
-        Err(_) => String::new(),
-    }
-}
-
 /// Runs a tool's `init` commands.
 pub(crate) fn init(tool: &dyn Tool, repository: &Path) -> Result<(), BenchError> {
     for mut command in tool.init(repository) {

@@ -1,40 +1,18 @@
-//! restic. Options that came with later versions are used where the installed one has them.
+//! restic. A version before 0.15 fails here: it fills all holes, which would flatter Tresor.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{PASSPHRASE, Tool, answer, below, help};
+use super::{PASSPHRASE, Tool, answer, below};
 use crate::workload::{Day, Disk};
 
 pub(crate) struct Restic {
     version: String,
-    settings: String,
-    /// `restore --sparse`: since 0.15.
-    sparse: bool,
-    /// `backup --no-scan`: since 0.15.
-    no_scan: bool,
 }
 
 impl Restic {
     pub(crate) fn find() -> Option<Self> {
-        let version = answer(Command::new("restic").arg("version"))?;
-        let sparse = help(Command::new("restic").args(["restore", "--help"])).contains("--sparse");
-        let no_scan = help(Command::new("restic").args(["backup", "--help"])).contains("--no-scan");
-        let mut settings = String::from("repository version 2, `--compression auto --no-cache`, backup `--force`");
-        if no_scan {
-            settings.push_str(" `--no-scan`");
-        }
-        settings.push_str(if sparse {
-            ", restore `--sparse`"
-        } else {
-            ", restore (this version has no `--sparse`)"
-        });
-        Some(Self {
-            version,
-            settings,
-            sparse,
-            no_scan,
-        })
+        answer(Command::new("restic").arg("version")).map(|version| Self { version })
     }
 }
 
@@ -59,7 +37,7 @@ impl Tool for Restic {
     }
 
     fn settings(&self) -> &str {
-        &self.settings
+        "repository version 2, `--compression auto --no-cache`, backup `--force --no-scan`, restore `--sparse`"
     }
 
     fn init(&self, repository: &Path) -> Vec<Command> {
@@ -70,20 +48,14 @@ impl Tool for Restic {
 
     fn backup(&self, repository: &Path, day: &Day, _title: &str) -> Command {
         let mut command = restic(repository);
-        command.args(["--compression", "auto", "backup", "--force"]);
-        if self.no_scan {
-            command.arg("--no-scan");
-        }
+        command.args(["--compression", "auto", "backup", "--force", "--no-scan"]);
         command.args(day.disks.iter().map(|disk| &disk.path));
         command
     }
 
     fn restore(&self, repository: &Path, _day: &Day, to: &Path) -> Command {
         let mut command = restic(repository);
-        command.args(["restore", "latest"]);
-        if self.sparse {
-            command.arg("--sparse");
-        }
+        command.args(["restore", "latest", "--sparse"]);
         command.arg("--target").arg(to);
         command
     }

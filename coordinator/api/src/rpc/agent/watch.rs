@@ -25,10 +25,10 @@ use crate::state::command::Command;
 use crate::state::entry::{Actor, IdempotencyKey, Time};
 use crate::state::limits::{LimitRates, LimitSubject};
 use crate::state::rows::{Vault, VaultState};
-use crate::state::{NODES_MAX, State};
+use crate::state::{State, WORKERS_MAX};
 
 /// Maximum watches per coordinator: two per worker, because its previous connection may still look alive. Each needs a few kilobytes.
-const WATCHES_MAX: usize = 2 * NODES_MAX as usize;
+const WATCHES_MAX: usize = 2 * WORKERS_MAX as usize;
 /// Debounce time: hundreds of log entries may arrive per second, and each wakes all watchers. A new map must still arrive within a second.
 const GATHER: Duration = Duration::from_millis(200);
 /// The poll interval without new log entries. Leader loss and the time windows of limits produce no entry.
@@ -153,8 +153,8 @@ fn limit_message(subject: &LimitSubject, rates: LimitRates) -> v1::Limit {
 /// A hash of the running job counts under the limits that workers share.
 fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
     let mut hasher = blake3::Hasher::new();
-    for (subject, _) in limits {
-        if !matches!(subject, LimitSubject::Store(_) | LimitSubject::Host(_)) {
+    for (subject, rates) in limits {
+        if !rates.needs_shares() || !matches!(subject, LimitSubject::Store(_) | LimitSubject::Host(_)) {
             continue;
         }
         hasher.update(subject.to_string().as_bytes());

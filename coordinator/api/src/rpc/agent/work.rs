@@ -25,6 +25,8 @@ use crate::view::convert;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Minimum interval between a waiting call's checks. Nearly every log entry wakes a thousand such calls, and a check costs microseconds.
 const REST: Duration = Duration::from_millis(100);
+/// In a large cluster the interval is this much for each worker. So all calls together check 5,000 times a second.
+const REST_A_WORKER: Duration = Duration::from_micros(200);
 /// The initial interval, which doubles with each check. Work that arrives right after the call, as on a per-command node, should not wait.
 const REST_FIRST: Duration = Duration::from_millis(2);
 /// Maximum interval between checks, because jobs become due and windows open without any log entry.
@@ -62,7 +64,7 @@ impl AgentService {
             let name = state.workers().get(&worker).map(|row| row.name.clone());
             (name, convert::coordinators(state))
         });
-        let timing = self.services.presence().timing();
+        let timing = self.services.known().timing();
         Ok(v1::RegisterResponse {
             name: name.unwrap_or_default(),
             lease_ms: u32::try_from(timing.lease_ms).expect("half a minute at most"),
@@ -82,6 +84,8 @@ impl AgentService {
         // A new leader may not have applied the registration yet.
         self.services.handle.barrier().await?;
         let mut applied = self.services.handle.applied();
+        let workers = self.services.handle.read(|state| state.workers().len());
+        let rest_max = REST_A_WORKER.mul_f64(workers as f64).clamp(REST, TICK);
         let mut rest = REST_FIRST;
         loop {
             applied.mark_unchanged();
@@ -106,14 +110,14 @@ impl AgentService {
                     look: Some(look),
                 });
             }
-            if let Some(lease) = self.lease(worker, life, request.free > 0).await? {
+            if let Some(lease) = self.lease(worker, life, request.free > 0, until).await? {
                 return Ok(v1::NextLeaseResponse {
                     lease: Some(lease),
                     look: None,
                 });
             }
             let rested = Instant::now() + rest;
-            rest = (rest * 2).min(REST);
+            rest = (rest * 2).min(rest_max);
             let change = async {
                 let _ = tokio::time::timeout(TICK, applied.changed()).await;
                 tokio::time::sleep_until(rested).await;
@@ -138,17 +142,31 @@ impl AgentService {
     }
 
     /// Leases a job to the worker, if one is available. Jobs that need no permit go first, because a user is waiting.
-    async fn lease(&self, worker: WorkerId, life: [u8; 16], has_permit: bool) -> Answer<Option<v1::Lease>> {
+    async fn lease(
+        &self,
+        worker: WorkerId,
+        life: [u8; 16],
+        has_permit: bool,
+        until: Instant,
+    ) -> Answer<Option<v1::Lease>> {
         let services = &self.services;
-        let turn = services.turn.lock().await;
-        let presence = services.presence();
-        let now_ms = services.clock.monotonic_ms();
-        let chosen = services.with_plans(|state, plans| {
-            let now = services.now(state);
-            let apart = placement::choose_apart(state, &presence, worker, now, now_ms);
-            let other = || placement::choose(state, &presence, plans, worker, now, now_ms).filter(|_| has_permit);
-            apart.or_else(other)
-        });
+        let choose = || {
+            services.with_plans(|state, plans| {
+                let (now, now_ms) = (services.now(state), services.clock.monotonic_ms());
+                let presence = services.known();
+                let other = || placement::choose(state, &presence, plans, worker, now, now_ms);
+                placement::choose_apart(state, &presence, worker, now, now_ms).or_else(|| has_permit.then(other)?)
+            })
+        };
+        // Workers without work stay out of the queue for the turn.
+        if choose().is_none() {
+            return Ok(None);
+        }
+        // With thousands in that queue, the call could time out, and its lease would be lost.
+        let Ok(turn) = tokio::time::timeout_at(until + TICK, services.turn.lock()).await else {
+            return Ok(None);
+        };
+        let chosen = choose();
         // Check the key before granting the lease. A command that lends the key may exit at any moment, and the job then stays queued.
         let Some((job, key)) = chosen.and_then(|job| Some((job, self.key_for(job)?))) else {
             return Ok(None);
@@ -185,9 +203,9 @@ impl AgentService {
     }
 
     fn tell(&self, worker: WorkerId, job: JobId, epoch: Epoch, key: bytes::Bytes) -> Answer<Option<v1::Lease>> {
-        let presence = self.services.presence();
         let now_ms = self.services.clock.monotonic_ms();
         let found = self.services.handle.read(|state| {
+            let presence = self.services.known();
             let mut message = lease::message(state, job, epoch, presence.timing().lease_ms)?;
             let told = |ids: Vec<WorkerId>| -> Vec<v1::Helper> {
                 let told = ids.into_iter().filter_map(|id| {
@@ -210,10 +228,12 @@ impl AgentService {
                     }
                 }
             }
+            let of_home = presence.is_of_home();
+            drop(presence);
             if let (Some(v1::lease::Work::Claim(work)), Some(row)) = (&mut message.work, state.jobs().get(&job)) {
                 let vault = row.spec.vault;
                 let has_key = state.vaults().get(&vault).is_some_and(Vault::has_key);
-                work.of_home = presence.is_of_home();
+                work.of_home = of_home;
                 // If the key is no longer lent, this is empty, and the worker creates no vault. No passphrase would open such a vault.
                 work.passphrase = (!has_key && work.managed.is_none())
                     .then(|| self.services.lent.passphrase(vault).unwrap_or_default());
@@ -297,8 +317,7 @@ impl AgentService {
         let holder = WorkerId(request.worker);
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
-        let presence = self.services.presence();
-        let lease_ms = presence.timing().lease_ms;
+        let lease_ms = self.services.known().timing().lease_ms;
         self.services.handle.read(|state| {
             let over = || fenced(format!("job {job_id} does not run under this lease of worker {holder}"));
             let Some(job) = state.jobs().get(&job_id) else {
@@ -314,7 +333,9 @@ impl AgentService {
             let is_of_store = matches!(job.spec.work, Work::Store(_));
             let can_help = |row: &Worker| match is_of_store {
                 true => relays::may_relay(state, row, job),
-                false => !row.facts.serves.is_empty() && placement::can_help(state, &presence, worker, row, job),
+                false => {
+                    !row.facts.serves.is_empty() && placement::can_help(state, &self.services.known(), worker, row, job)
+                }
             };
             if !row.is_some_and(can_help) {
                 return Err(denied(format!(

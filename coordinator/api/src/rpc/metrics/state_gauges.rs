@@ -12,9 +12,7 @@ use crate::state::command::PackListSummary;
 use crate::state::entry::Time;
 use crate::state::rows::{Vault, VaultState, Worker};
 use crate::state::sweeps::Sweep;
-use crate::state::{
-    GIVEN_UP_MAX, ITEMS_MAX, NODES_MAX, OPEN_JOBS_MAX, POINTS_MAX, SLOTS, State, TOKENS_MAX, VAULTS_MAX,
-};
+use crate::state::{GIVEN_UP_MAX, ITEMS_MAX, OPEN_JOBS_MAX, SLOTS, State, TOKENS_MAX, VAULT_POINTS_MAX, VAULTS_MAX};
 use crate::view::{convert, machine};
 
 /// Maximum vaults with their own series, seventeen each.
@@ -82,7 +80,8 @@ pub(super) fn show_state(page: &Page, state: &State) {
         .map(|(state, count)| ([state], float(count))),
     );
     let bounds = [
-        ("points", state.points().len() as u64, POINTS_MAX),
+        ("points", state.points().len() as u64, state.points_max()),
+        ("points_in_vault", state.most_points_in_a_vault(), VAULT_POINTS_MAX),
         ("items", state.items().len() as u64, ITEMS_MAX),
         ("points_given_up", state.given_up().len() as u64, GIVEN_UP_MAX as u64),
         ("open_jobs", state.open_jobs_count() as u64, OPEN_JOBS_MAX),
@@ -90,7 +89,7 @@ pub(super) fn show_state(page: &Page, state: &State) {
         (
             "nodes",
             state.workers().len() as u64 + state.members().len() as u64,
-            NODES_MAX,
+            state.workers_max(),
         ),
         ("tokens", state.tokens().len() as u64, TOKENS_MAX),
     ];
