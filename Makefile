@@ -12,7 +12,7 @@ export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
 env test test-long: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
-build install deb demo demo-failover bench bench-full bench-far bench-space bench-failover: export RUSTC_WORKSPACE_WRAPPER :=
+build install deb demo demo-failover bench bench-full bench-month bench-far bench-space bench-failover: export RUSTC_WORKSPACE_WRAPPER :=
 SETTINGS := CARGO_TARGET_DIR PATH CCACHE_MAXSIZE ROCKSDB_LIB_DIR ROCKSDB_STATIC RUSTC_WORKSPACE_WRAPPER
 SHELL := bash
 
@@ -20,7 +20,7 @@ SHELL := bash
 PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 
-.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fmt bench bench-full bench-far bench-space bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fmt bench bench-full bench-month bench-far bench-space bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -31,7 +31,7 @@ help: ## show this list
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
 
-build deb demo demo-failover test test-long bench bench-full bench-far bench-space bench-failover: this-clone
+build deb demo demo-failover test test-long bench bench-full bench-month bench-far bench-space bench-failover: this-clone
 this-clone: ## have cargo compile this clone again, if another one has used the target folder last
 	@scripts/this-clone.sh
 
@@ -84,6 +84,11 @@ bench-full: ## compare them on large disks and a running VM (22 GiB; needs root,
 	@scripts/install-deps.sh build bench machines
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@scripts/bench.sh full
+
+bench-month: ## measure what a month of pgbench days stores in each vault format (needs root, and ten minutes)
+	@scripts/install-deps.sh build bench
+	cargo build --release --locked -p tresor -p tresor-benches --bins
+	@/usr/bin/python3 benches/month.py $(PROGRAM) "$$(scripts/disks.sh --full)/day1/db.raw" $(CACHE) 3300
 
 bench-far: ## measure backups and restores with a store that is far away, and over a slow line (five minutes)
 	@scripts/install-deps.sh build bench

@@ -1,12 +1,14 @@
-"""Models what designs for small writes would store over a month of real pgbench days.
+"""Measures what a month of real pgbench days stores in both vault formats, and models other designs.
 
-Usage: month.py DB_DISK WORK_FOLDER TRANSACTIONS [DAYS]. It needs root, numpy and zstandard.
-The disk and its compression are real. Ids and hints are counted with their sizes in the format.
+Usage: month.py PROGRAM DB_DISK WORK_FOLDER TRANSACTIONS [DAYS]. It needs root, numpy and zstandard.
+The models compress the real disk. They count ids and hints with their sizes in the format.
 """
 
 import os
 import subprocess
 import sys
+import tempfile
+import time
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -19,15 +21,14 @@ GRAIN, SEGMENT, FRAME = 4096, 4 << 20, 768 << 10
 ZERO = bytes(GRAIN)
 # A stored chunk is in a footer and an index segment. A leaf has its id, and a compressed length and hint for each run.
 LISTED, ID, RUN = 66, 32, 3
-FINGERPRINT = 16
 Grains = list[bytes]
 
 
 class Frames:
     """Counts the bytes of data in compressed frames, and of their metadata."""
 
-    def __init__(self, level: int = 1) -> None:
-        options = zstandard.ZstdCompressionParameters.from_level(level, source_size=FRAME, **({"min_match": 6} if level == 1 else {}))
+    def __init__(self) -> None:
+        options = zstandard.ZstdCompressionParameters.from_level(1, source_size=FRAME, min_match=6)
         self.zstd = zstandard.ZstdCompressor(compression_params=options)
         self.open = bytearray()
         self.data = self.metadata = 0
@@ -38,9 +39,10 @@ class Frames:
             if len(self.open) >= FRAME:
                 self.close()
 
-    def close(self) -> None:
+    def close(self) -> int:
         self.data += len(self.zstd.compress(self.open))
         self.open.clear()
+        return self.data + self.metadata
 
 
 def split(segment: bytes) -> Grains:
@@ -87,8 +89,6 @@ class Segment:
             return sorted(fresh, key=lambda chunk: chunk.start)
 
         chunks = set(cut(new))
-        out["today"].add(new[at] for chunk in store("today", self.chunks, chunks) for at in chunk)
-
         # A chunk that mostly differs from its base becomes the new base. So no chain has two steps.
         for chunk in store("differences", self.chunks, chunks):
             difference = b"".join(xor(new[at], self.base[at]) for at in chunk)
@@ -107,14 +107,14 @@ class Segment:
             small |= {range(at, at + 1 + (at % 2 == 0 and at + 1 in rest)) for at in rest if at % 2 == 0 or at - 1 not in rest}
         out["small chunks"].add(new[at] for chunk in store("small chunks", self.small, small) for at in chunk)
 
-        # The written grains of a segment are gathered into chunks. Fingerprints of grains find them without reading old data.
+        # The written grains of a segment are gathered into chunks.
         for at in changed:
             self.holder.pop(at, None)
         self.holder.update({at: (day, number // 32) for number, at in enumerate(written)})
         runs = sum(self.holder.get(at - 1) != holder for at, holder in self.holder.items())
         parts = out["parts of chunks"]
         parts.add(new[at] for at in written)
-        parts.metadata += -(-len(written) // 32) * LISTED + len(set(self.holder.values())) * ID + runs * RUN + len(written) * FINGERPRINT
+        parts.metadata += -(-len(written) // 32) * LISTED + len(set(self.holder.values())) * ID + runs * RUN
         self.grains, self.chunks, self.small = [grain if at in changed else old[at] for at, grain in enumerate(new)], chunks, small
 
 
@@ -130,25 +130,55 @@ def allocated(path: Path) -> Iterator[tuple[int, bytes]]:
             at += SEGMENT
 
 
-def main(first: str, work: str, transactions: str, days: str = "30") -> None:
-    disk = Path(work) / "month.raw"
-    subprocess.run(["cp", "--sparse=always", first, disk], check=True)
-    segments = defaultdict(lambda: Segment(bytes(SEGMENT)), {at: Segment(data) for at, data in allocated(disk)})
-    designs = ["changed blocks", "today", "small chunks", "parts of chunks", "differences"]
-    print(f"| day: MB (of which metadata) | {' | '.join(designs)} |\n|---{'|---' * len(designs)}|")
-    total: Counter[str] = Counter()
-    for day in range(1, int(days) + 1):
-        subprocess.run([Path(__file__).parent.parent / "scripts/disks.sh", "--day", disk, transactions], check=True)
-        out = {design: Frames() for design in designs}
-        for at, data in allocated(disk):
-            if not all(data.startswith(grain, number * GRAIN) for number, grain in enumerate(segments[at].grains)):
-                segments[at].change(day, data, out)
-        for design, frames in out.items():
-            frames.close()
-            total[design] += frames.data + frames.metadata
-        print(f"| {day} |", *(f"{(one.data + one.metadata) / 1e6:.1f} ({one.metadata / 1e6:.1f}) |" for one in out.values()), flush=True)
-    print("| all days, over the changed blocks |", *(f"{count / total[designs[0]]:.2f} |" for count in total.values()))
-    disk.unlink()
+class Home:
+    """The real program, with a vault of one format."""
+
+    def __init__(self, program: str, disk: Path, vault_format: int) -> None:
+        self.program, self.disk, self.folder = program, disk, disk.with_name(f"home-{vault_format}")
+        self.stored = 0
+        self.back_up()
+        if vault_format == 2:
+            self.run("vault", "upgrade", "--yes")
+
+    def run(self, *arguments: str | Path) -> None:
+        subprocess.run([self.program, "--quiet", "--home", self.folder, *arguments], check=True, stdout=subprocess.DEVNULL)
+
+    def back_up(self) -> int:
+        """Returns the bytes of all new objects."""
+        self.run("backup", self.disk)
+        before, self.stored = self.stored, sum(path.stat().st_size for path in (self.folder / "stores").rglob("*") if path.is_file())
+        return self.stored - before
+
+    def restore(self) -> float:
+        """Checks the newest point, and returns the seconds of its restore."""
+        target, begun = self.disk.with_name("restored.raw"), time.monotonic()
+        self.run("restore", self.disk.stem, "--to", target)
+        seconds = time.monotonic() - begun
+        subprocess.run(["qemu-img", "compare", "-q", "-f", "raw", "-F", "raw", self.disk, target], check=True)
+        target.unlink()
+        return seconds
+
+
+def main(program: str, first: str, work: str, transactions: str, days: str = "30") -> None:
+    with tempfile.TemporaryDirectory(dir=work) as folder:
+        disk = Path(folder) / "db.raw"
+        subprocess.run(["cp", "--sparse=always", first, disk], check=True)
+        homes = {f"format {number}": Home(program, disk, number) for number in (1, 2)}
+        segments = defaultdict(lambda: Segment(bytes(SEGMENT)), {at: Segment(data) for at, data in allocated(disk)})
+        models = ["changed blocks", "small chunks", "parts of chunks", "differences"]
+        print("| MB on day |", *(f"{name} |" for name in [*models, *homes]), "\n" + "|---" * 7 + "|")
+        total: Counter[str] = Counter()
+        for day in range(1, int(days) + 1):
+            subprocess.run([Path(__file__).parent.parent / "scripts/disks.sh", "--day", disk, transactions], check=True)
+            out = {model: Frames() for model in models}
+            for at, data in allocated(disk):
+                if not all(data.startswith(grain, number * GRAIN) for number, grain in enumerate(segments[at].grains)):
+                    segments[at].change(day, data, out)
+            added = {model: frames.close() for model, frames in out.items()} | {name: home.back_up() for name, home in homes.items()}
+            total.update(added)
+            print(f"| {day} |", *(f"{count / 1e6:.1f} |" for count in added.values()), flush=True)
+        print("| all days, over the changed blocks |", *(f"{count / total[models[0]]:.2f} |" for count in total.values()))
+        print("| restore of the last day, s | | | | |", *(f"{home.restore():.1f} |" for home in homes.values()))
 
 
 if __name__ == "__main__":

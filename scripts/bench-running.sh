@@ -59,7 +59,7 @@ for _ in $(seq "${ROUNDS:-2}"); do
         qemu-img convert -f raw -O qcow2 "$disks/day1/${names[disk]}.raw" "a/lib/libvirt/images/${targets[disk]}.qcow2"
         devices+="<disk type='file'><driver type='qcow2'/><source file='$images/${targets[disk]}.qcow2'/><target dev='${targets[disk]}' bus='virtio'/></disk>"
     done
-    echo "<domain type='qemu'><name>vm</name><memory unit='MiB'>192</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><devices>$devices</devices></domain>" >a/lib/vm.xml
+    echo "<domain type='qemu'><name>vm</name><memory unit='MiB'>192</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>$devices</devices></domain>" >a/lib/vm.xml
     inside a virsh -q "define /var/lib/vm.xml; start vm" >>tool.log
     ours 'first backup' backup --machine vm
     theirs 'first backup' virtnbdbackup --domain vm --level full --compress --output /var/lib/theirs

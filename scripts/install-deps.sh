@@ -236,6 +236,9 @@ bench() {
     command_from curl
     command_from borg borgbackup
     command_from virtnbdbackup
+    command_from qemu-img qemu-utils
+    path_from /usr/lib/python3/dist-packages/numpy python3-numpy
+    path_from /usr/lib/python3/dist-packages/zstandard python3-zstandard
     flush
     # Debian 12 has restic 0.14, which restores no holes.
     "$(dirname "$0")/conda.sh" "$cache/peers" restic=0.18.1 9>&-

@@ -98,6 +98,8 @@ at item protect web "w1:$WORK/disk.raw" | grep 'key access: WARNING'
 at vault recovery-kit main --out kit.txt
 round_trip
 metric access_ok 1
+at vault upgrade main --yes
+holds a '.format == 2' vault show main
 
 packs=$(find store/packs -type f | sort)
 rotate

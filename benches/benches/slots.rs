@@ -296,14 +296,16 @@ async fn at_loads(asking: &Arc<BenchClient>, slots: &SlotSet, entries: u64, size
     // What the machine, the network and TLS take is seen by questions of one id at the same beat.
     let single = asked.iter().map(|ids| ids[..1].to_vec()).collect();
     for (what, asked) in [("", asked), (", of 1 id instead", Arc::new(single))] {
+        let before = read_from_disk();
         let answers = paced(asking, &asked, Duration::from_secs_f64(2.0 / full)).await;
+        let from_disk = (read_from_disk() - before) >> 10;
         let mut all: Vec<Duration> = answers.iter().map(|answer| answer.took).collect();
         let undisturbed = answers.iter().filter(|answer| !answer.is_disturbed);
         let mut undisturbed: Vec<Duration> = undisturbed.map(|answer| answer.took).collect();
         all.sort_unstable();
         undisturbed.sort_unstable();
         eprintln!(
-            "  half as many{what}: {:.2} ms median, {:.2} ms p99, {:.2} ms worst; {:.2} ms p99 of the {:.0} % that were asked while the host took no core away",
+            "  half as many{what}: {:.2} ms median, {:.2} ms p99, {:.2} ms worst; {:.2} ms p99 of the {:.0} % that were asked while the host took no core away; {from_disk} KiB from the disk",
             percentile(&all, 0.5),
             percentile(&all, 0.99),
             percentile(&all, 1.0),
@@ -326,6 +328,13 @@ fn taken_away() -> u64 {
     let all_cores = stat.lines().next().unwrap_or_default();
     let stolen = all_cores.split_whitespace().nth(8);
     stolen.and_then(|hundredths| hundredths.parse().ok()).unwrap_or(0)
+}
+
+/// Bytes that this process has read past the page cache.
+fn read_from_disk() -> u64 {
+    let io = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    let bytes = io.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }
 
 /// Puts this thread before all others on its core, so that it is not late when they are busy; without the right to do so it may be late.

@@ -73,6 +73,7 @@ fn engine_of(vault: Vault) -> Engine {
         shares: None,
         helpers: Vec::new(),
         damage: Arc::default(),
+        grain_cache: None,
     }
 }
 

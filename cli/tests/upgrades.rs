@@ -51,6 +51,21 @@ fn long_a_home_of_the_second_release_goes_on_with_all_that_it_had() {
     upgrade_home(SECOND);
 }
 
+#[test]
+fn long_the_releases_refuse_an_upgraded_vault() {
+    let mut site = Site::new();
+    let (store, kit) = (site.url("store"), site.text("kit.txt"));
+    site.json(&["vault", "create", "main", "--store", &store]);
+    site.json(&["vault", "recovery-kit", "--out", &kit]);
+    site.json(&["vault", "upgrade", "--yes"]);
+    std::fs::remove_dir_all(site.path("home")).unwrap();
+    for release in [FIRST, SECOND] {
+        site.program = release.program();
+        let ran = site.run(&["vault", "take-over", "main", "--store", &store, "--recovery-kit", &kit]);
+        assert!(ran.code != 0 && ran.stderr.contains("version"), "{ran}");
+    }
+}
+
 fn upgrade_home(release: Release) {
     let released = release.program();
     let mut site = Site::new();

@@ -355,3 +355,26 @@ fn names_and_checks_are_verified_without_a_key() {
         assert_eq!(ran.code, code, "{level}: {ran}");
     }
 }
+
+#[test]
+fn only_an_upgraded_vault_stores_single_grains() {
+    let site = Site::new();
+    let mut bytes = noise(1, 1 << 20);
+    let mut night = || {
+        bytes[5000] = bytes[5000].wrapping_add(1);
+        site.json(&["backup", &site.file("db.img", &bytes)])["bytes_new"]
+            .as_u64()
+            .unwrap()
+    };
+    assert!((0..3).all(|_| night() > 4096));
+    site.says(&["vault", "upgrade"], 2, &["--yes"]);
+    assert_eq!(site.json(&["vault", "upgrade", "--yes"])["changed"], true);
+    site.json(&["vault", "key", "rotate"]);
+    assert_eq!(site.json(&["vault", "upgrade", "main"])["changed"], false);
+    assert_eq!(site.json(&["vault", "show"])["format"], 2);
+    night();
+    assert_eq!(night(), 4096);
+    site.json(&["vault", "verify", "--level", "all"]);
+    site.json(&["restore", "db", "--to", &site.text("back.img")]);
+    assert!(std::fs::read(site.path("back.img")).unwrap() == bytes);
+}

@@ -95,6 +95,16 @@ impl Disk {
         }
     }
 
+    /// Overwrites single grains at random places, as a database does.
+    pub fn write_pages(&mut self, random: &mut Random, count: usize) {
+        for _ in 0..count.min(self.bytes.len()) {
+            let start = random.below(self.bytes.len() as u64) as usize / GRAIN * GRAIN;
+            let end = (start + GRAIN).min(self.bytes.len());
+            self.bytes[start..end].copy_from_slice(&random.bytes(end - start));
+            self.changed.push(Extent::between(start as u64, end as u64));
+        }
+    }
+
     /// Grows or shrinks.
     pub fn resize(&mut self, size: usize) {
         self.bytes.resize(size, 0);

@@ -360,6 +360,12 @@ fn pieces_sample(random: &mut Random) -> Vec<u8> {
 }
 
 fn leaf(bytes: &[u8]) {
+    if let Ok(id) = tresor_storage::recipe::name_of(bytes, &IDS)
+        && let Ok(leaf) = Leaf::decode(bytes, &IDS, id, 1024)
+    {
+        assert_eq!(leaf.by_grain().count(), 1024);
+        assert_eq!(Leaf::decode(&leaf.encode(), &IDS, id, 1024), Ok(leaf));
+    }
     // A leaf's name covers what stands before its hints, so that the parser behind the name is reached.
     let lengths = bytes
         .get(1..3)
@@ -405,6 +411,11 @@ fn leaf_sample(random: &mut Random) -> Leaf {
             id: ChunkId([random.bits() as u8; 32]),
             hint: location(random),
         });
+    }
+    if let Some(whole) = entries.last().and_then(Entry::part).filter(|_| random.one_in(2)) {
+        entries.push(Entry::Part(tresor_storage::recipe::Part { grains: 1, ..whole }));
+        let grains = 1024 - entries.iter().map(Entry::grains).sum::<u32>() as u16;
+        entries.push(Entry::Hole { grains });
     }
     Leaf { entries }
 }

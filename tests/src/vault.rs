@@ -49,12 +49,34 @@ pub struct Stage {
     /// Small files that each point has besides its disks.
     pub files: Vec<(String, Bytes)>,
     minute: AtomicU64,
+    cache: Option<Arc<tempfile::TempPath>>,
 }
 
 impl Stage {
     /// Makes a vault with the real code, on a store in memory that may be wrapped afterwards.
     pub async fn new() -> Self {
         Self::wrapped(|memory| Arc::new(memory)).await
+    }
+
+    /// As [`Stage::new`]; backups into format 2 patch segments.
+    pub async fn of_format(format: u64) -> Self {
+        let mut stage = Self::new().await;
+        if format == 2 {
+            Arc::get_mut(&mut stage.vault).unwrap().keyring.is_upgraded = true;
+            stage.cache = Some(Arc::new(tempfile::NamedTempFile::new().unwrap().into_temp_path()));
+        }
+        stage
+    }
+
+    /// The file that caches grain fingerprints, in format 2.
+    pub fn grain_cache(&self) -> Option<std::path::PathBuf> {
+        self.cache.as_ref().map(|path| path.to_path_buf())
+    }
+
+    /// The leaf of a point's first segment.
+    pub async fn first_leaf(&self, point: &Manifest) -> tresor_storage::recipe::Leaf {
+        let tree = Tree::new(point.disks[0].root, self.vault.ids.clone(), self.reader());
+        tree.leaf(0).await.unwrap().unwrap_or_default()
     }
 
     /// As [`Stage::new`]; what works on the vault afterwards sees its store through a wrapper.
@@ -97,6 +119,7 @@ impl Stage {
             item: ItemId::random(),
             files: Vec::new(),
             minute: AtomicU64::new(0),
+            cache: None,
         }
     }
 
@@ -111,6 +134,7 @@ impl Stage {
             control: Arc::clone(&self.control),
             item: self.item,
             files: self.files.clone(),
+            cache: self.cache.clone(),
             minute: AtomicU64::new(self.minute.load(Ordering::Relaxed)),
         }
     }
@@ -141,6 +165,7 @@ impl Stage {
             shares: None,
             helpers: Vec::new(),
             damage: Arc::default(),
+            grain_cache: self.grain_cache(),
         }
     }
 
@@ -368,10 +393,7 @@ impl Stage {
         let present = tree.present(0..tree.root().segments()).await.unwrap();
         let (segment, child) = present[0];
         let leaf = tree.read_leaf(segment, child).await.unwrap();
-        let hints = leaf.entries.iter().filter_map(|entry| match entry {
-            tresor_storage::recipe::Entry::Chunk { hint, .. } => Some(*hint),
-            tresor_storage::recipe::Entry::Hole { .. } => None,
-        });
+        let hints = leaf.hints().into_iter();
         hints.collect()
     }
 }

@@ -180,6 +180,25 @@ async fn story() -> Story {
     }
 }
 
+/// The second point patches the first one.
+async fn patched_story() -> Story {
+    let (stage, mut random) = (Stage::of_format(2).await, Random::seeded(11));
+    let mut disk = Disk::empty(SEGMENT as usize + 5000);
+    disk.bytes[..2 << 20].copy_from_slice(&random.bytes(2 << 20));
+    let mut parent = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
+    disk.write_pages(&mut random, 5);
+    parent = stage.back_up(&[("vda", &disk)], Some(&parent)).await.unwrap().manifest;
+    let before = disk.clone();
+    disk.write_pages(&mut random, 300);
+    let second = stage.back_up(&[("vda", &disk)], Some(&parent)).await.unwrap().manifest;
+    assert!(stage.first_leaf(&second).await.is_patched());
+    Story {
+        stage,
+        points: [parent, second],
+        disks: [before, disk],
+    }
+}
+
 impl Story {
     /// Names of the objects that the two points added, older first.
     fn objects(&self, what: What) -> [String; 2] {
@@ -323,8 +342,11 @@ impl MemoryBackend for Stage {
     }
 }
 
-async fn play(cell: &Cell) {
-    let story = story().await;
+async fn play(cell: &Cell, is_patched: bool) {
+    let story = match is_patched {
+        true => patched_story().await,
+        false => story().await,
+    };
     let Cell { what, how, .. } = *cell;
     story.damage(what, how).await;
     let stage = &story.stage;
@@ -381,7 +403,7 @@ async fn play(cell: &Cell) {
     // The next backup, which nobody told, succeeds; told, it heals.
     let parent = stage.manifest(story.points[1].point).await.ok();
     let disks = [("vda", &story.disks[1])];
-    stage.back_up(&disks, parent.as_ref()).await.unwrap();
+    let untold = stage.back_up(&disks, parent.as_ref()).await.unwrap().manifest;
     let report = story.verify(Level::All, true).await;
     report.marks.apply(stage.index.as_ref()).await.unwrap();
     let healed = stage.back_up(&disks, parent.as_ref()).await.unwrap();
@@ -392,7 +414,9 @@ async fn play(cell: &Cell) {
             "the point made after verifying",
         )
         .await;
-    if parent.is_some() {
+    // No later backup makes the chunks of a patch again. So the older point stays damaged, and a verify must say so.
+    let stays_harmed = what == AManifest || is_patched && cell.restore == Restore::Damage;
+    if !stays_harmed {
         let why = "the harmed point, through the index";
         stage
             .expect_restores_with(
@@ -405,13 +429,14 @@ async fn play(cell: &Cell) {
     }
     let report = story.verify(Level::All, true).await;
     let still: Vec<_> = report.harmed().into_iter().collect();
-    let expected: Vec<_> = (what == AManifest)
-        .then_some(story.points[1].point)
-        .into_iter()
-        .collect();
+    let mut expected: Vec<_> = stays_harmed.then_some(story.points[1].point).into_iter().collect();
+    if stays_harmed && untold.disks[0].root == story.points[1].disks[0].root && what != AManifest {
+        expected.push(untold.point);
+        expected.sort();
+    }
     assert_eq!(
         still, expected,
-        "after healing only a lost manifest harms: {:#?}",
+        "after healing only a lost manifest or patch harms: {:#?}",
         report.findings
     );
 }
@@ -446,6 +471,15 @@ async fn a_node_that_is_damaged_alone_is_stored_again_although_all_below_it_is_w
 
 #[test]
 fn every_cell_of_the_damage_matrix_is_as_the_table_says() {
+    play_all(false);
+}
+
+#[test]
+fn the_damage_matrix_holds_for_patched_segments() {
+    play_all(true);
+}
+
+fn play_all(is_patched: bool) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -453,7 +487,9 @@ fn every_cell_of_the_damage_matrix_is_as_the_table_says() {
         .unwrap();
     let mut failed = Vec::new();
     for cell in &MATRIX {
-        let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(Box::pin(play(cell)))));
+        let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            runtime.block_on(Box::pin(play(cell, is_patched)));
+        }));
         if played.is_err() {
             failed.push(format!("{:?} {:?}", cell.what, cell.how));
         }

@@ -17,6 +17,7 @@ mod fuzz_smoke;
 mod guest_files;
 mod machines;
 mod model;
+mod patches;
 mod plans;
 mod point_disk;
 mod power_cuts;

@@ -42,7 +42,7 @@ struct World {
 }
 
 impl World {
-    async fn new(seed: u64) -> Self {
+    async fn new(seed: u64, format: u64) -> Self {
         let mut random = Random::seeded(seed);
         let mut disks = BTreeMap::new();
         for name in ["vda", "vdb"].iter().take(1 + random.below(2) as usize) {
@@ -51,7 +51,7 @@ impl World {
         }
         Self {
             random,
-            stage: Stage::new().await,
+            stage: Stage::of_format(format).await,
             disks,
             points: Vec::new(),
             harmed: BTreeSet::new(),
@@ -84,7 +84,10 @@ impl World {
         let count = 1 + self.random.below(6);
         for disk in self.disks.values_mut() {
             for _ in 0..count {
-                disk.scribble(&mut self.random);
+                match self.stage.vault.keyring.is_upgraded && self.random.one_in(2) {
+                    true => disk.write_pages(&mut self.random, 5),
+                    false => disk.scribble(&mut self.random),
+                }
             }
         }
         self.history.push(format!("write {count}"));
@@ -311,8 +314,8 @@ impl Drop for World {
     }
 }
 
-async fn live(seed: u64) {
-    let mut world = World::new(seed).await;
+async fn live(seed: u64, format: u64) {
+    let mut world = World::new(seed, format).await;
     for _ in 0..STEPS {
         world.step().await;
     }
@@ -321,6 +324,15 @@ async fn live(seed: u64) {
 
 #[test]
 fn every_committed_point_restores_whatever_happens() {
+    live_all(1);
+}
+
+#[test]
+fn every_patched_point_restores_whatever_happens() {
+    live_all(2);
+}
+
+fn live_all(format: u64) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -328,6 +340,6 @@ fn every_committed_point_restores_whatever_happens() {
         .unwrap();
     for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
-        runtime.block_on(Box::pin(live(seed)));
+        runtime.block_on(Box::pin(live(seed, format)));
     }
 }

@@ -93,3 +93,48 @@ async fn one_request_has_work_for_sixteen_cores() {
     assert_eq!(outcome.requests, 1);
     assert!(target.bytes() == disk.bytes);
 }
+
+#[tokio::test]
+async fn disks_share_decoded_frames_and_a_stalled_one_delays_no_other() {
+    let stage = Stage::new().await;
+    let mut disk = Disk::empty(12 * SEGMENT as usize);
+    for (number, grain) in (1_u32..).zip(disk.bytes.chunks_mut(GRAIN as usize)) {
+        grain[..4].copy_from_slice(&number.to_le_bytes());
+    }
+    let point = stage
+        .back_up(&[("a", &disk), ("b", &disk)], None)
+        .await
+        .unwrap()
+        .manifest;
+    let folder = tempfile::tempdir().unwrap();
+    let targets = [0, 1].map(|_| MemorySink::new(12 * SEGMENT));
+    let stalled = Arc::new(Crowded {
+        disk: Arc::clone(&targets[0]),
+        begun: watch::Sender::new(0),
+        wanted: 1000,
+    });
+    let request = restore::DisksRequest {
+        point: &point,
+        disks: &restore::place_disks(restore::choose_disks(&point, &[]).unwrap(), folder.path(), None),
+        unfinished: &tresor_worker::unfinished::UnfinishedDisks::of(folder.path()),
+        existing: restore::Existing::Refuse,
+        allow_damage: false,
+        merge_gap: MERGE_GAP_LOCAL,
+        cores: 2,
+        pace: Default::default(),
+        progress: Arc::default(),
+        cancel: CancellationToken::new(),
+    };
+    // The first disk's writes end only after the second disk is complete.
+    let release = |_: &str, outcome| {
+        stalled.begun.send_replace(stalled.wanted);
+        outcome
+    };
+    let (reader, sinks) = (stage.reader(), vec![stalled.clone() as _, targets[1].clone() as _]);
+    let restored = Box::pin(restore::run_disks_into(&reader, &request, sinks, release));
+    let outcomes = tokio::time::timeout(HANG, restored).await.unwrap().unwrap();
+    for (target, outcome) in targets.iter().zip(outcomes) {
+        assert!(target.bytes() == disk.bytes);
+        assert_eq!(outcome.bytes_written, 12 * SEGMENT);
+    }
+}

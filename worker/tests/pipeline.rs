@@ -79,6 +79,7 @@ impl Bench {
             shares: None,
             helpers: Vec::new(),
             damage: Arc::default(),
+            grain_cache: None,
         };
         Self {
             engine,

@@ -53,6 +53,8 @@ pub struct SlotListing {
     pub slots: Vec<ListedSlot>,
     /// Replaced revisions that the store has not deleted.
     pub old_revisions: u32,
+    /// The vault has format 2.
+    pub is_upgraded: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

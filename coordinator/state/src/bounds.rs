@@ -28,7 +28,7 @@ impl State {
         }
     }
 
-    /// The command that lifts the released bounds, once half of one is used. A smaller cluster keeps its way back to a release.
+    /// The command that lifts the released bounds, once half of one is used. Usually another feature has raised the log by then.
     pub fn lift_bounds(&self) -> Option<Command> {
         let is_large = self.points.len() as u64 > VAULT_POINTS_MAX / 2 || self.workers.len() as u64 > NODES_MAX / 2;
         (is_large && self.clock.form < BOUNDS_FORM).then_some(Command::RaiseVersion { to: BOUNDS_FORM })

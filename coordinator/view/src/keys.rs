@@ -164,6 +164,7 @@ pub fn message(state: &State, presence: &Presence, vault: VaultId) -> Option<v1:
             generation: keys.listing.generation,
             slots: keys.listing.slots.iter().cloned().map(slot).collect(),
             old_revisions: keys.listing.old_revisions,
+            upgraded: keys.listing.is_upgraded,
         }),
         listed: keys.is_listed,
         access: access.collect(),

@@ -10,6 +10,7 @@
 
 use aegis::aegis128l::Aegis128LMac;
 
+use crate::bounds::GRAIN;
 use crate::keys::Key;
 
 /// The MAC of a segment.
@@ -45,6 +46,16 @@ impl Fingerprinter {
         let mut print = self.begin();
         print.add(segment);
         print.finish()
+    }
+
+    /// Computes the fingerprint of each grain.
+    pub fn of_grains(&self, data: &[u8]) -> Vec<[u8; 16]> {
+        data.chunks(GRAIN as usize).map(|grain| self.of(grain).0).collect()
+    }
+
+    /// Whether a segment has this fingerprint. A segment that was patched after a partial read has that of its grains' fingerprints.
+    pub fn matches(&self, print: Fingerprint, segment: &[u8]) -> bool {
+        self.of(segment) == print || self.of(self.of_grains(segment).as_flattened()) == print
     }
 
     /// Starts an incremental fingerprint.

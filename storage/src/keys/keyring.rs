@@ -66,6 +66,8 @@ pub struct Keyring {
     pub cut: Option<Key>,
     /// Content keys by generation; never empty.
     pub generations: BTreeMap<Generation, GenerationKeys>,
+    /// Whether the vault has format 2, so that backups may write patched leaves. The key revision says so.
+    pub is_upgraded: bool,
 }
 
 impl Keyring {
@@ -79,6 +81,7 @@ impl Keyring {
             id: Key(chunking_key()),
             cut: Some(Key(chunking_key())),
             generations: BTreeMap::from([(Generation(1), first)]),
+            is_upgraded: false,
         }
     }
 

@@ -107,6 +107,8 @@ pub enum Change {
     },
     /// Starts a new generation of `K_meta` and `K_data`.
     NewGeneration,
+    /// Gives the vault format 2. The slots stay.
+    Upgrade,
 }
 
 /// Makes the first revision of a vault. Costs Argon2id for each passphrase.
@@ -216,6 +218,7 @@ pub fn open_revisions(
         name: slot,
         secret,
     } = of_best;
+    keyring.is_upgraded = best.revision.is_upgraded;
     ignored.extend(strays.iter().map(|revision| IgnoredRevision {
         name: revision.object_name(),
         why: FormatError::Mismatch(
@@ -227,6 +230,7 @@ pub fn open_revisions(
     let mut taken = BTreeSet::from([best.hash]);
     let mut conflicts = BTreeSet::new();
     for (older, of_older) in rest {
+        keyring.is_upgraded |= older.revision.is_upgraded;
         if unite(&mut keyring, of_older.ring, &mut conflicts) {
             taken.insert(older.hash);
         }
@@ -332,6 +336,7 @@ impl OpenedKeys {
                 renew = *compromised;
             }
             Change::NewGeneration => renew = true,
+            Change::Upgrade => ring.is_upgraded = true,
         }
         if renew {
             ring.add_generation();
@@ -502,6 +507,7 @@ fn draft(
         slots: sealed,
         contains,
         created_at: stamp.now.clone(),
+        is_upgraded: keyring.is_upgraded,
     };
     let object = RevisionObject {
         name: revision.object_name(),

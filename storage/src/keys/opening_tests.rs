@@ -618,7 +618,7 @@ fn bodies_over_the_bounds_are_refused() {
     let draft = first(&[slot("host", &host)]);
     type Edit = fn(&mut stored::KeyRevisionBody);
     let edits: [(&str, Edit); 14] = [
-        ("version", |b| b.format_version = 3),
+        ("version", |b| b.format_version = 4),
         ("number", |b| b.revision = 0),
         ("no slots", |b| b.slots.clear()),
         ("many slots", |b| b.slots = vec![b.slots[0].clone(); KEY_SLOTS_MAX + 1]),
@@ -658,7 +658,7 @@ fn a_revision_of_a_later_program_is_passed_over_for_reading_and_never_by_a_chang
     let host = file();
     let one = first(&[slot("host", &host)]);
     let later = forge(&one.object, |body| {
-        body.format_version = 3;
+        body.format_version = 4;
         body.revision = 2;
     });
     let opened = open_revisions(VAULT, Some(&HEADER), &[later, one.object.clone()], &host).unwrap();

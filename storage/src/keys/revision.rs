@@ -25,12 +25,14 @@ use crate::stored;
 const FORMAT_VERSION: u32 = 1;
 /// The format of a revision with a key manager's slot. Older programs neither open nor change it.
 const FORMAT_MANAGED: u32 = 2;
+/// The format of an upgraded vault's revisions. It keeps out the programs that know no patched leaves.
+const FORMAT_UPGRADED: u32 = 3;
 /// Highest generation number: far above any real count, and far below overflow.
 const GENERATION_MAX: u32 = 1 << 20;
 const WHAT: &str = "key revision";
 
 pub(crate) fn check_format(what: &'static str, version: u32) -> Result<(), FormatError> {
-    FormatError::check_version(what, version, version.clamp(FORMAT_VERSION, FORMAT_MANAGED))
+    FormatError::check_version(what, version, version.clamp(FORMAT_VERSION, FORMAT_UPGRADED))
 }
 
 /// A BLAKE3 hash of a whole stored object.
@@ -48,6 +50,7 @@ pub struct Revision {
     pub(super) slots: Vec<SealedKeySlot>,
     pub(super) contains: BTreeSet<ObjectHash>,
     pub(super) created_at: String,
+    pub(super) is_upgraded: bool,
 }
 
 /// A decoded object, with what is needed to check its MACs.
@@ -105,6 +108,7 @@ impl Revision {
     pub(super) fn encode(&self, ring: &Keyring) -> Bytes {
         let body: Bytes = stored::KeyRevisionBody {
             format_version: match self.slots().any(|slot| slot.managed.is_some()) {
+                _ if self.is_upgraded => FORMAT_UPGRADED,
                 true => FORMAT_MANAGED,
                 false => FORMAT_VERSION,
             },
@@ -234,6 +238,7 @@ impl Revision {
             slots,
             contains: body.contains.iter().map(hash).collect::<Result<_, _>>()?,
             created_at: body.created_at,
+            is_upgraded: body.format_version == FORMAT_UPGRADED,
         })
     }
 }

@@ -296,7 +296,12 @@ impl SealedKeySlot {
             })
             .collect();
         let id = id.ok_or(FormatError::Malformed("key slot", "K_id is not in it"))?;
-        let ring = Keyring { id, cut, generations };
+        let ring = Keyring {
+            id,
+            cut,
+            generations,
+            is_upgraded: false,
+        };
         let made = anchor(vault, &slot.id, secret, slot.grant, &ring);
         // `blake3::Hash` compares in constant time.
         if made.map(blake3::Hash::from) != Some(blake3::Hash::from(slot.anchor)) {

@@ -305,7 +305,8 @@ impl LeafSink for TreeBuilder {
     }
 }
 
-const NOWHERE: Location = Location {
+/// A placeholder for a hint that is not known yet.
+pub const NOWHERE: Location = Location {
     pack: crate::ids::PackId::new(
         crate::ids::Writer::new(crate::ids::ClusterId(0), SessionId(0), crate::ids::PartId(0)),
         0,
@@ -379,6 +380,7 @@ mod tests {
             data: None,
         };
         IdKeys::new(&Keyring {
+            is_upgraded: false,
             id: Key::from_bytes([1; 32]),
             cut: None,
             generations: [(Generation(1), generation)].into(),

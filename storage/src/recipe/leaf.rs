@@ -5,12 +5,16 @@
 //! ```
 //! The leaf's id covers everything before the hints.
 
-use crate::bounds::{CHUNK_GRAINS_MAX, RECIPE_NODE_MAX, SEGMENT_GRAINS};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crate::bounds::{CHUNK_GRAINS_MAX, GRAIN, RECIPE_NODE_MAX, SEGMENT_GRAINS};
 use crate::chunk::IdKeys;
 use crate::error::FormatError;
 use crate::ids::{ChunkId, Location};
 
 use super::hints::{self, Cursor};
+use super::patched;
 
 const TAG: u8 = b'L';
 const HOLE: u16 = 1 << 15;
@@ -32,14 +36,65 @@ pub enum Entry {
         /// The chunk's location when the leaf was written.
         hint: Location,
     },
+    /// Data of a patched leaf.
+    Part(Part),
+}
+
+/// Consecutive grains of a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Part {
+    /// The keyed hash of the whole chunk.
+    pub id: ChunkId,
+    /// The chunk's location when the leaf was written.
+    pub hint: Location,
+    /// Grains of the whole chunk.
+    pub of: u8,
+    /// The part's first grain in the chunk.
+    pub from: u8,
+    /// Grains of the part.
+    pub grains: u8,
+}
+
+impl Part {
+    /// The part's bytes within its chunk. Fails unless the chunk's `length` is as the recipe says.
+    pub fn within(&self, length: usize) -> Result<Range<usize>, FormatError> {
+        let bytes = |grains: u8| usize::from(grains) * GRAIN as usize;
+        match length == bytes(self.of) {
+            true => Ok(bytes(self.from)..bytes(self.from + self.grains)),
+            false => Err(FormatError::Malformed(
+                "chunk",
+                "has another length than its recipe says",
+            )),
+        }
+    }
 }
 
 impl Entry {
+    /// Its chunk, unless it is a hole or less than a whole chunk.
+    pub fn whole_chunk(&self) -> Option<Part> {
+        self.part().filter(|part| part.grains == part.of)
+    }
+
+    /// Its data, or `None` for a hole.
+    pub fn part(&self) -> Option<Part> {
+        match *self {
+            Self::Hole { .. } => None,
+            Self::Chunk { grains, id, hint } => Some(Part {
+                id,
+                hint,
+                of: grains,
+                from: 0,
+                grains,
+            }),
+            Self::Part(part) => Some(part),
+        }
+    }
+
     /// Length in grains.
     pub fn grains(&self) -> u32 {
         match self {
             Self::Hole { grains } => u32::from(*grains),
-            Self::Chunk { grains, .. } => u32::from(*grains),
+            Self::Chunk { grains, .. } | Self::Part(Part { grains, .. }) => u32::from(*grains),
         }
     }
 }
@@ -75,11 +130,38 @@ fn named_part(runs: impl Iterator<Item = (u16, Option<ChunkId>)> + Clone) -> Vec
 }
 
 impl Leaf {
-    fn named_part(&self) -> Vec<u8> {
-        named_part(self.entries.iter().map(|entry| match entry {
-            Entry::Hole { grains } => (*grains, None),
-            Entry::Chunk { grains, id, .. } => (u16::from(*grains), Some(*id)),
-        }))
+    /// The bytes that the id covers, and the hints that follow them.
+    fn halves(&self) -> (Vec<u8>, Vec<Location>) {
+        if self.is_patched() {
+            return patched::encode(&self.entries);
+        }
+        let run = |entry: &Entry| (entry.grains() as u16, entry.part().map(|part| part.id));
+        (named_part(self.entries.iter().map(run)), self.hints())
+    }
+
+    /// Whether it has parts of chunks. Its id then depends on the segment's history, too.
+    pub fn is_patched(&self) -> bool {
+        self.entries.iter().any(|entry| matches!(entry, Entry::Part(_)))
+    }
+
+    /// The chunks that it needs. A chunk with several parts comes once.
+    pub fn chunks(&self) -> impl Iterator<Item = Part> + '_ {
+        let mut seen = BTreeSet::new();
+        let is_first = move |entry: &&Entry| !matches!(entry, Entry::Part(part) if !seen.insert(part.id));
+        self.entries.iter().filter(is_first).filter_map(Entry::part)
+    }
+
+    /// For each grain, the part that holds just this grain, or `None` in a hole.
+    pub fn by_grain(&self) -> impl Iterator<Item = Option<Part>> + '_ {
+        self.entries.iter().flat_map(|entry| {
+            (0..entry.grains()).map(|at| {
+                entry.part().map(|part| Part {
+                    from: part.from + at as u8,
+                    grains: 1,
+                    ..part
+                })
+            })
+        })
     }
 
     /// Whether it has no chunk.
@@ -89,23 +171,22 @@ impl Leaf {
 
     /// The keyed hash of the lengths and chunk ids.
     pub fn id(&self, keys: &IdKeys) -> ChunkId {
-        keys.leaf(&self.named_part())
+        keys.leaf(&self.halves().0)
     }
 
     /// Where its chunks are, in order.
     pub fn hints(&self) -> Vec<Location> {
-        let hints = self.entries.iter().filter_map(|entry| match entry {
-            Entry::Hole { .. } => None,
-            Entry::Chunk { hint, .. } => Some(*hint),
-        });
-        hints.collect()
+        self.entries
+            .iter()
+            .filter_map(|entry| Some(entry.part()?.hint))
+            .collect()
     }
 
     /// Replaces the hints of the chunks, in order. The id stays the same. Panics if there are fewer locations than chunks.
     pub fn lead_to(&mut self, places: &[Location]) {
         let mut places = places.iter();
         for entry in &mut self.entries {
-            if let Entry::Chunk { hint, .. } = entry {
+            if let Entry::Chunk { hint, .. } | Entry::Part(Part { hint, .. }) = entry {
                 *hint = *places.next().expect("a place for each chunk");
             }
         }
@@ -113,8 +194,8 @@ impl Leaf {
 
     /// Encodes the leaf with its hints.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = self.named_part();
-        hints::encode(&self.hints(), &mut bytes);
+        let (mut bytes, hints) = self.halves();
+        hints::encode(&hints, &mut bytes);
         bytes
     }
 
@@ -123,6 +204,12 @@ impl Leaf {
         let what = "recipe leaf";
         FormatError::check_bound(what, bytes.len(), RECIPE_NODE_MAX)?;
         let mut cursor = Cursor::new(what, bytes);
+        if bytes.first() == Some(&patched::TAG) {
+            let (named, entries) = patched::decode(bytes)?;
+            FormatError::check_same("name of leaf", &id, &keys.leaf(named))?;
+            FormatError::check_same("grains of leaf", &grains, &entries.iter().map(Entry::grains).sum())?;
+            return Ok(Self { entries });
+        }
         if cursor.u8()? != TAG {
             return Err(FormatError::Magic(what));
         }

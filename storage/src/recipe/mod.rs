@@ -9,13 +9,14 @@ mod leaf;
 mod leaves;
 mod name;
 mod node;
+mod patched;
 mod root;
 mod tree;
 
-pub use builder::{NodeSink, TreeBuilder};
-pub use leaf::{Entry, Leaf, leaf_id};
+pub use builder::{NOWHERE, NodeSink, TreeBuilder};
+pub use leaf::{Entry, Leaf, Part, leaf_id};
 pub use leaves::{LeafRun, LeafSink, RangeLeaf};
-pub(crate) use name::name_of;
+pub use name::name_of;
 pub use node::{Child, Node};
 pub use root::{Root, location_from_stored, location_to_stored, writer_from_stored, writer_to_stored};
 pub use tree::{NodeSource, Tree, diff};

@@ -1,13 +1,14 @@
 //! Computes the id of a leaf or node from its bytes, without knowing which of them it is.
 
 use super::hints::Cursor;
+use super::patched;
 use crate::bounds::{NODE_CHILDREN, RECIPE_NODE_MAX, SEGMENT_GRAINS};
 use crate::chunk::IdKeys;
 use crate::error::FormatError;
 use crate::ids::ChunkId;
 
 /// Computes the id of a stored leaf or node. Ignores its hints, which the id does not cover.
-pub(crate) fn name_of(bytes: &[u8], keys: &IdKeys) -> Result<ChunkId, FormatError> {
+pub fn name_of(bytes: &[u8], keys: &IdKeys) -> Result<ChunkId, FormatError> {
     let what = "recipe piece";
     FormatError::check_bound(what, bytes.len(), RECIPE_NODE_MAX)?;
     let mut cursor = Cursor::new(what, bytes);
@@ -24,6 +25,7 @@ pub(crate) fn name_of(bytes: &[u8], keys: &IdKeys) -> Result<ChunkId, FormatErro
                 .filter(|length| u16::from_le_bytes(**length) >> 15 == 0)
                 .count()
         }
+        patched::TAG => return Ok(keys.leaf(patched::decode(bytes)?.0)),
         b'N' => {
             let _level = cursor.u8()?;
             let count = usize::from(cursor.u16()?);

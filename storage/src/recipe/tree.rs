@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::leaf::{Entry, Leaf};
+use super::leaf::Leaf;
 use super::node::{Child, Node};
 use super::root::Root;
 use crate::bounds::{GRAIN, NODE_CHILDREN, SEGMENT};
@@ -250,17 +250,11 @@ pub async fn diff(a: &Tree, b: &Tree) -> Result<Vec<(u64, u64)>> {
 }
 
 /// For each grain, its chunk's id and its index within the chunk.
-fn flatten(leaf: Option<Leaf>, grains: u32) -> Vec<Option<(ChunkId, u32)>> {
+fn flatten(leaf: Option<Leaf>, grains: u32) -> Vec<Option<(ChunkId, u8)>> {
     let Some(leaf) = leaf else {
         return vec![None; grains as usize];
     };
-    let mut names = Vec::with_capacity(grains as usize);
-    for entry in leaf.entries {
-        let id = match entry {
-            Entry::Hole { .. } => None,
-            Entry::Chunk { id, .. } => Some(id),
-        };
-        names.extend((0..entry.grains()).map(|i| id.map(|id| (id, i))));
-    }
-    names
+    leaf.by_grain()
+        .map(|part| part.map(|part| (part.id, part.from)))
+        .collect()
 }

@@ -18,7 +18,7 @@ use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::manifest::{Attachment, Manifest};
-use crate::recipe::{Child, Entry, Leaf, Node, Root};
+use crate::recipe::{Child, Leaf, Node, Part, Root};
 use crate::seal::FrameKind;
 use crate::vault::{Vault, VaultReader};
 
@@ -389,16 +389,14 @@ impl Walk {
 
     fn chunks(&self, piece: &Piece, leaf: &Leaf) -> Vec<Chunk> {
         let (point, _) = self.disks[piece.disk];
-        let chunk = |entry: &Entry| match entry {
-            Entry::Hole { .. } => None,
-            Entry::Chunk { grains, id, hint } => Some(Chunk {
-                point,
-                id: *id,
-                at: *hint,
-                grains: u32::from(*grains),
-            }),
+        // ◆ A part needs its whole chunk, because the id covers all of it.
+        let chunk = |part: Part| Chunk {
+            point,
+            id: part.id,
+            at: part.hint,
+            grains: part.of.into(),
         };
-        leaf.entries.iter().filter_map(chunk).collect()
+        leaf.chunks().map(chunk).collect()
     }
 
     fn children(&self, piece: &Piece, node: &Node) -> Vec<Piece> {

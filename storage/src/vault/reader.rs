@@ -20,7 +20,7 @@ use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::pack::{PackKeys, Pieces};
-use crate::recipe::NodeSource;
+use crate::recipe::{NodeSource, Part};
 use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind};
 use crate::sweep::RelocationResolver;
 use crate::vault::names;
@@ -168,6 +168,13 @@ impl VaultReader {
     /// When neither the hint nor `moved/` nor the index leads to it. An unreachable index does not count as damage.
     pub async fn chunk(&self, id: ChunkId, hint: Location) -> Result<Bytes> {
         self.piece(FrameKind::Data, id, hint, true).await
+    }
+
+    /// Reads a part of a chunk, and verifies the whole chunk.
+    pub async fn chunk_part(&self, part: Part) -> Result<Bytes> {
+        let chunk = self.chunk(part.id, part.hint).await?;
+        let range = part.within(chunk.len()).doing(|| format!("read chunk {}", part.id))?;
+        Ok(chunk.slice(range))
     }
 
     /// Reads a node or leaf by its hint or `moved/`. Never uses another copy, because that may contain other hints.

@@ -223,6 +223,7 @@ pub(super) fn is_named(ids: &IdKeys, kind: FrameKind, id: ChunkId, piece: &[u8])
                 .sum();
             Leaf::decode(piece, ids, id, grains).is_ok()
         }
+        Some(b'P') => crate::recipe::name_of(piece, ids) == Ok(id),
         Some(b'N') => match (piece.get(1), u16_at(2)) {
             (Some(level), Some(children)) => Node::decode(piece, ids, id, *level, children).is_ok(),
             _ => false,

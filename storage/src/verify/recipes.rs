@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::manifest::Manifest;
-use crate::recipe::{Child, Entry, Leaf, NodeSource, Root, Tree};
+use crate::recipe::{Child, Leaf, NodeSource, Root, Tree};
 use crate::seal::FrameKind;
 use crate::sweep::RelocationResolver;
 use crate::vault::{Cache, Vault, VaultReader, check_chunk};
@@ -502,13 +502,10 @@ impl<'a> Walk<'a> {
 }
 
 fn references_of(segment: u64, leaf: &Leaf) -> impl Iterator<Item = Reference> + '_ {
-    leaf.entries.iter().filter_map(move |entry| match entry {
-        Entry::Hole { .. } => None,
-        Entry::Chunk { grains, id, hint } => Some(Reference {
-            segment,
-            id: *id,
-            at: *hint,
-            grains: u32::from(*grains),
-        }),
+    leaf.chunks().map(move |part| Reference {
+        segment,
+        id: part.id,
+        at: part.hint,
+        grains: part.of.into(),
     })
 }

@@ -133,7 +133,12 @@ pub struct Cluster {
 impl Cluster {
     /// Makes a vault, and the cluster that holds it.
     pub async fn new() -> Arc<Self> {
-        let stage = Stage::new().await;
+        Self::of_format(1).await
+    }
+
+    /// As [`Self::new`], with a vault of this format.
+    pub async fn of_format(format: u64) -> Arc<Self> {
+        let stage = Stage::of_format(format).await;
         let made = claim::holder(stage.vault.backend.as_ref(), stage.id()).await.unwrap();
         let first = Place::new(stage.memory.clone());
         let ground = Arc::new(Ground {
@@ -319,6 +324,7 @@ impl Cluster {
             shares: None,
             helpers: Vec::new(),
             damage: received.vault.damage,
+            grain_cache: self.ground.stage.grain_cache(),
         };
         let request = BackupRequest {
             point,

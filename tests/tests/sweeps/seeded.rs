@@ -43,8 +43,8 @@ struct World {
 }
 
 impl World {
-    async fn new(seed: u64, is_damaged: bool) -> Self {
-        let (mut random, cluster) = (Random::seeded(seed), Cluster::new().await);
+    async fn new(seed: u64, is_damaged: bool, format: u64) -> Self {
+        let (mut random, cluster) = (Random::seeded(seed), Cluster::of_format(format).await);
         let disks = (0..DISKS).map(|_| {
             let size = 1 + random.below(300 << 10) as usize;
             (cluster.protects(), Disk::random(&mut random, size))
@@ -389,32 +389,38 @@ impl Drop for World {
     }
 }
 
-async fn live(seed: u64, is_damaged: bool) {
-    let mut world = World::new(seed, is_damaged).await;
+async fn live(seed: u64, is_damaged: bool, format: u64) {
+    let mut world = World::new(seed, is_damaged, format).await;
     for _ in 0..STEPS {
         Box::pin(world.step()).await;
     }
     Box::pin(world.end()).await;
 }
 
-fn live_all(is_damaged: bool) {
+fn live_all(is_damaged: bool, format: u64) {
     for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
-        run(Box::pin(live(seed, is_damaged)));
+        run(Box::pin(live(seed, is_damaged, format)));
     }
 }
 
 #[test]
 fn what_counts_stays_whatever_happens() {
-    live_all(false);
+    live_all(false, 1);
 }
 
 #[test]
 fn what_has_a_whole_copy_stays_although_packs_are_damaged() {
-    live_all(true);
+    live_all(true, 1);
+}
+
+#[test]
+fn patched_points_stay_whatever_happens() {
+    live_all(false, 2);
+    live_all(true, 2);
 }
 
 #[test]
 fn a_part_that_outlives_its_cycle_does_not_block_the_next_one() {
-    run(Box::pin(live(1_798_503_798_000_012, true)));
+    run(Box::pin(live(1_798_503_798_000_012, true, 1)));
 }

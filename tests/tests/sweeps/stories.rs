@@ -8,7 +8,9 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::catalogue::CATALOGUES_KEPT;
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{VaultReader, names};
+use tresor_tests::random::Random;
 use tresor_tests::sweeps::{Cluster, Due, How, STILL, Slow};
+use tresor_worker::control::manifests;
 
 use super::{MOVING, damage_pack, disk, flip_bits, forget, make_small_packs, of_parts, run, tell_damage};
 
@@ -74,6 +76,27 @@ fn a_point_forgotten_during_a_run_keeps_its_manifest_only_with_its_data() {
             assert_eq!(objects.contains_key(&names::point(item, point)), is_marked);
         }));
     }
+}
+
+#[test]
+fn a_patched_point_keeps_the_chunks_of_its_forgotten_parents_through_moves() {
+    run(Box::pin(async {
+        let (cluster, mut random) = (Cluster::of_format(2).await, Random::seeded(1));
+        let (item, mut disk, stage) = (cluster.protects(), disk(1), &cluster.ground.stage);
+        let mut point = cluster.backs_up(item, &disk, How::default()).await;
+        let first = *stage.packs().keys().next().unwrap();
+        for _ in 0..8 {
+            disk.write_pages(&mut random, 9);
+            let next = cluster.backs_up(item, &disk, How::default()).await;
+            forget(&cluster, std::mem::replace(&mut point, next));
+            cluster.frees_space(MOVING).await;
+            assert_eq!(cluster.loses().await, None);
+        }
+        assert!(!stage.packs().contains_key(&first));
+        let (manifest, _) = manifests::read(&stage.vault, &names::point(item, point)).await.unwrap();
+        assert!(stage.first_leaf(&manifest).await.is_patched());
+        assert_eq!(cluster.finds().await, Vec::<String>::new());
+    }));
 }
 
 #[test]

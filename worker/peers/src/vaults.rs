@@ -505,6 +505,10 @@ impl Vaults {
         self.folder.with_file_name("marks")
     }
 
+    pub fn grain_cache(&self) -> PathBuf {
+        self.folder.with_file_name("grains.cache")
+    }
+
     fn index_path(&self, vault: VaultId) -> PathBuf {
         self.folder.join(vault.to_string())
     }

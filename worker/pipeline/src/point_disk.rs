@@ -72,14 +72,11 @@ fn parts(leaf: &Leaf, range: Range<u64>) -> Vec<Part> {
         if from < to {
             parts.push(Part {
                 length: to - from,
-                chunk: match entry {
-                    Entry::Hole { .. } => None,
-                    Entry::Chunk { id, hint, .. } => Some(InChunk {
-                        id: *id,
-                        hint: *hint,
-                        from: from - at,
-                    }),
-                },
+                chunk: entry.part().map(|part| InChunk {
+                    id: part.id,
+                    hint: part.hint,
+                    from: u64::from(part.from) * u64::from(GRAIN) + from - at,
+                }),
             });
         }
         at = end;

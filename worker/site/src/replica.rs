@@ -61,7 +61,10 @@ pub(crate) async fn compare(disk: &dyn DiskSource, reader: &Arc<VaultReader>, ro
             continue;
         }
         let here = disk.read(all.offset, source::buffer(all.length as usize)).await?;
-        if leaf.and_then(|leaf| leaf.print) == Some(prints.of(&here)) {
+        if leaf
+            .and_then(|leaf| leaf.print)
+            .is_some_and(|print| prints.matches(print, &here))
+        {
             continue;
         }
         let mut there = Vec::with_capacity(here.len());

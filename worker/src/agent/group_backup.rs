@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use tokio::sync::watch;
 use tresor_proto::v1;
-use tresor_storage::recipe::{NodeSource, Tree, diff};
+use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
@@ -22,6 +22,7 @@ use crate::blocking::lock;
 use crate::control::{Commit, Control, ControlError, OpenSession, Session};
 use crate::extent::Extent;
 use crate::live::plan::{FullReadReason, LeftOut, notes};
+use crate::live::source::differences;
 use crate::live::trust::lies;
 use crate::metrics::{CHANGES, Metrics};
 use crate::slots::Routed;
@@ -214,17 +215,13 @@ impl MachineControl {
                 continue;
             };
             let now = Tree::new(disk.root, ids.clone(), Arc::clone(&self.nodes));
-            let differing = match diff(&checked.parent, &now).await {
+            let differing = match differences(&checked.parent, &now).await {
                 Ok(differing) => differing,
                 Err(error) => {
                     tracing::warn!(disk = disk.name, %error, "could not check the dirty bitmap of a disk");
                     continue;
                 }
             };
-            let differing: Vec<Extent> = differing
-                .into_iter()
-                .map(|(at, length)| Extent::new(at, length))
-                .collect();
             let sizes = (checked.parent.root().size, disk.root.size);
             let lies = lies(&differing, &checked.changes, sizes);
             if let Some(first) = lies.first() {

@@ -117,6 +117,7 @@ impl OldHome {
             shares: None,
             helpers: Vec::new(),
             damage: Arc::default(),
+            grain_cache: None,
         };
         Self { engine, claim }
     }

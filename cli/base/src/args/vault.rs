@@ -77,9 +77,24 @@ pub enum VaultVerb {
     Store(StoreVerb),
     FailOver(FailOverArgs),
     Seed(VaultSeedArgs),
+    Upgrade(VaultUpgradeArgs),
     /// Key slots: the keys and passphrases that open a vault
     #[command(subcommand, arg_required_else_help = true)]
     Key(KeyVerb),
+}
+
+/// Gives a vault format 2, in which small writes take less space
+///
+/// Databases and frequent replication gain most. Existing recovery points stay as they are.
+/// Earlier versions of Tresor cannot open the vault afterwards, so update all hosts and standby sites first.
+#[derive(Debug, Args)]
+pub struct VaultUpgradeArgs {
+    /// The vault
+    #[arg(value_name = "NAME")]
+    pub name: Option<String>,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// Makes a vault in a store that has none yet
@@ -376,6 +391,7 @@ impl VaultVerb {
                 .vaults(VaultScope::There(name.as_deref())),
             Self::Remove(args) if args.delete_data => writes(VaultScope::Given),
             Self::Remove(_) => Needs::STATE.named("vault"),
+            Self::Upgrade(args) => writes(VaultScope::There(args.name.as_deref())),
             Self::RecoveryKit(args) => writes(VaultScope::There(args.name.as_deref())),
             // Most facts come from the vault; the garbage collection state comes from the node.
             Self::Show { name } => Needs::STATE.vaults(VaultScope::There(name.as_deref())).or_reads(),

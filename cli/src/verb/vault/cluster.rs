@@ -29,6 +29,9 @@ pub(crate) struct VaultOutput {
     url: String,
     region: Option<String>,
     profile: String,
+    /// Absent unless the cluster knows of an upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format: Option<u32>,
     state: String,
     claim: u64,
     items: u64,
@@ -71,6 +74,7 @@ struct Removed {
 impl From<v1::Vault> for VaultOutput {
     fn from(vault: v1::Vault) -> Self {
         Self {
+            format: key_slots::listing(&vault).upgraded.then_some(2),
             vault: vault.name,
             id: vault.id,
             url: human::url(&vault.url),
@@ -131,6 +135,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::Seed(_) => Err(app.not_in_cluster("vault seed")),
         VaultVerb::Rebuild { .. } => Err(app.not_in_cluster("vault rebuild")),
         VaultVerb::RecoveryKit(args) => Box::pin(super::kit::in_cluster(app, cluster, &args)).await,
+        VaultVerb::Upgrade(args) => Box::pin(super::upgrade::in_cluster(app, cluster, &args)).await,
         VaultVerb::Key(verb) => Box::pin(key_slots::run(app, cluster, verb)).await,
     }
 }
@@ -357,7 +362,7 @@ impl VaultOutput {
             ("state", self.state.clone()),
             ("store", self.url.clone()),
             ("region", self.region.clone().unwrap_or_default()),
-            ("profile", self.profile.clone()),
+            ("profile", super::show::profile_text(&self.profile, self.format)),
             ("claim", self.claim.to_string()),
             (
                 "holds",

@@ -143,7 +143,7 @@ pub(super) async fn change(
     let now = key_slots::settled(app, &node, &open.vault.id.to_string())
         .await
         .unwrap_or_default();
-    warn_of_old_keys(app, &now, !matches!(change, Change::Add(_)));
+    warn_of_old_keys(app, &now, !matches!(change, Change::Add(_) | Change::Upgrade));
     let backend = open.vault.backend.as_ref();
     Ok(Box::pin(open_keys(backend, open.vault.id, &open.header_hash, proof)).await?)
 }

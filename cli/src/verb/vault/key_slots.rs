@@ -160,7 +160,7 @@ pub(crate) fn stretch(passphrase: &str) -> Result<(Key, v1::PassphraseSlot), Cli
 }
 
 /// Runs a key job, and returns the vault afterwards.
-async fn run_job(
+pub(super) async fn run_job(
     app: &App,
     cluster: &Cluster,
     vault: &v1::Vault,

@@ -21,6 +21,7 @@ mod store_shown;
 mod stores;
 mod sweep;
 mod take_over;
+mod upgrade;
 mod verify;
 mod verify_output;
 
@@ -107,6 +108,7 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
         VaultVerb::TakeOver { name } => Box::pin(take_over::run(app, name.as_deref())).await,
         VaultVerb::RecoveryKit(args) => Box::pin(kit::run(app, &args)).await,
         VaultVerb::Remove(args) => Box::pin(remove::run(app, &args)).await,
+        VaultVerb::Upgrade(args) => Box::pin(upgrade::in_home(app, &args)).await,
         VaultVerb::Key(verb) => Box::pin(key::run(app, verb)).await,
     }
 }

@@ -52,6 +52,9 @@ struct VaultOutput {
     url: String,
     header_hash: String,
     profile: String,
+    /// Absent before an upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format: Option<u32>,
     redundancy: &'static str,
     created_at: String,
     created_by: String,
@@ -101,6 +104,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         url: vault.url.clone(),
         header_hash: hex(&vault.header_hash),
         profile: header.profile.clone(),
+        format: vault.keys.keyring.is_upgraded.then_some(2),
         redundancy: header.redundancy.word(),
         created_at: header.created_at.clone(),
         created_by: header.created_by.clone(),
@@ -162,7 +166,7 @@ fn text(shown: &VaultOutput, now: Timestamp) -> String {
             "made",
             format!("{} by {}", shown.created_at, human::plain(&shown.created_by)),
         ),
-        ("profile", shown.profile.clone()),
+        ("profile", profile_text(&shown.profile, shown.format)),
         ("redundancy", shown.redundancy.to_owned()),
         ("written by", held),
         (
@@ -194,4 +198,8 @@ fn text(shown: &VaultOutput, now: Timestamp) -> String {
         text.push_str(&format!("\n{}\n", store_shown::table(&shown.copies, now)));
     }
     format!("{text}\n{}", key::table(&shown.keys.slots))
+}
+
+pub(super) fn profile_text(profile: &str, format: Option<u32>) -> String {
+    format.map_or_else(|| profile.to_owned(), |format| format!("{profile}, format {format}"))
 }

@@ -30,10 +30,7 @@ async fn places(stage: &TestVault, point: &Manifest) -> BTreeSet<Location> {
         nodes.extend(root.children(level, index).map(|index| (level.wrapping_sub(1), index)));
         if level == 0 {
             let leaf = tree.leaf(index).await.unwrap().unwrap();
-            places.extend(leaf.entries.iter().filter_map(|entry| match entry {
-                Entry::Chunk { hint, .. } => Some(*hint),
-                Entry::Hole { .. } => None,
-            }));
+            places.extend(leaf.hints());
         }
     }
     places

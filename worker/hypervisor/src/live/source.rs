@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::chunk::Fingerprinter;
-use tresor_storage::recipe::{Child, Tree};
+use tresor_storage::recipe::{Child, Leaf, Tree, diff};
 use tresor_vocabulary::causes::chain;
 
 use super::guard::steps::HANG_UP_MAX;
@@ -119,6 +119,25 @@ pub async fn exact_changes(extents: &[Extent], parent: &Tree) -> Option<Incremen
     })
 }
 
+/// The ranges in which a full read differs from its parent, for [`lies`](super::trust::lies).
+///
+/// It leaves out a patched segment that was cut again, because equal data have other chunks there.
+pub async fn differences(parent: &Tree, now: &Tree) -> tresor_storage::Result<Vec<Extent>> {
+    let ranges = diff(parent, now).await?.into_iter();
+    let ranges = Vec::from_iter(ranges.map(|(at, length)| Extent::new(at, length)));
+    let is_patched = |leaf: Option<Leaf>| leaf.is_some_and(|leaf| leaf.is_patched());
+    let mut comparable = Vec::new();
+    for range in extent::align(&ranges, SEGMENT, parent.root().size.min(now.root().size)) {
+        for segment in range.offset / SEGMENT..range.end().div_ceil(SEGMENT) {
+            if !is_patched(parent.leaf(segment).await?) || now.leaf(segment).await?.is_none_or(|leaf| leaf.is_patched())
+            {
+                comparable.push(Extent::new(segment * SEGMENT, SEGMENT));
+            }
+        }
+    }
+    Ok(extent::intersect(&ranges, &extent::normalise(comparable)))
+}
+
 /// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
 pub async fn differs(
     disk: &dyn DiskSource,
@@ -131,5 +150,5 @@ pub async fn differs(
     };
     let data = disk.read(segment * SEGMENT, buffer(SEGMENT as usize)).await?;
     let prints = prints.clone();
-    Ok(blocking(move || prints.of(&data) != print).await)
+    Ok(blocking(move || !prints.matches(print, &data)).await)
 }

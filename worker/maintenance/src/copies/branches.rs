@@ -57,6 +57,7 @@ impl Copier<'_> {
             shares: None,
             helpers: Vec::new(),
             damage: Arc::default(),
+            grain_cache: None,
         };
         let mut has_saved = false;
         for name in names_in(self.target(), names::POINTS).await? {

@@ -360,6 +360,7 @@ mod tests {
             data: data.clone(),
         });
         Step::New(NewLeaf {
+            patched: None,
             id: id(u32::from(u8::MAX)),
             print: None,
             runs: runs.collect(),
@@ -420,6 +421,7 @@ mod tests {
                 data: segment.slice_ref(chunk),
             });
             let leaf = NewLeaf {
+                patched: None,
                 id: ChunkId([0; 32]),
                 print: None,
                 runs: runs.collect(),

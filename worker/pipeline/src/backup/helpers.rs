@@ -128,7 +128,7 @@ async fn make_range(
     let segments = request.segments;
     let count = segments.end - segments.start;
     steering.progress.set_total(count * SEGMENT);
-    let context = line.context(&request.disk, parent)?;
+    let context = line.context(&request.disk, parent, None)?;
     let lane = Lane {
         context: Arc::clone(&context),
         changes: None,

@@ -12,6 +12,7 @@
 //! The rest handles special cases. `deferred` waits for chunks that other sessions are storing. `revalidate` repeats lookups after
 //! index slots have moved. `damage` tracks damaged locations. `undeclared` refuses disks of ambiguous format, and `unfinished` refuses
 //! half-restored disks. `attachments` stores small files with a point. `level` chooses the compression level.
+//! `patch` and `grain_cache` store small writes in a vault of format 2.
 
 pub mod attachments;
 mod cached_fingerprint;
@@ -19,9 +20,11 @@ mod damage;
 mod deferred;
 mod flight;
 mod frames;
+mod grain_cache;
 mod helpers;
 mod level;
 mod packer;
+mod patch;
 mod pipeline;
 mod plan;
 mod ranges;
@@ -35,6 +38,7 @@ mod undeclared;
 mod unfinished;
 mod write_pipeline;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use tresor_vocabulary::lineage::Lineage;
 
@@ -81,6 +85,8 @@ pub struct Engine {
     pub helpers: Vec<Arc<dyn Helper>>,
     /// Verify results from the log or the vault's catalogue. The index may have lost its own damage records.
     pub damage: Arc<Damage>,
+    /// The file that caches grain fingerprints. Without it, no segment is patched.
+    pub grain_cache: Option<PathBuf>,
 }
 
 /// An index whose slots can change owners. A former owner's answers are not valid for a commit.

@@ -205,7 +205,11 @@ impl<L: LeafSink> Packer<L> {
                 }
                 Step::Stored(child) => leaves.push(RangeLeaf::Stored(child), writer).await?,
                 Step::New(leaf) => {
-                    let bytes = leaf_of(leaf.runs, &self.placed).encode();
+                    let chunks = leaf_of(leaf.runs, &self.placed);
+                    let bytes = match leaf.patched {
+                        Some(patched) => with_hints(patched, &chunks).encode(),
+                        None => chunks.encode(),
+                    };
                     leaves.push_new(leaf.id, leaf.print, bytes, writer).await?;
                 }
                 Step::Made(made) => {
@@ -248,4 +252,15 @@ fn leaf_of(runs: Vec<Run>, placed: &HashMap<u64, PlacedFrame>) -> Leaf {
         })
         .collect();
     Leaf { entries }
+}
+
+/// Gives a patched leaf the locations of its `new` chunks.
+fn with_hints(mut patched: Leaf, new: &Leaf) -> Leaf {
+    let hints: HashMap<_, _> = new.chunks().map(|chunk| (chunk.id, chunk.hint)).collect();
+    for entry in &mut patched.entries {
+        if let Entry::Part(part) = entry {
+            part.hint = hints.get(&part.id).copied().unwrap_or(part.hint);
+        }
+    }
+    patched
 }

@@ -14,6 +14,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::PointId;
 
 use super::damage::KnownDamage;
+use super::grain_cache::GrainCache;
 use super::helpers::{HelpedDisk, HelperTasks, RangeOrder};
 use super::plan::usable_changes;
 use super::ranges::Ranges;
@@ -104,8 +105,10 @@ async fn make(
             ranges: Arc::clone(&ranges),
             look: look.clone(),
         });
+        let cache = engine.grain_cache.as_ref().filter(|_| vault.keyring.is_upgraded);
+        let cache = cache.map(|path| GrainCache::new(path, &vault.ids, request.item, &disk.name));
         lanes.push(Lane {
-            context: line.context(disk, parent)?,
+            context: line.context(disk, parent, cache)?,
             changes,
             ranges,
             look: Some(look.clone()),

@@ -13,7 +13,7 @@ use tresor_storage::bounds::INDEX_BATCH;
 use tresor_storage::ids::{ChunkId, Location, Writer};
 use tresor_storage::index::slot::{SlotSet, slot_of};
 use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
-use tresor_storage::recipe::{Child, Entry, NodeSink as _, NodeSource, Root, Tree};
+use tresor_storage::recipe::{Child, NodeSink as _, NodeSource, Root, Tree};
 use tresor_storage::vault::{PackWriteTotals, PackWriter, Vault, VaultReader};
 
 use super::Shares;
@@ -106,10 +106,8 @@ impl Walk<'_> {
     }
 
     async fn leaf(&mut self, tree: &Tree, segment: u64, child: Child) -> Result<()> {
-        for entry in tree.read_leaf(segment, child).await?.entries {
-            if let Entry::Chunk { id, hint, .. } = entry {
-                self.need(true, id, hint).await?;
-            }
+        for part in tree.read_leaf(segment, child).await?.chunks() {
+            self.need(true, part.id, part.hint).await?;
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Processes one segment: reads, cuts and hashes it, compares it with the parent, and queries the index. Segments run concurrently, in any order.
 
+mod patching;
+
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,8 +20,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::rule::{Rule, holds};
 
+use self::patching::Patched;
 use super::cached_fingerprint;
 use super::damage::KnownDamage;
+use super::grain_cache::GrainCache;
 use super::plan::SegmentAction;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
@@ -77,6 +81,8 @@ pub(super) struct DiskContext {
     pub(super) session: IndexSession,
     pub(super) cutter: Cutter,
     pub(super) prints: Fingerprinter,
+    /// Set if segments may be patched.
+    pub(super) grain_cache: Option<GrainCache>,
     pub(super) source: Arc<dyn DiskSource>,
     pub(super) disk: String,
     pub(super) parent: Option<Arc<Tree>>,
@@ -145,7 +151,7 @@ impl DiskContext {
             if let Some(step) = self.follow_parent(segment, &todo, &mut counts).await? {
                 return Ok((step, counts));
             }
-            // The parent is unreadable here. So read all allocated data, as without a parent.
+            // The parent is of no use here. So read all allocated data, as without a parent.
             let within = self.extent(&(segment..segment + 1));
             let allocated = self
                 .source
@@ -243,6 +249,13 @@ impl DiskContext {
 
         let child = self.parents_child(segment).await;
         let data = Bytes::from_owner(pooled);
+        let mut to_cache = None;
+        if let Some(child) = child.filter(|_| self.vault.keyring.is_upgraded) {
+            match Box::pin(self.patch_whole(segment, child, &data, counts)).await {
+                Patched::Done(step) => return Ok(step),
+                Patched::Not(prints) => to_cache = self.grain_cache.as_ref().zip(Some(prints)),
+            }
+        }
         let before = child.and_then(|child| self.trusted_print(child));
         let (vault, cutter, prints) = (Arc::clone(&self.vault), self.cutter.clone(), self.prints.clone());
         let named = self
@@ -259,7 +272,12 @@ impl DiskContext {
                 let child = child.expect("its fingerprint was compared");
                 Ok(self.inherited(segment, child, counts))
             }
-            SegmentVerdict::New(leaf) => self.place(segment, child, leaf, None, counts).await,
+            SegmentVerdict::New(leaf) => {
+                if let Some((cache, prints)) = to_cache {
+                    cache.put(segment, leaf.id, &prints).await;
+                }
+                self.place(segment, child, leaf, None, counts).await
+            }
         }
     }
 
@@ -298,29 +316,21 @@ impl DiskContext {
             (_, Some(child)) => return Ok(Some(self.inherited(segment, child, counts))),
             (_, None) => return hole(),
         };
+        if let Some(child) = child.filter(|_| self.grain_cache.is_some() || leaf.is_patched()) {
+            return Box::pin(self.patch_dirty(segment, (child, leaf), changed, counts)).await;
+        }
         let parent: Vec<Tile> = leaf
             .entries
             .iter()
             .map(|entry| match entry {
                 Entry::Hole { grains } => Tile::Hole { grains: *grains },
                 Entry::Chunk { grains, .. } => Tile::Chunk { grains: *grains },
+                Entry::Part(_) => unreachable!("a patched leaf is never recut"),
             })
             .collect();
         let mut recut = Recut::new(&self.cutter, &parent, changed);
         while let RecutStep::Read(range) = recut.step() {
-            let grain = u64::from(GRAIN);
-            let offset = segment * SEGMENT + u64::from(range.start) * grain;
-            let want = range.len() * GRAIN as usize;
-            let there = want.min((self.source.size() - offset) as usize);
-            let mut buffer = self
-                .source
-                .read(offset, crate::source::buffer(there))
-                .await
-                .map_err(|e| self.source_error(e))?;
-            counts.bytes_read += there as u64;
-            self.progress.add_read(there as u64);
-            buffer.resize(want, 0);
-            recut.supply(&buffer);
+            recut.supply(&self.read_grains(segment, range, counts).await?);
         }
         let mut parents = EntriesByPlace::new(&leaf);
         let mut end = 0;
@@ -347,8 +357,30 @@ impl DiskContext {
         let Some(id) = name_leaf(&self.vault, &runs) else {
             return hole();
         };
-        let new = NewLeaf { id, print: None, runs };
+        let new = NewLeaf {
+            id,
+            print: None,
+            runs,
+            patched: None,
+        };
         self.place(segment, child, new, Some(leaf), counts).await.map(Some)
+    }
+
+    /// Reads grains of a segment, with zeros after the disk's end.
+    async fn read_grains(&self, segment: u64, range: Range<u32>, counts: &mut Counts) -> Result<BytesMut, WorkerError> {
+        let grain = u64::from(GRAIN);
+        let offset = segment * SEGMENT + u64::from(range.start) * grain;
+        let want = range.len() * GRAIN as usize;
+        let there = want.min((self.source.size() - offset) as usize);
+        let mut buffer = self
+            .source
+            .read(offset, crate::source::buffer(there))
+            .await
+            .map_err(|e| self.source_error(e))?;
+        counts.bytes_read += there as u64;
+        self.progress.add_read(there as u64);
+        buffer.resize(want, 0);
+        Ok(buffer)
     }
 
     /// Locates a leaf's chunks, first in the parent at the same offset, then in the index. The vault may also have the leaf itself.
@@ -385,6 +417,11 @@ impl DiskContext {
         }
         // Count before the lookup, because a failed attempt may have stored these chunks.
         counts.bytes_scrambled += parents_leaf.map_or(0, |parent| super::scrambled::count(&parent, &leaf.runs));
+        Ok(self.look_up(segment, leaf, counts).await)
+    }
+
+    /// Asks the index for a leaf and its new chunks.
+    async fn look_up(&self, segment: u64, mut leaf: NewLeaf, counts: &mut Counts) -> Step {
         // Ask for the leaf together with its chunks: a clone of another disk has all of them.
         let mut ids = vec![leaf.id];
         ids.extend(leaf.runs.iter().filter_map(|run| match run {
@@ -416,6 +453,8 @@ impl DiskContext {
                 let (grains, id) = (*grains, *id);
                 match next() {
                     LookupResult::Known(at) => *run = Run::Stored { grains, id, at },
+                    // A patch cannot wait: its chunks are no ranges of the disk that could be read again.
+                    LookupResult::Reserved if leaf.patched.is_some() => {}
                     LookupResult::Reserved => *run = Run::Reserved { grains, id },
                     LookupResult::New => {}
                 }
@@ -433,10 +472,10 @@ impl DiskContext {
         self.progress.add_done(self.length(segment));
         self.progress.add_spared(holes, known);
         counts.bytes_data += self.length(segment).saturating_sub(holes);
-        Ok(match self.take_over(segment, &leaf, answer_of_leaf).await {
+        match self.take_over(segment, &leaf, answer_of_leaf).await {
             Some(child) => Step::Stored(child),
             None => Step::New(leaf),
-        })
+        }
     }
 
     pub(super) fn is_undamaged(&self) -> bool {
@@ -449,7 +488,7 @@ impl DiskContext {
     /// An unreadable leaf is written again.
     pub(super) async fn take_over(&self, segment: u64, leaf: &NewLeaf, answer: LookupResult) -> Option<Child> {
         let LookupResult::Known(hint) = answer else { return None };
-        let found = leaf.places()?;
+        let found = leaf.places().filter(|_| leaf.patched.is_none())?;
         let child = Child {
             id: leaf.id,
             hint,
@@ -492,15 +531,15 @@ impl DiskContext {
             end += run.grains();
             let Run::New { grains, id, .. } = run else { continue };
             let (grains, id) = (*grains, *id);
-            if let Some(Entry::Chunk {
-                grains: length,
-                id: theirs,
-                hint,
-            }) = parents.at(start)
-                && (*length, *theirs) == (grains, id)
-                && !harmed.contains(hint)
+            if let Some(theirs) = parents.at(start).and_then(Entry::whole_chunk)
+                && (theirs.grains, theirs.id) == (grains, id)
+                && !harmed.contains(&theirs.hint)
             {
-                *run = Run::Stored { grains, id, at: *hint };
+                *run = Run::Stored {
+                    grains,
+                    id,
+                    at: theirs.hint,
+                };
             }
         }
     }
@@ -572,6 +611,7 @@ fn name_segment(
             id,
             print: Some(known.map_or_else(|| prints.of(data), |(_, now)| now)),
             runs,
+            patched: None,
         }),
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tresor_storage::chunk::Fingerprint;
 use tresor_storage::ids::{ChunkId, Location};
-use tresor_storage::recipe::{Child, RangeLeaf};
+use tresor_storage::recipe::{Child, Leaf, RangeLeaf};
 
 /// The next part of a disk, in disk order.
 #[derive(Debug)]
@@ -26,8 +26,9 @@ pub(super) struct NewLeaf {
     pub(super) id: ChunkId,
     /// The segment's fingerprint, if it was read in full.
     pub(super) print: Option<Fingerprint>,
-    /// These cover the segment without gaps.
+    /// These cover the segment without gaps. With `patched`, they have only its new chunks.
     pub(super) runs: Vec<Run>,
+    pub(super) patched: Option<Leaf>,
 }
 
 impl NewLeaf {

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use tresor_storage::recipe::{Entry, NodeSource, Root, Tree};
+use tresor_storage::recipe::{NodeSource, Root, Tree};
 
 use super::pipeline::parents_disk;
 use super::{BackupDisk, BackupRequest, Engine};
@@ -66,9 +66,9 @@ async fn began_like(engine: &Engine, root: Root, likeness: FormatHint) -> bool {
     );
     let start = async {
         let leaf = tree.leaf(0).await?;
-        match leaf.as_ref().and_then(|leaf| leaf.entries.first()) {
-            Some(Entry::Chunk { id, hint, .. }) => engine.reader.chunk(*id, *hint).await.map(Some),
-            Some(Entry::Hole { .. }) | None => Ok(None),
+        match leaf.as_ref().and_then(|leaf| leaf.entries.first()?.part()) {
+            Some(part) => engine.reader.chunk_part(part).await.map(Some),
+            None => Ok(None),
         }
     };
     match start.await {

@@ -74,6 +74,7 @@ impl<'a> WritePipeline<'a> {
         &self,
         disk: &BackupDisk,
         parent: Option<Arc<tresor_storage::recipe::Tree>>,
+        grain_cache: Option<super::grain_cache::GrainCache>,
     ) -> Result<Arc<DiskContext>, WorkerError> {
         let vault = self.vault;
         Ok(Arc::new(DiskContext {
@@ -86,6 +87,7 @@ impl<'a> WritePipeline<'a> {
             source: Arc::clone(&disk.source),
             disk: disk.name.clone(),
             parent,
+            grain_cache,
             damage: Arc::clone(&self.damage),
             defers: !self.allow_live,
             was_unchanged: AtomicBool::new(false),

@@ -171,7 +171,7 @@ impl Comparison {
             (None, _) => self.cores.run(move || (is_zero(&there), there)).await,
             (Some(Child { print: Some(print), .. }), Some(prints)) => {
                 let prints = prints.clone();
-                self.cores.run(move || (prints.of(&there) == print, there)).await
+                self.cores.run(move || (prints.matches(print, &there), there)).await
             }
             (Some(child), _) => {
                 let leaf = match self.tree.read_leaf(segment, child).await {
@@ -203,9 +203,10 @@ fn is_like(ids: &IdKeys, entries: &[Entry], segment: &[u8]) -> bool {
             return false;
         };
         rest = more;
-        match entry {
-            Entry::Hole { .. } => is_zero(part),
-            Entry::Chunk { id, .. } => ids.chunk(part) == *id,
+        match entry.part() {
+            None => is_zero(part),
+            // Less than a whole chunk never matches, and is written again.
+            Some(stored) => ids.chunk(part) == stored.id,
         }
     })
 }

@@ -1,4 +1,4 @@
-//! Restores the disks of a point concurrently, so that a slow disk delays no other. It guarantees:
+//! Restores the disks of a point concurrently, so that a stalled disk stops no other. It guarantees:
 //! 1. All targets are open before anything is written. So an unsuitable target is reported before anything changes.
 //! 2. No disk is finished before all are written and durable. Finishing only names the files or writes the edges of in-place disks, which is quick.
 //!    So new files appear together, and a failed or interrupted restore leaves no files that block a retry.
@@ -147,11 +147,12 @@ async fn restore<E: From<WorkerError>>(
         Box::pin(compare(reader, request, (&mut disks, sinks), opened, &cores, judge)).await?;
     }
 
+    let pending = &Arc::default();
     let writes = disks.iter().enumerate().map(|(at, disk)| {
         let cores = Arc::clone(&cores);
         async move {
             let known = disk.in_place.as_ref().map(|(_, differences)| Arc::clone(differences));
-            let written = write(reader, &disk.request, cores, known).await;
+            let written = write(reader, &disk.request, cores, pending, known).await;
             judge(&disk.request.disk, written).map(|outcome| (at, outcome))
         }
     });

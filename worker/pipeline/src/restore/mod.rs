@@ -11,10 +11,12 @@ mod edges;
 mod guarded;
 mod in_place;
 mod lost;
+mod pending;
 mod pipeline;
 mod place;
 mod plan;
 mod restore_preview;
+mod scan;
 mod share;
 mod space_check;
 mod targets;
@@ -28,12 +30,13 @@ use crate::progress::Progress;
 use crate::sink::DiskSink;
 
 pub use disks::{DisksRequest, run_disks, run_disks_into};
-pub use pipeline::{preview, run};
+pub use pipeline::run;
 pub use place::spec_of;
 pub use place::{
     Existing, PlacedDisk, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
 pub use restore_preview::outlook;
+pub use scan::preview;
 pub(crate) use share::MEMORY_MAX;
 pub use space_check::{free, lacking};
 pub use targets::{DestinationKind, Target, plan_targets};

@@ -1,32 +1,33 @@
 //! Restores one disk, from its recipe to its target.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
+use tresor_storage::Error;
 use tresor_storage::bounds::{FRAME_PLAIN_TARGET, GRAIN, NODE_CHILDREN, SEGMENT};
 use tresor_storage::buffers::Pool;
 use tresor_storage::chunk::is_zero;
-use tresor_storage::ids::{Location, PackId};
+use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::pack::{PackKeys, Pieces};
-use tresor_storage::recipe::{Child, Entry, NodeSource, Tree};
+use tresor_storage::recipe::{self, Child, Entry, NodeSource, Tree};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::tasks::finished;
 use tresor_storage::vault::{VaultReader, check_chunk, open_pieces_in};
-use tresor_storage::{Error, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
 use super::compare::Differences;
 use super::lost;
+use super::pending::{Decoded, Delivery, PendingFrames};
 use super::plan::{FrameRead, PackRead, WantedChunk, first_frames, plan_reads};
-use super::share::{FRAMES_AT_ONCE, LEAVES_IN_FLIGHT, READS_IN_FLIGHT, Share, WINDOW_WANTS};
-use super::{Damage, RestoreOutcome, RestorePreview, RestoreRequest};
+use super::share::{FRAMES_AT_ONCE, INBOX_FRAMES, LEAVES_IN_FLIGHT, Share};
+use super::{Damage, RestoreOutcome, RestoreRequest};
 use crate::cores::Cores;
 use crate::error::WorkerError;
 use crate::extent::Extent;
@@ -37,6 +38,8 @@ use crate::sink::SinkError;
 const SEGMENTS_AT_ONCE: u64 = 4096;
 /// Space for a frame's table of lengths.
 const FRAME_TABLE: usize = 4096;
+/// How long a read waits until other disks have written its frames. Without a wait their inboxes fill, and they decode the frames again.
+const DELIVERY_WAIT: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Restores a disk. Damage that no other copy repairs is reported in the outcome.
 /// Without `allow_damage` the sink is then not finished, so a new target never looks complete.
@@ -44,7 +47,7 @@ pub async fn run(reader: &Arc<VaultReader>, request: RestoreRequest) -> Result<R
     request.progress.set_total(request.root.size);
     let cores = Arc::new(Cores::new(request.cores)?);
     let restored = async {
-        let outcome = write(reader, &request, cores, None).await?;
+        let outcome = write(reader, &request, cores, &Arc::default(), None).await?;
         finish(&request, &outcome).await?;
         Ok::<_, WorkerError>(outcome)
     };
@@ -77,6 +80,9 @@ enum Fetched {
     Missed(Vec<FrameRead>),
 }
 
+/// The receiver of a disk's planned reads, and its inbox for frames that other reads decode.
+type PlanOutput = (mpsc::Sender<Vec<PackRead>>, mpsc::Sender<Delivery>);
+
 struct Job {
     reader: Arc<VaultReader>,
     request: RestoreRequest,
@@ -85,6 +91,7 @@ struct Job {
     outcome: Mutex<RestoreOutcome>,
     cores: Arc<Cores>,
     share: Share,
+    pending: Arc<PendingFrames>,
     /// Buffers for decoded frames, a fixed number per group in flight.
     plain_buffers: Arc<Pool<Vec<u8>>>,
     flight: Arc<Semaphore>,
@@ -96,6 +103,7 @@ pub(super) async fn write(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
     cores: Arc<Cores>,
+    pending: &Arc<PendingFrames>,
     known: Option<Arc<Differences>>,
 ) -> Result<RestoreOutcome, WorkerError> {
     let outcome = RestoreOutcome {
@@ -105,6 +113,7 @@ pub(super) async fn write(
     let share = Share::of(request.side_by_side, cores.count());
     let job = Arc::new(Job {
         share,
+        pending: Arc::clone(pending),
         reader: Arc::clone(reader),
         request: request.clone(),
         known,
@@ -114,9 +123,10 @@ pub(super) async fn write(
         flight: Arc::new(Semaphore::new((share.flight_bytes >> 10) as usize)),
     });
     let (planned_in, mut planned) = mpsc::channel::<Vec<PackRead>>(1);
+    let (inbox, mut decoded) = mpsc::channel(INBOX_FRAMES);
     let planner = {
         let job = Arc::clone(&job);
-        spawn(async move { job.plan(planned_in).await })
+        spawn(async move { job.plan((planned_in, inbox)).await })
     };
     // This is one stream over all windows. So the next window's first requests begin while the last data of this one are being written.
     let reads = stream::poll_fn(move |context| planned.poll_recv(context)).flat_map(stream::iter);
@@ -132,7 +142,15 @@ pub(super) async fn write(
         let job = Arc::clone(&job);
         spawn(async move { job.open_and_write(group).await })
     });
-    written.await?;
+    let received = async {
+        let mut frames = Vec::new();
+        while decoded.recv_many(&mut frames, INBOX_FRAMES).await > 0 {
+            let (batch, _writing): (_, Vec<_>) = std::mem::take(&mut frames).into_iter().unzip();
+            Box::pin(job.write_decoded(batch)).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(written, received)?;
     planner.await?;
     let outcome = std::mem::take(&mut *job.outcome.lock().expect("no panic while held"));
     Ok(outcome)
@@ -174,81 +192,10 @@ fn spawn<T: Send + 'static>(
     task.map(|ended| finished(ended).unwrap_or(Err(WorkerError::Interrupted)))
 }
 
-/// What a restore of a whole disk to a new target would fetch.
-pub async fn preview(
-    reader: &Arc<VaultReader>,
-    root: tresor_storage::recipe::Root,
-    merge_gap: u64,
-) -> Result<RestorePreview, WorkerError> {
-    let measured = Box::pin(measure(reader, root, merge_gap, None)).await?;
-    Ok(measured.preview)
-}
-
-/// The result of scanning a recipe.
-#[derive(Debug, Default)]
-pub(super) struct RecipeScan {
-    /// Covers only the scanned segments.
-    pub(super) preview: RestorePreview,
-    /// The number of segments scanned.
-    pub(super) segments: u64,
-    /// The byte ranges of the first requests.
-    pub(super) first: Vec<(PackId, Range<u64>)>,
-}
-
-/// As [`preview`], with an optional deadline.
-pub(super) async fn measure(
-    reader: &Arc<VaultReader>,
-    root: tresor_storage::recipe::Root,
-    merge_gap: u64,
-    until: Option<Instant>,
-) -> Result<RecipeScan, WorkerError> {
-    let source: Arc<dyn NodeSource> = Arc::clone(reader) as _;
-    let tree = Tree::new(root, reader.vault().ids.clone(), source);
-    reader.moves().list().await;
-    let mut measured = RecipeScan::default();
-    let mut packs = std::collections::BTreeSet::new();
-    let mut wants = Vec::new();
-    let mut count = |measured: &mut RecipeScan, wants: &mut Vec<WantedChunk>| {
-        let preview = &mut measured.preview;
-        for read in plan_reads(wants, merge_gap) {
-            preview.requests += 1;
-            preview.bytes_fetched += read.range.end - read.range.start;
-            packs.insert(read.pack);
-            if measured.first.len() < READS_IN_FLIGHT {
-                measured.first.push((read.pack, read.range));
-            }
-        }
-        preview.bytes_data += wants.iter().map(WantedChunk::bytes).sum::<u64>();
-        preview.packs = packs.len() as u64;
-        wants.clear();
-    };
-    while measured.segments < root.segments() && until.is_none_or(|until| Instant::now() < until) {
-        let end = (measured.segments + 256).min(root.segments());
-        let present = tree.present(measured.segments..end).await?;
-        let mut leaves = stream::iter(present)
-            .map(|(segment, child)| {
-                let tree = &tree;
-                async move { (segment, tree.read_leaf(segment, child).await) }
-            })
-            .buffered(LEAVES_IN_FLIGHT);
-        while let Some((segment, leaf)) = leaves.next().await {
-            wants.extend(wants_of(segment, &leaf?.entries));
-            if wants.len() >= WINDOW_WANTS {
-                lead_on(reader, &mut wants).await?;
-                count(&mut measured, &mut wants);
-            }
-        }
-        measured.segments = end;
-    }
-    lead_on(reader, &mut wants).await?;
-    count(&mut measured, &mut wants);
-    Ok(measured)
-}
-
 /// Updates the hints of chunks that garbage collection is known to have moved.
-async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), Error> {
+pub(super) async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), Error> {
     let moves = reader.moves();
-    if wants.iter().any(|want| moves.has_moved(want.hint.pack)) {
+    if wants.iter().any(|want| moves.has_moved(want.part.hint.pack)) {
         let places = moves.resolve_all(&hints_of(wants)).await?;
         lead_to(wants, places);
     }
@@ -256,29 +203,21 @@ async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), 
 }
 
 fn hints_of(wants: &[WantedChunk]) -> Vec<Location> {
-    wants.iter().map(|want| want.hint).collect()
+    wants.iter().map(|want| want.part.hint).collect()
 }
 
 fn lead_to(wants: &mut [WantedChunk], places: Vec<Location>) {
     for (want, at) in wants.iter_mut().zip(places) {
-        want.hint = at;
+        want.part.hint = at;
     }
 }
 
-fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = WantedChunk> + '_ {
+pub(super) fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = WantedChunk> + '_ {
     let mut at = segment * SEGMENT;
     entries.iter().filter_map(move |entry| {
         let offset = at;
         at += u64::from(entry.grains()) * u64::from(GRAIN);
-        match entry {
-            Entry::Hole { .. } => None,
-            Entry::Chunk { grains, id, hint } => Some(WantedChunk {
-                offset,
-                grains: *grains,
-                id: *id,
-                hint: *hint,
-            }),
-        }
+        entry.part().map(|part| WantedChunk { offset, part })
     })
 }
 
@@ -288,7 +227,7 @@ impl Job {
     }
 
     /// Walks the recipe and sends windows of reads.
-    async fn plan(&self, planned: mpsc::Sender<Vec<PackRead>>) -> Result<(), WorkerError> {
+    async fn plan(&self, planned: PlanOutput) -> Result<(), WorkerError> {
         let root = self.request.root;
         let source: Arc<dyn NodeSource> = Arc::clone(&self.reader) as _;
         let tree = Tree::new(root, self.reader.vault().ids.clone(), source);
@@ -337,13 +276,11 @@ impl Job {
     }
 
     /// Sends a window of reads. Returns false if the receiver is gone, because the restore has failed with its own error.
-    async fn send(
-        &self,
-        planned: &mpsc::Sender<Vec<PackRead>>,
-        mut wants: Vec<WantedChunk>,
-    ) -> Result<bool, WorkerError> {
+    async fn send(&self, (planned, inbox): &PlanOutput, mut wants: Vec<WantedChunk>) -> Result<bool, WorkerError> {
         lead_on(&self.reader, &mut wants).await?;
-        let reads = plan_reads(&wants, self.request.merge_gap);
+        let mut reads = plan_reads(&wants, self.request.merge_gap);
+        drop(wants);
+        self.pending.add(&mut reads, inbox);
         Ok(planned.send(reads).await.is_ok())
     }
 
@@ -453,8 +390,8 @@ impl Job {
         let compared = self.cores.run(move || {
             wanted.into_iter().partition(|want: &WantedChunk| {
                 let start = (want.offset - segment * SEGMENT) as usize;
-                let end = start + usize::from(want.grains) * GRAIN as usize;
-                reader.vault().ids.chunk(&there[start..end]) == want.id
+                let end = start + usize::from(want.part.grains) * GRAIN as usize;
+                reader.vault().ids.chunk(&there[start..end]) == want.part.id
             })
         });
         let (equal, differs): (Vec<WantedChunk>, Vec<WantedChunk>) = compared.await;
@@ -501,6 +438,12 @@ impl Job {
         let length = read.range.end - read.range.start;
         let room = Arc::clone(&self.flight).acquire_many_owned(length.div_ceil(1 << 10) as u32);
         let room = room.await.expect("never closed");
+        let Some(read) = self.pending.narrow(read) else {
+            return Ok(Fetched::Groups(Vec::new()));
+        };
+        let length = read.range.end - read.range.start;
+        let claim =
+            |frames: Vec<FrameRead>| Vec::from_iter(frames.into_iter().filter_map(|frame| self.pending.claim(frame)));
         let fetched = self.reader.part(read.pack, read.range.clone());
         let fetching = self.request.progress.time(Stage::Fetch);
         let fetched = fetched.await;
@@ -508,10 +451,10 @@ impl Job {
         let (keys, bytes) = match fetched {
             Ok(fetched) => fetched,
             // Garbage collection may have moved the data, even if an unreachable store cannot confirm that the pack is gone.
-            Err(error) if error.is_missing() || error.is_unseen() => return Ok(Fetched::Missed(read.frames)),
+            Err(error) if error.is_missing() || error.is_unseen() => return Ok(Fetched::Missed(claim(read.frames))),
             Err(error) if error.is_lost() => {
                 // Perhaps only one of these frames is damaged, so try each of them.
-                for frame in read.frames {
+                for frame in claim(read.frames) {
                     self.write_frame_alone(&frame).await?;
                 }
                 return Ok(Fetched::Groups(Vec::new()));
@@ -539,22 +482,45 @@ impl Job {
     /// Decodes frames, then verifies and writes the wanted chunks.
     async fn open_and_write(&self, Group { part, frames }: Group) -> Result<(), WorkerError> {
         let (reader, buffers) = (Arc::clone(&self.reader), Arc::clone(&self.plain_buffers));
+        let pending = Arc::clone(&self.pending);
+        let (writing, mut written) = mpsc::channel(1);
         let opened = self.cores.run(move || {
-            let mut writes = Vec::new();
-            let mut harmed = Vec::new();
-            for frame in frames {
+            let decode = |frame: FrameRead| {
+                let others = pending.claim_others(frame.at);
                 let start = (u64::from(frame.at.frame_offset) - part.start) as usize;
                 let sealed = &part.bytes[start..start + frame.at.frame_length as usize];
-                let checked = open_pieces_in(&part.keys, FrameKind::Data, sealed, &buffers)
-                    .and_then(|pieces| check_wants(&reader, &pieces, &frame));
-                match checked {
-                    Ok(checked) => writes.extend(checked),
-                    Err(_) => harmed.push(frame),
+                let pieces = open_pieces_in(&part.keys, FrameKind::Data, sealed, &buffers).ok();
+                let mut checked = BTreeSet::new();
+                let mut extract = |frame: FrameRead| {
+                    let found = pieces
+                        .as_ref()
+                        .and_then(|pieces| check_wants(&reader, pieces, &frame, &mut checked).ok());
+                    found.ok_or(frame)
+                };
+                for (other, inbox) in others {
+                    inbox.send((extract(other), writing.clone()));
                 }
-            }
-            (writes, harmed)
+                extract(frame)
+            };
+            frames
+                .into_iter()
+                .filter_map(|frame| pending.claim(frame))
+                .map(decode)
+                .collect()
         });
-        let (writes, harmed) = opened.await;
+        self.write_decoded(opened.await).await?;
+        let _ = tokio::time::timeout(DELIVERY_WAIT, written.recv()).await;
+        Ok(())
+    }
+
+    async fn write_decoded(&self, frames: Vec<Decoded>) -> Result<(), WorkerError> {
+        let (mut writes, mut harmed) = (Vec::new(), Vec::new());
+        for frame in frames {
+            match frame {
+                Ok(checked) => writes.extend(checked),
+                Err(frame) => harmed.push(frame),
+            }
+        }
         self.write(writes).await?;
         for frame in harmed {
             self.write_frame_alone(&frame).await?;
@@ -566,16 +532,7 @@ impl Job {
     async fn write_frame_alone(&self, frame: &FrameRead) -> Result<(), WorkerError> {
         for want in &frame.wants {
             match self.chunk(want).await {
-                Ok(data) if data.len() == usize::from(want.grains) * GRAIN as usize => {
-                    self.write(vec![(want.offset, data)]).await?;
-                }
-                Ok(_) => {
-                    let why = Error::from(FormatError::Malformed(
-                        "chunk",
-                        "has another length than its recipe says",
-                    ));
-                    self.note(why, want.offset, self.length_of(want))?;
-                }
+                Ok(data) => self.write(vec![(want.offset, data)]).await?,
                 Err(error) => self.note(error, want.offset, self.length_of(want))?,
             }
         }
@@ -585,12 +542,14 @@ impl Job {
     /// Reads a chunk from any copy. A moved copy may be damaged while the original at the recipe's hint is intact.
     /// The original may still exist, because deletion follows the move with a delay, and some stores lock packs for a time.
     async fn chunk(&self, want: &WantedChunk) -> Result<Bytes, Error> {
-        let error = match self.reader.chunk(want.id, want.hint).await {
+        let error = match self.reader.chunk_part(want.part).await {
             Err(error) if error.is_lost() || error.is_unseen() => error,
             read => return read,
         };
         match self.recipe_hint(want).await {
-            Ok(Some(hint)) if hint != want.hint => self.reader.chunk(want.id, hint).await,
+            Ok(Some(hint)) if hint != want.part.hint => {
+                self.reader.chunk_part(recipe::Part { hint, ..want.part }).await
+            }
             // The first error says what is missing.
             _ => Err(error),
         }
@@ -604,7 +563,7 @@ impl Job {
         let leaf = tree.leaf(segment).await?;
         let entries = leaf.map(|leaf| leaf.entries).unwrap_or_default();
         let found = wants_of(segment, &entries).find(|other| other.offset == want.offset);
-        Ok(found.map(|found| found.hint))
+        Ok(found.map(|found| found.part.hint))
     }
 
     /// A chunk's length on the disk, clipped at the disk's end.
@@ -662,23 +621,20 @@ fn holes_of(segment: u64, length: u64, entries: &[Entry]) -> Vec<Extent> {
 }
 
 /// Extracts the wanted chunks from a frame, and verifies their ids. One mismatch fails the frame, whose chunks are then tried one by one.
-fn check_wants(reader: &VaultReader, pieces: &Pieces, frame: &FrameRead) -> Result<Vec<(u64, Bytes)>, Error> {
+fn check_wants(
+    reader: &VaultReader,
+    pieces: &Pieces,
+    frame: &FrameRead,
+    checked: &mut BTreeSet<(u32, ChunkId)>,
+) -> Result<Vec<(u64, Bytes)>, Error> {
     let mut writes = Vec::with_capacity(frame.wants.len());
-    let mut checked: Option<(Location, Bytes)> = None;
-    for want in &frame.wants {
-        let data = match &checked {
-            Some((at, data)) if *at == want.hint => data.clone(),
-            _ => {
-                let data = pieces.at(want.hint.place)?;
-                check_chunk(reader.vault(), want.id, &data)?;
-                checked = Some((want.hint, data.clone()));
-                data
-            }
-        };
-        if data.len() != usize::from(want.grains) * GRAIN as usize {
-            return Err(FormatError::Malformed("chunk", "has another length than its recipe says").into());
+    for WantedChunk { offset, part } in &frame.wants {
+        let data = pieces.at(part.hint.place)?;
+        if !checked.contains(&(part.hint.place, part.id)) {
+            check_chunk(reader.vault(), part.id, &data)?;
+            checked.insert((part.hint.place, part.id));
         }
-        writes.push((want.offset, data));
+        writes.push((*offset, data.slice(part.within(data.len())?)));
     }
     Ok(writes)
 }

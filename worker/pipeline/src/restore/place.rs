@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
-use tresor_storage::recipe::{Entry, NodeSource, Root, Tree};
+use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::{VaultError, VaultReader};
 use tresor_storage::{ErrorContext as _, Result};
 use tresor_worker_disk::qemu::Secret;
@@ -112,8 +112,8 @@ pub async fn refuse_wrong_names(reader: &Arc<VaultReader>, placed: &[PlacedDisk<
 async fn first_bytes(reader: &Arc<VaultReader>, root: Root) -> Result<Bytes> {
     let source: Arc<dyn NodeSource> = Arc::clone(reader) as _;
     let leaf = Tree::new(root, reader.vault().ids.clone(), source).leaf(0).await?;
-    match leaf.as_ref().and_then(|leaf| leaf.entries.first()) {
-        Some(Entry::Chunk { id, hint, .. }) => reader.chunk(*id, *hint).await,
+    match leaf.as_ref().and_then(|leaf| leaf.entries.first()?.part()) {
+        Some(part) => reader.chunk_part(part).await,
         _ => Ok(Bytes::new()),
     }
 }

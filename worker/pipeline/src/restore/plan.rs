@@ -4,21 +4,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tresor_storage::bounds::{GRAIN, READ_REQUEST_MAX};
-use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::recipe::Child;
+use tresor_storage::ids::{Location, PackId};
+use tresor_storage::recipe::{Child, Part};
 
-/// A chunk to restore at a disk offset.
+/// A chunk, or a part of one, to restore at a disk offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WantedChunk {
     pub(super) offset: u64,
-    pub(super) grains: u8,
-    pub(super) id: ChunkId,
-    pub(super) hint: Location,
+    pub(super) part: Part,
 }
 
 impl WantedChunk {
     pub(super) fn bytes(&self) -> u64 {
-        u64::from(self.grains) * u64::from(GRAIN)
+        u64::from(self.part.grains) * u64::from(GRAIN)
     }
 }
 
@@ -28,6 +26,8 @@ pub(super) struct FrameRead {
     pub(super) at: Location,
     /// Ascending by disk offset.
     pub(super) wants: Vec<WantedChunk>,
+    /// Set while `PendingFrames` holds the wanted chunks.
+    pub(super) ticket: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,11 +44,12 @@ pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead>
     let mut packs: BTreeMap<PackId, (usize, BTreeMap<u32, FrameRead>)> = BTreeMap::new();
     for (position, want) in wants.iter().enumerate() {
         let (_, frames) = packs
-            .entry(want.hint.pack)
+            .entry(want.part.hint.pack)
             .or_insert_with(|| (position, BTreeMap::new()));
-        let frame = frames.entry(want.hint.frame_offset).or_insert_with(|| FrameRead {
-            at: want.hint,
+        let frame = frames.entry(want.part.hint.frame_offset).or_insert_with(|| FrameRead {
+            at: want.part.hint,
             wants: Vec::new(),
+            ticket: None,
         });
         frame.wants.push(*want);
     }
@@ -108,6 +109,26 @@ mod tests {
     use tresor_vocabulary::ids::SessionId;
 
     use super::*;
+    use tresor_storage::ids::ChunkId;
+
+    #[test]
+    fn a_frame_that_another_read_has_decoded_is_not_fetched_again() {
+        let pending = crate::restore::pending::PendingFrames::default();
+        let (inbox, receiver) = tokio::sync::mpsc::channel(1);
+        let mut reads = plan_reads(&[want(0, 0, 0), want(0, 1, 4096)], u64::MAX);
+        pending.add(&mut reads, &inbox);
+        drop(inbox);
+        let [first, second] = [0, 1].map(|at| reads[0].frames[at].clone());
+        let taken = pending.claim_others(first.at);
+        assert_eq!(taken[0].0.wants, [want(0, 0, 0)]);
+        assert_eq!(pending.claim(first), None);
+        assert!(pending.claim_others(second.at).is_empty(), "the inbox is full");
+        let rest = pending.narrow(reads.remove(0)).expect("one frame is left");
+        assert_eq!(rest.range.start, u64::from(second.at.frame_offset));
+        assert!(pending.claim(second).is_some() && !receiver.is_closed());
+        drop(taken);
+        assert!(receiver.is_closed());
+    }
 
     fn want(seq: u32, frame: u32, offset: u64) -> WantedChunk {
         let writer = Writer {
@@ -123,9 +144,13 @@ mod tests {
         };
         WantedChunk {
             offset,
-            grains: 4,
-            id: ChunkId([0; 32]),
-            hint,
+            part: Part {
+                of: 4,
+                from: 0,
+                grains: 4,
+                id: ChunkId([0; 32]),
+                hint,
+            },
         }
     }
 
@@ -143,11 +168,11 @@ mod tests {
                 for frame in &read.frames {
                     let (start, end) = (u64::from(frame.at.frame_offset), u64::from(frame.at.frame_offset + frame.at.frame_length));
                     prop_assert!(read.range.start <= start && end <= read.range.end);
-                    prop_assert!(frame.wants.iter().all(|w| w.hint.pack == read.pack && w.hint.frame_offset == frame.at.frame_offset));
+                    prop_assert!(frame.wants.iter().all(|w| w.part.hint.pack == read.pack && w.part.hint.frame_offset == frame.at.frame_offset));
                     found.extend(&frame.wants);
                 }
             }
-            let key = |w: &WantedChunk| (w.hint, w.offset);
+            let key = |w: &WantedChunk| (w.part.hint, w.offset);
             let mut expected = wants.clone();
             expected.sort_by_key(key);
             found.sort_by_key(key);
@@ -158,7 +183,7 @@ mod tests {
     #[test]
     fn leaves_are_read_as_far_as_their_first_frames_go() {
         let leaf = |segment, frame| {
-            let WantedChunk { id, hint, .. } = want(0, frame, 0);
+            let Part { id, hint, .. } = want(0, frame, 0).part;
             (segment, Some(Child { id, hint, print: None }))
         };
         let leaves = [

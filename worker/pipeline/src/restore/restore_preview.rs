@@ -16,8 +16,8 @@ use tresor_vocabulary::causes::chain;
 
 use super::compare::{Sample, sample};
 use super::in_place::CloneReservations;
-use super::pipeline::{RecipeScan, measure};
 use super::place::{Existing, PlacedDisk, refuse_missing_folder, refuse_wrong_names, refuse_wrong_targets};
+use super::scan::{RecipeScan, measure};
 use super::space_check;
 use crate::blocking::blocking;
 use crate::error::WorkerError;

@@ -16,6 +16,8 @@ const FLIGHT_BYTES: u64 = 48 << 20;
 const FLIGHT_BYTES_MIN: u64 = 2 * READ_REQUEST_MAX;
 /// Frames that are decoded and written as one group. Each handoff between threads costs as much as hashing a chunk.
 pub(super) const FRAMES_AT_ONCE: usize = 3;
+/// Frames that other reads have decoded for a disk. As many more may be in a write.
+pub(super) const INBOX_FRAMES: usize = 12;
 /// Each core has two groups in flight, and decodes one while the other is written. A remote target needs this many even with few cores.
 const GROUPS_MIN: usize = 8;
 /// More groups would take more memory than a job usually has.
@@ -28,6 +30,7 @@ const IN_WORK_MAX: usize = GROUPS_MAX + DISKS_AT_ONCE * READS_MIN;
 /// Each request and each group may hold both a store buffer and decoded frames. A short read may occupy a buffer of the largest size.
 pub(crate) const MEMORY_MAX: u64 = IN_WORK_MAX as u64
     * (READ_REQUEST_MAX + (FRAMES_AT_ONCE * FRAME_CHUNKS_PLAIN_MAX) as u64)
+    + (2 * INBOX_FRAMES * DISKS_AT_ONCE * FRAME_CHUNKS_PLAIN_MAX) as u64
     + (3 * WINDOW_WANTS * size_of::<WantedChunk>()) as u64
     + LEAVES_IN_FLIGHT as u64 * (SEGMENT + RECIPE_NODE_MAX as u64);
 

@@ -14,8 +14,8 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
 
-use super::pipeline::preview;
 use super::place::{Existing, PlacedDisk};
+use super::scan::preview;
 use crate::blocking::blocking;
 use crate::error::WorkerError;
 use crate::sink::{self, SinkError};

@@ -69,6 +69,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
         shares: routed.map(|routed| Arc::new(routed) as Arc<dyn Shares>),
         helpers,
         damage: Arc::clone(&vault.damage),
+        grain_cache: Some(job.vaults.grain_cache()),
     };
     let request = BackupRequest {
         point: PointId::random(),

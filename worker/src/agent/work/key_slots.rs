@@ -42,6 +42,9 @@ pub(super) fn draft(
 }
 
 fn change(keys: &OpenedKeys, work: &v1::KeysWork, asked: &v1::SlotChange) -> Result<Change, String> {
+    if asked.action == "upgrade" {
+        return Ok(Change::Upgrade);
+    }
     let slot = asked.slot.clone();
     // ◆ A store may keep the old revision. Without a new generation, the platform's key would read all future backups from there.
     let was_file = keys
@@ -99,7 +102,7 @@ fn check(draft: &Draft, change: &Change, own: &[Key], allows_single: bool) -> Re
     let mut holders = Vec::from_iter(full.map(|slot| slot.managed.map(|managed| managed.label)));
     holders.dedup();
     if matches!(holders[..], [Some(_)])
-        && !matches!(change, Change::Add(_))
+        && !matches!(change, Change::Add(_) | Change::Upgrade)
         && !allows_single
         && holds(Rule::SecondSlot)
     {
@@ -155,5 +158,6 @@ pub(super) async fn list(job: &Job, vault: &JobVault, unlock: &Unlock) -> Result
         generation: keys.keyring.newest().0,
         slots: keys.revision.slots().map(slot).collect(),
         old_revisions: keys.revision.superseded(&objects).len() as u32,
+        upgraded: keys.keyring.is_upgraded,
     })
 }

@@ -448,6 +448,7 @@ impl GroupBackupContext<'_> {
                 shares: machine.routed.clone().map(|routed| Arc::new(routed) as Arc<dyn Shares>),
                 helpers: Vec::new(),
                 damage: Arc::clone(&self.vault.damage),
+                grain_cache: Some(job.vaults.grain_cache()),
             };
             let mut files = live.attached.files.clone();
             // A short point leaves the guest agent alone, so it keeps the addresses that its parent has.

@@ -167,6 +167,7 @@ async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess,
         shares: routed.map(|routed| Arc::new(routed) as Arc<dyn Shares>),
         helpers: Vec::new(),
         damage: Arc::clone(&vault.damage),
+        grain_cache: None,
     };
     let request = host(job, work)?.backup_of_old_disks(vm, job.effort).await?;
     Box::pin(backup::run(

@@ -208,7 +208,11 @@ impl Services {
             fields::key(&message.idempotency_key)?,
             message.change.unwrap_or_default(),
         );
-        fields::one_of("change.action", &change.action, &["add", "rotate", "remove", CHECK])?;
+        fields::one_of(
+            "change.action",
+            &change.action,
+            &["add", "rotate", "remove", "upgrade", CHECK],
+        )?;
         fields::line("change.slot", change.slot.clone(), 200)?;
         let opener = (!message.key.is_empty()).then(|| secret(&message.key)).transpose()?;
         let vault = self.vault_for_keys(&message.vault).await?;
@@ -233,7 +237,7 @@ impl Services {
         if change.action == "remove" {
             self.handle
                 .read(|state| self.check_removal(state, vault, &change.slot))?;
-        } else if change.secret.is_empty() {
+        } else if change.secret.is_empty() && change.action != "upgrade" {
             let (own, secret) = self.new_secret(vault, &change, message.key_manager).await?;
             managed = (!own.manager.is_empty()).then(|| v1::ManagedSecret {
                 key_manager: own.manager.clone(),
@@ -350,6 +354,9 @@ impl Services {
             Ok::<_, Refused>((self.logged_secret(state, vault)?, opener))
         })?;
         let what = work.change.iter().map(|change| {
+            if change.action == "upgrade" {
+                return String::from("upgrade to format 2");
+            }
             format!(
                 "{} {}key slot {}{}",
                 change.action,

@@ -333,6 +333,7 @@ fn slot_listing(listing: &v1::SlotListing) -> SlotListing {
         generation: listing.generation,
         slots: listing.slots.iter().map(slot).collect(),
         old_revisions: listing.old_revisions,
+        is_upgraded: listing.upgraded,
     }
 }
 

@@ -529,6 +529,7 @@ impl Fleet {
             shares: Some(Arc::new(routed) as Arc<dyn Shares>),
             helpers: Vec::new(),
             damage: Arc::default(),
+            grain_cache: None,
         };
         let source = source::open(&SourceSpec::new(disk)).await.unwrap();
         let request = BackupRequest {
