@@ -172,7 +172,7 @@ impl Host {
                 let begun = Instant::now();
                 let result = self.agent.beat(heartbeat).await;
                 self.count(result, |tally| {
-                    tally.heartbeats_ms.push(begun.elapsed().as_secs_f64() * 1e3)
+                    tally.heartbeats_ms.push(begun.elapsed().as_secs_f64() * 1e3);
                 });
                 sleep(HEARTBEAT).await;
             }

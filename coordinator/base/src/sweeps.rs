@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::counts::Counts;
-use tresor_vocabulary::ids::SessionId;
+use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
 
-use crate::Time;
+use crate::{Actor, Time};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SweepKind {
@@ -168,4 +168,24 @@ pub struct KeptMarks {
     pub begin: u64,
     /// The parts that wrote step results, and their sessions.
     pub parts: Vec<(SweepPart, SessionId)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SweepRunEnd {
+    pub at: Time,
+    /// The run's number.
+    pub begin: u64,
+    /// Why the run failed; empty: it succeeded.
+    pub why: String,
+}
+
+/// A request to purge removed points soon. The row stays while the store has their data.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PurgeRequest {
+    pub vault: VaultId,
+    pub points: Vec<PointId>,
+    /// Describes the points for the audit trail.
+    pub what: String,
+    pub by: Actor,
+    pub at: Time,
 }

@@ -364,6 +364,14 @@ impl Expired {
     }
 }
 
+/// Lifts the released bounds, once half of one is used. Usually another feature has raised the log by then.
+pub fn lift_bounds(state: &State) -> Option<Command> {
+    let to = crate::state::bounds::BOUNDS_FORM;
+    let is_large =
+        state.points().len() as u64 > state.points_max() / 2 || state.workers().len() as u64 > state.workers_max() / 2;
+    (is_large && state.marks().form < to).then_some(Command::RaiseVersion { to })
+}
+
 /// Resumes vault removals, which may have been interrupted.
 pub fn removals(state: &State) -> Vec<Command> {
     let going = state

@@ -4,12 +4,11 @@
 
 use tresor_vocabulary::ids::VaultId;
 
-use super::command::Command;
 use super::reply::Refusal;
 use super::{NODES_MAX, POINTS_MAX, State, VAULT_POINTS_MAX, WORKERS_MAX};
 
 /// The first log version with [`POINTS_MAX`] and [`WORKERS_MAX`].
-pub(super) const BOUNDS_FORM: u16 = 15;
+pub const BOUNDS_FORM: u16 = 15;
 
 impl State {
     /// The most points of this cluster.
@@ -26,18 +25,6 @@ impl State {
             BOUNDS_FORM.. => WORKERS_MAX,
             _ => NODES_MAX,
         }
-    }
-
-    /// The command that lifts the released bounds, once half of one is used. Usually another feature has raised the log by then.
-    pub fn lift_bounds(&self) -> Option<Command> {
-        let is_large = self.points.len() as u64 > VAULT_POINTS_MAX / 2 || self.workers.len() as u64 > NODES_MAX / 2;
-        (is_large && self.clock.form < BOUNDS_FORM).then_some(Command::RaiseVersion { to: BOUNDS_FORM })
-    }
-
-    /// The number of points in the vault that has the most.
-    pub fn most_points_in_a_vault(&self) -> u64 {
-        let counts = self.vaults.iter().map(|(id, _)| self.points_in(*id).all);
-        counts.max().unwrap_or(0)
     }
 
     pub(super) fn check_room_for_points(&self, vault: VaultId, count: usize) -> Result<(), Refusal> {

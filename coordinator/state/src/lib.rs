@@ -50,7 +50,7 @@ mod adopt;
 pub mod approvals;
 mod audit;
 pub mod backlog;
-mod bounds;
+pub mod bounds;
 pub mod certificates;
 pub mod channels;
 mod clock;

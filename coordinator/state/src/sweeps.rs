@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
-use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
+use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::VaultClaim;
-use super::entry::{Actor, Time};
+use super::entry::Time;
 use super::rows::JobFailure;
 
 pub use tresor_coordinator_base::sweeps::*;
@@ -107,15 +107,6 @@ impl SweepRun {
         };
         Some(self.marks.clone().unwrap_or_else(made))
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SweepRunEnd {
-    pub at: Time,
-    /// The run's number.
-    pub begin: u64,
-    /// Why the run failed; empty: it succeeded.
-    pub why: String,
 }
 
 /// A vault's garbage collection state and settings. The row does not exist before the first run.
@@ -247,15 +238,4 @@ impl Sweep {
             why: why.to_owned(),
         });
     }
-}
-
-/// A request to purge removed points soon. The row stays while the store has their data.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct PurgeRequest {
-    pub vault: VaultId,
-    pub points: Vec<PointId>,
-    /// Describes the points for the audit trail.
-    pub what: String,
-    pub by: Actor,
-    pub at: Time,
 }

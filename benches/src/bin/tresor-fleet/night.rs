@@ -55,6 +55,8 @@ struct Worker {
     nic: Resource,
     owner: Resource,
     running: u32,
+    /// Whether it is in `Night::idle`.
+    is_idle: bool,
     /// Since when it runs anything.
     busy_since: f64,
 }
@@ -214,6 +216,7 @@ impl<'a> Night<'a> {
         if count > 0 {
             self.idle.clear();
             for worker in 0..self.workers.len() {
+                self.workers[worker].is_idle = false;
                 self.at(self.now, Event::Ask(worker));
             }
             self.at(self.now + self.inputs.pass_every_s, Event::Pass);
@@ -227,7 +230,7 @@ impl<'a> Night<'a> {
         }
         self.leader.serve(self.now, self.inputs.choice_s);
         let Some(lease) = self.control.gives(worker) else {
-            if self.control.has_queued(worker) && !self.idle.contains(&worker) {
+            if self.control.has_queued(worker) && !std::mem::replace(&mut self.workers[worker].is_idle, true) {
                 self.idle.push_back(worker);
             }
             return;
@@ -340,7 +343,8 @@ impl<'a> Night<'a> {
             self.busy_workers += self.now - of.busy_since;
         }
         // One more may run in the vault: who has waited longest asks, and this one.
-        let mut idle = std::iter::from_fn(|| self.idle.pop_front());
+        let mut idle =
+            std::iter::from_fn(|| self.idle.pop_front()).inspect(|worker| self.workers[*worker].is_idle = false);
         if let Some(waiting) = idle.find(|worker| self.control.has_queued(*worker)) {
             self.at(self.now, Event::Ask(waiting));
         }

@@ -534,3 +534,17 @@ fn a_store_limit_replaces_the_bound_of_a_vault_and_is_cheap_to_check() {
     let shares = presence.share(&story.state, workers[0], LIFE, &Default::default(), 0);
     assert!(shares.is_empty(), "concurrency needs no shares");
 }
+
+#[test]
+fn a_large_cluster_lifts_its_bounds_with_an_entry_that_no_release_reads() {
+    let (mut story, ..) = story();
+    assert_eq!(crate::pass::lift_bounds(&story.state), None);
+    for number in 0..story.state.workers_max() / 2 {
+        let (name, token) = (format!("host-{number}"), None);
+        story.does(Command::AddWorker(WorkerSpec { name, token }));
+    }
+    for to in 1..=crate::pass::lift_bounds(&story.state).unwrap().form() {
+        story.does(Command::RaiseVersion { to });
+    }
+    assert_eq!(crate::pass::lift_bounds(&story.state), None);
+}

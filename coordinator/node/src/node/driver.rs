@@ -415,7 +415,7 @@ impl<T: Tables> Driver<T> {
                 presence.note_behind(behind);
                 let mut commands = pass::expired_leases(state, presence, at, now.ms);
                 commands.extend(pass::removals(state));
-                commands.extend(state.lift_bounds());
+                commands.extend(pass::lift_bounds(state));
                 if upkeep == Upkeep::All {
                     commands.extend(pass::due_backups(state, plans, at));
                     commands.extend(pass::due_groups(state, presence, plans, at, now.ms));

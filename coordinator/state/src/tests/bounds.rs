@@ -196,15 +196,13 @@ fn nodes_vaults_and_policies_are_as_many_as_fit() {
             token: None,
         })
     };
-    assert_eq!(bench.state.lift_bounds(), None);
     for number in 0..NODES_MAX {
         bench.does(worker(number));
     }
     assert!(is_full(&bench.refuses(PERSON, worker(NODES_MAX)), NODES_MAX));
-    for to in 1..=bench.state.lift_bounds().unwrap().form() {
+    for to in 1..=crate::bounds::BOUNDS_FORM {
         bench.by(Actor::Cluster, Command::RaiseVersion { to });
     }
-    assert_eq!(bench.state.lift_bounds(), None);
     bench.does(worker(NODES_MAX));
     let drawn = |number: u64| {
         let mut id = [0; 16];

@@ -498,13 +498,10 @@ fn key_copy(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 fn bounds(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let in_vaults = seen.state.vaults().iter().map(|(id, _)| seen.state.points_in(*id).all);
     for (what, count, max) in [
         ("points", seen.state.points().len() as u64, seen.state.points_max()),
-        (
-            "points in one vault",
-            seen.state.most_points_in_a_vault(),
-            VAULT_POINTS_MAX,
-        ),
+        ("points in one vault", in_vaults.max().unwrap_or(0), VAULT_POINTS_MAX),
         ("items", seen.state.items().len() as u64, ITEMS_MAX),
     ] {
         if count * 100 >= max * NEARLY_FULL {

@@ -127,8 +127,8 @@ impl Table {
     fn reserve(&mut self, id: ChunkId, holder: u64, now: Instant) -> bool {
         self.expire(now);
         match self.by_id.get(&id) {
-            Some(reservation) => reservation.holder != holder,
-            None => {
+            Some(reservation) if now.duration_since(reservation.made) < LIFETIME => reservation.holder != holder,
+            _ => {
                 if self.order.len() >= 2 * RESERVATIONS_MAX {
                     // Most of these chunks have been stored meanwhile.
                     let by_id = &self.by_id;
@@ -155,8 +155,10 @@ impl Table {
         }
     }
 
+    /// Drops a few ended reservations. Dropping a full table at once would stall all lookups.
     fn expire(&mut self, now: Instant) {
-        while let Some((made, id)) = self.order.front() {
+        for _ in 0..8 {
+            let Some((made, id)) = self.order.front() else { return };
             let is_gone = self.by_id.get(id).is_none_or(|reservation| reservation.made != *made);
             if !is_gone && now.duration_since(*made) < LIFETIME {
                 return;
@@ -331,5 +333,8 @@ mod tests {
         }
         assert_eq!(table.by_id.len(), RESERVATIONS_MAX);
         assert_eq!(table.order.len(), RESERVATIONS_MAX);
+        let (_, last) = table.order[RESERVATIONS_MAX - 1];
+        assert!(!table.reserve(last, B, now + LIFETIME), "it has ended");
+        assert_eq!(table.by_id.len(), RESERVATIONS_MAX - 8);
     }
 }

@@ -79,9 +79,10 @@ pub(super) fn show_state(page: &Page, state: &State) {
         ]
         .map(|(state, count)| ([state], float(count))),
     );
+    let in_vaults = state.vaults().iter().map(|(id, _)| state.points_in(*id).all);
     let bounds = [
         ("points", state.points().len() as u64, state.points_max()),
-        ("points_in_vault", state.most_points_in_a_vault(), VAULT_POINTS_MAX),
+        ("points_in_vault", in_vaults.max().unwrap_or(0), VAULT_POINTS_MAX),
         ("items", state.items().len() as u64, ITEMS_MAX),
         ("points_given_up", state.given_up().len() as u64, GIVEN_UP_MAX as u64),
         ("open_jobs", state.open_jobs_count() as u64, OPEN_JOBS_MAX),

@@ -370,10 +370,13 @@ async fn jobs_with_limits_are_queued_between_two_choices_and_not_during_one() {
     let turn = services.turn.lock().await;
     let queued = tokio::time::timeout(moment, services.start_backup(&caller, asked.clone()));
     queued.await.expect_err("a job is being chosen");
-    let chosen = tokio::time::timeout(moment, story.next(story.w1));
-    chosen.await.expect_err("a job is being queued");
+    assert_eq!(story.next(story.w1).await.unwrap(), None, "no job, so no wait");
     drop(turn);
     services.start_backup(&caller, asked).await.unwrap();
+    let turn = services.turn.lock().await;
+    let chosen = tokio::time::timeout(moment, story.next(story.w1));
+    chosen.await.expect_err("the job may still lack its limit");
+    drop(turn);
     let lease = story.next(story.w1).await.unwrap().unwrap();
     assert_eq!(lease.limit.unwrap().upload, Some(7000));
 }
