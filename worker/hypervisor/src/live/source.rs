@@ -1,8 +1,10 @@
 //! A disk of a running machine as it was when the backup job began, read over the job's export.
 
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::chunk::Fingerprinter;
 use tresor_storage::recipe::{Child, Leaf, Tree, diff};
@@ -11,7 +13,7 @@ use tresor_vocabulary::causes::chain;
 use super::guard::steps::HANG_UP_MAX;
 use super::name;
 use super::trust::{UntrustedRanges, last_clean, windows};
-use crate::blocking::blocking;
+use crate::blocking::{blocking, lock};
 use crate::extent::{self, Extent};
 use crate::nbd::{NbdClient, NbdError, NbdOptions};
 
@@ -22,6 +24,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of a clean NBD disconnect. Then the connections are cut, because the guard does not wait long either.
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(GOODBYE_MAX.as_millis() < HANG_UP_MAX.as_millis());
+/// One sample is read while another is hashed.
+const SAMPLES_AT_ONCE: usize = 2;
 
 /// Connects to the export of a disk, which is named after its target.
 pub async fn open(socket: &Path, target: &str, image: &str) -> Result<NbdSource, SourceError> {
@@ -138,17 +142,32 @@ pub async fn differences(parent: &Tree, now: &Tree) -> tresor_storage::Result<Ve
     Ok(extent::intersect(&ranges, &extent::normalise(comparable)))
 }
 
-/// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
-pub async fn differs(
+/// Compares segments of a disk with the parent point's fingerprints, until one differs. Adds their size to `bytes`.
+/// A segment without a fingerprint counts as equal.
+pub async fn any_differs(
     disk: &dyn DiskSource,
     parent: &Tree,
     prints: &Fingerprinter,
-    segment: u64,
+    segments: Vec<u64>,
+    bytes: &mut u64,
 ) -> Result<bool, SourceError> {
-    let Ok(Some(Child { print: Some(print), .. })) = parent.child(0, segment).await else {
-        return Ok(false);
+    let buffers = &Mutex::new(Vec::new());
+    let compare = |segment: u64| async move {
+        let Ok(Some(Child { print: Some(print), .. })) = parent.child(0, segment).await else {
+            return Ok(false);
+        };
+        let idle = lock(buffers).pop().unwrap_or_else(|| buffer(SEGMENT as usize));
+        let (data, prints) = (disk.read(segment * SEGMENT, idle).await?, prints.clone());
+        let (is_equal, data) = blocking(move || (prints.matches(print, &data), data)).await;
+        lock(buffers).push(data);
+        Ok::<_, SourceError>(!is_equal)
     };
-    let data = disk.read(segment * SEGMENT, buffer(SEGMENT as usize)).await?;
-    let prints = prints.clone();
-    Ok(blocking(move || !prints.matches(print, &data)).await)
+    let mut compared = stream::iter(segments).map(compare).buffered(SAMPLES_AT_ONCE);
+    while let Some(differs) = compared.next().await {
+        *bytes += SEGMENT;
+        if differs? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

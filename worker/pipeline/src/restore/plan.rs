@@ -58,6 +58,8 @@ pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead>
         .map(|(pack, (first, frames))| (first, pack, frames))
         .collect();
     ordered.sort_by_key(|(first, ..)| *first);
+    // Requests to a local store are cheap, and shorter ones save memory.
+    let request_max = READ_REQUEST_MAX / if merge_gap == super::MERGE_GAP_LOCAL { 2 } else { 1 };
     let mut reads: Vec<PackRead> = Vec::new();
     for (_, pack, frames) in ordered {
         let mut open: Option<PackRead> = None;
@@ -67,7 +69,7 @@ pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead>
             match &mut open {
                 Some(read)
                     if start <= read.range.end.saturating_add(merge_gap)
-                        && end.max(read.range.end) - read.range.start <= READ_REQUEST_MAX =>
+                        && end.max(read.range.end) - read.range.start <= request_max =>
                 {
                     read.range.end = read.range.end.max(end);
                     read.frames.push(frame);
@@ -128,6 +130,13 @@ mod tests {
         assert!(pending.claim(second).is_some() && !receiver.is_closed());
         drop(taken);
         assert!(receiver.is_closed());
+    }
+
+    #[test]
+    fn requests_to_a_local_store_are_shorter() {
+        let wants = Vec::from_iter((0..80).map(|frame| want(0, frame * 100_000, u64::from(frame) << 20)));
+        assert_eq!(plan_reads(&wants, crate::restore::MERGE_GAP_REMOTE).len(), 1);
+        assert_eq!(plan_reads(&wants, crate::restore::MERGE_GAP_LOCAL).len(), 2);
     }
 
     fn want(seq: u32, frame: u32, offset: u64) -> WantedChunk {

@@ -15,7 +15,6 @@ use tresor_vocabulary::lineage::Lineage;
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tresor_storage::bounds::SEGMENT;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::Tree;
@@ -559,15 +558,10 @@ impl GroupBackupContext<'_> {
             None => trust::samples(&changed.parents, &changed.extents, size, draw),
         };
         segments.extend(trust::last_clean(&changed.parents, &changed.extents, size));
-        for segment in segments {
-            *bytes += SEGMENT;
-            match source::differs(disk, parent, &prints, segment).await {
-                Ok(false) => {}
-                Ok(true) => return Some(FullReadReason::SampleDiffers),
-                // The full read reports what is wrong with the disk.
-                Err(_) => return Some(FullReadReason::Unread),
-            }
+        match source::any_differs(disk, parent, &prints, segments, bytes).await {
+            Ok(differs) => differs.then_some(FullReadReason::SampleDiffers),
+            // The full read reports what is wrong with the disk.
+            Err(_) => Some(FullReadReason::Unread),
         }
-        None
     }
 }

@@ -193,7 +193,7 @@ impl Guard {
                     leave_at = Some(Instant::now() + HANG_UP_MAX);
                     Event::Time
                 }
-                () = tokio::time::sleep(TICK) => match leave_at {
+                () = tokio::time::sleep(steps.short_tick().unwrap_or(TICK)) => match leave_at {
                     Some(at) if Instant::now() >= at => Event::Gone,
                     _ => Event::Time,
                 },
@@ -241,7 +241,7 @@ impl Guard {
                 if let Err(error) = self.hypervisor.abort(machine).await {
                     tracing::warn!(%machine, error = chain(&error), "could not end the backup job of the VM");
                 }
-                return None;
+                Event::Aborted
             }
             Action::Tell(_) | Action::Leave => return None,
         })

@@ -25,8 +25,8 @@ pub const HOLD_MAX: Duration = Duration::from_secs(10);
 pub const HANG_UP_MAX: Duration = Duration::from_secs(5);
 /// Poll interval for a running job.
 const LOOK: Duration = Duration::from_secs(1);
-/// Poll interval just after an abort. The job ends within half a second, and the reader waits for that.
-const LOOK_AT_END: Duration = Duration::from_millis(250);
+/// Poll interval just after an abort. The reader waits for the job's end.
+const LOOK_AT_END: Duration = Duration::from_millis(20);
 /// How long `LOOK_AT_END` applies.
 const SOON: Duration = Duration::from_secs(2);
 /// Delay before an abort is repeated.
@@ -101,11 +101,13 @@ pub enum Event {
     },
     /// The result of resuming a VM that paused because of the job.
     Resumed(Result<(), String>),
+    /// The hypervisor has answered the abort. The job may still exist.
+    Aborted,
     /// A timer tick, at least once per second.
     Time,
 }
 
-/// Each action except the last three is answered by an event.
+/// Each action except the last two is answered by an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Runs the `before` hook, which quiesces applications: [`Event::Hooked`].
@@ -122,7 +124,7 @@ pub enum Action {
     Look,
     /// Resumes the machine: [`Event::Resumed`].
     Resume,
-    /// Asks the job to end. The next poll shows whether it has.
+    /// Asks the job to end. Only a poll after [`Event::Aborted`] shows whether it has.
     Abort,
     /// Sends a message to the worker.
     Tell(GuardMessage),
@@ -257,6 +259,11 @@ impl GuardStateMachine {
         actions
     }
 
+    /// The timer's interval, if it must be shorter than usual.
+    pub fn short_tick(&self) -> Option<Duration> {
+        matches!(self.work, BackupJobPhase::Ending { .. }).then_some(LOOK_AT_END)
+    }
+
     fn take(&mut self, event: Event, now: Duration, actions: &mut Vec<Action>) {
         match event {
             Event::Hold => self.hold_asked = true,
@@ -305,6 +312,7 @@ impl GuardStateMachine {
                 self.work = BackupJobPhase::Ending { aborted: Some(now) };
                 self.look_anew(now + LOOK);
             }
+            Event::Aborted => self.look_at = self.look_at.map(|_| now),
             Event::Held(_) | Event::Begun(_) | Event::Resumed(_) | Event::Time => {}
         }
     }
@@ -433,17 +441,14 @@ impl GuardStateMachine {
                     self.why.get_or_insert(EarlyEndReason::Aborted);
                 }
             }
-            BackupJobPhase::Ending { aborted } if job == JobOwner::Ours => {
-                let is_told = |aborted: &Duration| now < *aborted + ABORT_AGAIN;
-                let aborted = aborted.filter(is_told).unwrap_or_else(|| {
+            BackupJobPhase::Ending { aborted } if job == JobOwner::Ours => match aborted {
+                Some(aborted) if now < aborted + SOON => self.look_at = Some(now + LOOK_AT_END),
+                Some(aborted) if now < aborted + ABORT_AGAIN => {}
+                _ => {
                     actions.push(Action::Abort);
-                    now
-                });
-                self.work = BackupJobPhase::Ending { aborted: Some(aborted) };
-                if now < aborted + SOON {
-                    self.look_at = Some(now + LOOK_AT_END);
+                    self.work = BackupJobPhase::Ending { aborted: Some(now) };
                 }
-            }
+            },
             BackupJobPhase::Ending { .. }
                 if self.resumes < RESUMES_MAX && scratch_space::resumes(&self.order.at_begin, &state) =>
             {

@@ -66,7 +66,10 @@ fn a_good_backup_holds_the_guest_only_around_its_beginning() {
         steps.next(looked(JobOwner::Ours, VmRunState::Running, 500), at(3)),
         [Action::Abort]
     );
-    assert_eq!(steps.next(Event::Time, at(4)), [Action::Look]);
+    assert_eq!(steps.next(Event::Aborted, at(3)), [Action::Look]);
+    assert_eq!(steps.next(looked(JobOwner::Ours, VmRunState::Running, 500), at(3)), []);
+    assert_eq!(steps.short_tick(), Some(LOOK_AT_END));
+    assert_eq!(steps.next(Event::Time, at(3) + LOOK_AT_END), [Action::Look]);
     let ended = GuardMessage::Ended {
         why: None,
         resumed: None,
@@ -301,7 +304,7 @@ impl World {
                 assert!(self.has_job, "there is none of ours");
                 // Once in a while it needs to be told twice.
                 self.has_job = luck == 1;
-                return None;
+                Event::Aborted
             }
             Action::Tell(told) => {
                 match told {
