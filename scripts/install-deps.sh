@@ -231,11 +231,22 @@ demo() {
     flush
 }
 
+# Debian 12 has 1.9. The package of Debian 13 is pure Python, and works there, too.
+current_virtnbdbackup() {
+    local mirror package=$cache/virtnbdbackup_2.28-1_amd64.deb
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    if curl -fsS -o "$package" "${mirror}pool/main/v/virtnbdbackup/${package##*/}"; then
+        sha256sum --check --quiet <<<"2151383e115dcbf9e2c07cc21c76886a9c9c49ac4f7808ccb8236f33cc7ea75c  $package"
+        apt_install "$package"
+    else
+        apt_install virtnbdbackup
+    fi
+}
+
 bench() {
     disk_makers
     command_from curl
     command_from borg borgbackup
-    command_from virtnbdbackup
     command_from qemu-img qemu-utils
     path_from /usr/lib/python3/dist-packages/numpy python3-numpy
     path_from /usr/lib/python3/dist-packages/zstandard python3-zstandard
@@ -243,6 +254,7 @@ bench() {
     # Debian 12 has restic 0.14, which restores no holes.
     "$(dirname "$0")/conda.sh" "$cache/peers" restic=0.18.1 9>&-
     ln -sf "$cache/peers/conda/bin/restic" "$cache/bin/restic"
+    have virtnbdbackup || current_virtnbdbackup
 }
 
 [ $# -gt 0 ] || set -- build

@@ -90,6 +90,21 @@ fn a_vault_of_version_1_is_taken_over_verified_and_goes_on() {
     assert_eq!(clone["bytes_new"], 0, "{clone}");
 }
 
+/// Three backups followed `vault upgrade`. The second changed a byte, and the third stored two more as a patch.
+#[test]
+fn a_vault_of_format_2_restores_its_patched_point() {
+    let site = Site::new();
+    let (store, kit) = fixture(&site, "vault-v2");
+    let access = ["--store", &store, "--recovery-kit", &kit];
+    let mut bytes = noise(1, 96 << 10);
+    for at in [5000, 20_000, 70_000] {
+        bytes[at] ^= 1;
+    }
+    site.json(&[&["vault", "verify", "--level", "all"][..], &access].concat());
+    site.json(&[&["restore", "db", "--to", "back.raw"][..], &access].concat());
+    assert!(std::fs::read(site.path("back.raw")).unwrap() == bytes);
+}
+
 /// Opens what `tests/released/record-stored.sh` had a release make.
 fn open_stored(release: Release, stores: &[&str]) {
     let site = Site::new();

@@ -126,7 +126,7 @@ fn text(shown: &Rebuilt) -> String {
             human::count(left.items),
             human::count(left.points),
             human::count(left.held),
-            human::plain(&left.policies.join(", ")),
+            if left.policies.is_empty() { "none".into() } else { human::plain(&left.policies.join(", ")) },
             if left.whole { "" } else { " (incomplete, for lack of room)" },
         ));
     }
