@@ -63,6 +63,9 @@ struct StoredPack {
     took: Duration,
 }
 
+/// How long a writer waits for an upload to free a buffer, before it allocates its last one. A fast store then needs a third less memory.
+const BUFFER_WAIT: Duration = Duration::from_millis(200);
+
 /// Writes the packs of one session's part.
 pub struct PackWriter {
     vault: Arc<Vault>,
@@ -78,6 +81,8 @@ pub struct PackWriter {
     puts_max: usize,
     /// Buffers for packs being filled or uploaded.
     buffers: Arc<Pool<BytesMut>>,
+    /// Set once [`BUFFER_WAIT`] has expired.
+    has_last_buffer: bool,
     uploads: Arc<Uploads>,
     putting: FuturesUnordered<JoinHandle<Result<StoredPack>>>,
     index_segment: IndexSegmentBuilder,
@@ -100,6 +105,7 @@ impl PackWriter {
             sealing: JoinSet::new(),
             puts_max: PACKS_IN_FLIGHT,
             buffers: Pool::new(PACK_ROOM, PACKS_IN_FLIGHT + 1),
+            has_last_buffer: false,
             uploads: Arc::default(),
             putting: FuturesUnordered::new(),
             index_segment: IndexSegmentBuilder::default(),
@@ -151,6 +157,12 @@ impl PackWriter {
             self.close_pack().await?;
         }
         if self.open.is_none() {
+            if self.putting.len() >= PACKS_IN_FLIGHT && !self.has_last_buffer {
+                match tokio::time::timeout(BUFFER_WAIT, self.putting.next()).await {
+                    Ok(Some(ended)) => self.settle(ended_put(ended)?).await?,
+                    _ => self.has_last_buffer = true,
+                }
+            }
             let id = PackId::new(self.writer, self.next_pack);
             let buffer = self.buffers.take();
             self.open = Some(PackBuilder::in_buffer(&self.vault.keyring, self.vault.id, id, buffer)?);
@@ -337,5 +349,49 @@ impl NodeSink for PackWriter {
             .place(FrameKind::Recipe, &table, &ids, &compress(&plain, 3))
             .await?;
         Ok(places.into_iter().map(|place| placed.at(place)).collect())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use tresor_vocabulary::ids::{SessionId, VaultId};
+
+    use super::*;
+    use crate::backend::Memory;
+    use crate::backend::faulty::{Fault, Faulty, Rule};
+    use crate::chunk::Profile;
+    use crate::ids::{ClusterId, PartId};
+    use crate::index::MemoryIndex;
+    use crate::keys::Keyring;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_slow_store_needs_a_third_buffer() {
+        for (delay, buffers) in [(BUFFER_WAIT / 4, 2), (BUFFER_WAIT * 4, 3)] {
+            let store = Faulty::new(Memory::new(), 0).rule(Rule::always(Fault::Slow(delay)));
+            let vault = Vault::new(
+                VaultId([1; 16]),
+                Profile::default(),
+                Arc::new(store),
+                Keyring::generate(),
+            );
+            let session = IndexSession {
+                cluster: ClusterId(1),
+                session: SessionId(1),
+                start_epoch: 0,
+            };
+            let writer = Writer::new(session.cluster, session.session, PartId(1));
+            let mut packs = PackWriter::new(Arc::new(vault), Arc::new(MemoryIndex::new()), session, writer);
+            let mut most = 0;
+            for number in 0..6 {
+                packs
+                    .place_nodes(&[(ChunkId([number; 32]), vec![number])])
+                    .await
+                    .unwrap();
+                most = most.max(packs.putting.len() + 1);
+                packs.put_pack().await.unwrap();
+            }
+            assert_eq!((most, Box::pin(packs.finish()).await.unwrap().packs), (buffers, 6));
+        }
     }
 }
