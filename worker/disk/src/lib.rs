@@ -14,6 +14,7 @@
 //! A new file takes its owner and labels from the file that it replaces (`sink/owner`).
 #![allow(missing_docs, reason = "inner crate")]
 
+mod huge_pages;
 pub mod qemu;
 pub mod sink;
 pub mod source;

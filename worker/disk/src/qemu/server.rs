@@ -17,7 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal};
@@ -255,7 +255,8 @@ fn run(
     started: &std::sync::mpsc::SyncSender<Started>,
     ended: &watch::Sender<Option<ChildExit>>,
 ) {
-    let mut child = match with_huge_pages(|| command.spawn()) {
+    // Huge pages make guest memory much faster.
+    let mut child = match crate::huge_pages::with_huge_pages(|| command.spawn()) {
         Ok(child) => child,
         Err(error) => {
             let _ = started.send(Err(error));
@@ -289,23 +290,6 @@ fn run(
         },
     };
     ended.send_replace(Some(end));
-}
-
-/// Starts a program with transparent huge pages, which make guest memory much faster. Our own processes disable them, and children inherit that.
-fn with_huge_pages<T>(start: impl FnOnce() -> T) -> T {
-    // The setting applies to all threads of the process.
-    static ALONE: Mutex<()> = Mutex::new(());
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let are_off = rustix::thread::transparent_huge_pages_are_disabled().unwrap_or(false);
-    // An older kernel just refuses these calls.
-    if are_off {
-        let _ = rustix::thread::disable_transparent_huge_pages(false);
-    }
-    let started = start();
-    if are_off {
-        let _ = rustix::thread::disable_transparent_huge_pages(true);
-    }
-    started
 }
 
 /// Reads to the end and keeps the last part.

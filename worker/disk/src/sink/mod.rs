@@ -4,6 +4,7 @@
 
 mod clone;
 mod dependent_images;
+mod direct;
 mod error;
 mod image;
 mod new_file;

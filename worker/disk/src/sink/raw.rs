@@ -6,18 +6,19 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use rustix::fs::{Advice, FallocateFlags, FileType, OFlags, SeekFrom, fadvise};
 use rustix::io::Errno;
 
+use super::direct::DirectWriter;
 use super::new_file::NewFile;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
-use crate::blocking::blocking;
+use crate::blocking::{blocking, lock};
 use crate::source::{DiskFormat, in_use};
 
 /// Buffers per `pwritev` call; the kernel allows 1024.
@@ -49,15 +50,27 @@ struct Inner {
 
 #[derive(Debug)]
 enum Target {
-    New(NewFile),
+    New(NewFile, Mutex<DirectWriter>),
     There(File),
 }
 
 impl Target {
     fn file(&self) -> &File {
         match self {
-            Self::New(new) => &new.file,
+            Self::New(new, _) => &new.file,
             Self::There(file) => file,
+        }
+    }
+
+    fn new(new: NewFile, is_direct: bool) -> Self {
+        let direct = DirectWriter::new(&new.file, is_direct);
+        Self::New(new, Mutex::new(direct))
+    }
+
+    fn write(&self, offset: u64, data: &[Bytes]) -> io::Result<()> {
+        match self {
+            Self::New(_, direct) if lock(direct).write(offset, data)? => Ok(()),
+            _ => write_pieces(self.file(), offset, data),
         }
     }
 }
@@ -76,7 +89,7 @@ impl RawSink {
             .set_len(spec.size)
             .map_err(|source| SinkError::from_io("make", &spec.path, source))?;
         let warnings = new.warnings.clone();
-        Ok(Self::new(spec, Target::New(new), true, false, warnings))
+        Ok(Self::new(spec, Target::new(new, spec.durable), true, false, warnings))
     }
 
     /// Writes to a clone that later replaces the existing file.
@@ -94,7 +107,8 @@ impl RawSink {
             });
         }
         let warnings = new.warnings.clone();
-        Ok(Some(Self::new(spec, Target::New(new), false, false, warnings)))
+        // The restore reads a clone through the page cache, so it writes there, too.
+        Ok(Some(Self::new(spec, Target::new(new, false), false, false, warnings)))
     }
 
     pub(super) fn open_in_place(spec: &SinkSpec) -> Result<Self, SinkError> {
@@ -185,13 +199,13 @@ impl DiskSink for RawSink {
         };
         let inner = Arc::clone(&self.inner);
         blocking(move || {
-            inner.with_file("write", |file| {
+            inner.with_target("write", |target| {
                 for (offset, data) in &runs {
-                    write_pieces(file, *offset, data)?;
+                    target.write(*offset, data)?;
                 }
                 drop(turn);
                 if inner.durable {
-                    inner.writeback.wrote(file, total);
+                    inner.writeback.wrote(target.file(), total);
                 }
                 Ok(())
             })
@@ -256,7 +270,10 @@ impl DiskSink for RawSink {
             // Wait for background writes, and hold the lock until everything is done. So `abandon` waits for that, too.
             let mut target = inner.target.write().unwrap_or_else(std::sync::PoisonError::into_inner);
             match target.take() {
-                Some(Target::New(new)) => new.publish(inner.durable, &inner.is_given_up),
+                Some(Target::New(new, direct)) => {
+                    drop(direct);
+                    new.publish(inner.durable, &inner.is_given_up)
+                }
                 Some(Target::There(file)) if inner.durable => file
                     .sync_all()
                     .map_err(|source| SinkError::from_io("sync", &inner.path, source)),
@@ -281,9 +298,17 @@ impl DiskSink for RawSink {
 
 impl Inner {
     fn with_file(&self, operation: &'static str, act: impl FnOnce(&File) -> io::Result<()>) -> Result<(), SinkError> {
+        self.with_target(operation, |target| act(target.file()))
+    }
+
+    fn with_target(
+        &self,
+        operation: &'static str,
+        act: impl FnOnce(&Target) -> io::Result<()>,
+    ) -> Result<(), SinkError> {
         let target = self.target.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         let target = target.as_ref().ok_or_else(|| SinkError::Finished(self.path.clone()))?;
-        act(target.file()).map_err(|source| SinkError::from_io(operation, &self.path, source))
+        act(target).map_err(|source| SinkError::from_io(operation, &self.path, source))
     }
 }
 
