@@ -158,8 +158,8 @@ impl PackWriter {
         }
         if self.open.is_none() {
             if self.putting.len() >= PACKS_IN_FLIGHT && !self.has_last_buffer {
-                match tokio::time::timeout(BUFFER_WAIT, self.putting.next()).await {
-                    Ok(Some(ended)) => self.settle(ended_put(ended)?).await?,
+                match tokio::time::timeout(BUFFER_WAIT, self.next_put()).await {
+                    Ok(Some(stored)) => self.settle(stored?).await?,
                     _ => self.has_last_buffer = true,
                 }
             }
@@ -202,13 +202,15 @@ impl PackWriter {
         Ok(())
     }
 
+    /// Waits for an upload to end. The time counts against a late store's delay budget.
+    async fn next_put(&mut self) -> Option<Result<StoredPack>> {
+        let _waits = self.vault.copies().map(|copies| copies.wait());
+        self.putting.next().await.map(ended_put)
+    }
+
     async fn settle_one(&mut self) -> Result<()> {
-        let ended = {
-            let _waits = self.vault.copies().map(|copies| copies.wait());
-            self.putting.next().await
-        };
-        match ended {
-            Some(ended) => self.settle(ended_put(ended)?).await,
+        match self.next_put().await {
+            Some(stored) => self.settle(stored?).await,
             None => Ok(()),
         }
     }
