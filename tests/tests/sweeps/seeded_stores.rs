@@ -500,3 +500,8 @@ fn each_store_alone_restores_what_it_shows_whatever_happens() {
         run_at_once(Box::pin(live(seed)));
     }
 }
+
+#[test]
+fn marks_are_written_to_a_slow_store() {
+    run_at_once(Box::pin(live(1_798_584_841_000_003)));
+}

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tresor_storage::ErrorContext as _;
 use tresor_storage::ids::{ListId, Location, PackId};
@@ -71,34 +71,27 @@ fn memory(work: &SweepWork) -> usize {
 /// Writes marks as step results for other jobs, and returns the marks.
 pub(super) async fn put(papers: &mut StepResultWriter<'_>, marked: MarkSet) -> Result<MarkSet, WorkerError> {
     let (to_store, mut from_marks) = mpsc::channel(1);
-    // This may read a spill file.
-    let telling = blocking(move || {
+    let mut producer = Box::pin(async move {
         for paper in marked.papers() {
-            // The receiver closes after a failed write.
-            if to_store.blocking_send(paper).is_err() {
+            // The receiver is gone only after a cancellation.
+            if to_store.send(paper).await.is_err() {
                 break;
             }
         }
-        drop(to_store);
         marked
     });
-    let putting = async {
-        let mut put = Ok(());
-        while let Some(paper) = from_marks.recv().await {
-            put = match paper {
-                Ok(paper) => papers.put(&paper).await,
-                Err(error) => Err(error),
-            };
-            if put.is_err() {
-                from_marks.close();
-                break;
-            }
+    loop {
+        // Each poll may read a spill file. No thread waits for the store, which would also stop a simulation's clock.
+        let finished;
+        (finished, producer) = blocking(move || (producer.as_mut().now_or_never(), producer)).await;
+        // Drain the channel before returning: data without marks are deleted.
+        while let Ok(paper) = from_marks.try_recv() {
+            papers.put(&paper?).await?;
         }
-        put
-    };
-    let (marked, put) = tokio::join!(telling, putting);
-    put?;
-    Ok(marked)
+        if let Some(marked) = finished {
+            return Ok(marked);
+        }
+    }
 }
 
 async fn walk(
