@@ -46,12 +46,17 @@ pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
 
 /// As [`due`], in one vault.
 pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms): (Time, u64)) -> Vec<Command> {
-    let row = state.stores().get(&vault).filter(|row| !row.is_alone());
+    let row = state.stores().get(&vault);
     let is_ready = |vault| matches!(vault, VaultState::Ready(_));
     let is_ready = state.vaults().get(&vault).is_some_and(|row| is_ready(row.state));
-    let Some(row) = row.filter(|_| is_ready && presence.frees_space(vault)) else {
+    let Some(row) = row.filter(|row| is_ready && (row.is_alone() || presence.frees_space(vault))) else {
         return Vec::new();
     };
+    if row.is_alone() {
+        // The other stores may have left during a failover. Backups wait until it completes.
+        let (to, waits) = (row.turning.clone(), false);
+        return Vec::from_iter((!to.is_empty()).then_some(Command::TurnStores { vault, to, waits }));
+    }
     let look = ReplicaPlanner {
         state,
         presence,

@@ -445,6 +445,22 @@ fn a_fail_over_that_waits_happens_when_backups_have_ended_and_are_copied() {
 }
 
 #[test]
+fn a_fail_over_completes_after_the_other_store_has_left() {
+    let mut lead = Lead::new();
+    lead.turns();
+    lead.story.does(Command::RemoveStore {
+        vault: MAIN,
+        store: FIRST_STORE,
+        deletes: false,
+        is_lost: true,
+    });
+    assert!(lead.row().is_alone());
+    lead.works();
+    assert_eq!((lead.row().main, lead.row().turning.len()), (FOLLOWER, 0));
+    lead.story.backs_up(item_id("web", MAIN));
+}
+
+#[test]
 fn backups_do_not_wait_for_a_fail_over_whose_copies_need_a_person() {
     for (kind, is_home, waits) in [
         (failure::Kind::Retry, false, true),
