@@ -368,6 +368,7 @@ async fn where_the_disk_of_a_store_is_not_mounted_nothing_is_copied() {
     let (place, disk_of_it) = (cluster.path("second"), cluster.path("unmounted"));
     std::fs::rename(&place, &disk_of_it).unwrap();
     std::fs::create_dir(&place).unwrap();
+    cluster.fake.retry_manually();
     let job = cluster.fake.enqueue(cluster.fake.copying_to(second));
     let failure = cluster.fake.failed(job).await;
     assert!(
@@ -376,7 +377,9 @@ async fn where_the_disk_of_a_store_is_not_mounted_nothing_is_copied() {
     );
     assert_eq!(std::fs::read_dir(&place).unwrap().count(), 0);
 
+    // Unlike a mount, this deletes the empty directory. So no attempt may run meanwhile.
     std::fs::rename(&disk_of_it, &place).unwrap();
+    cluster.fake.retry(job);
     cluster.fake.done(job).await;
     worker.stop().await;
 }

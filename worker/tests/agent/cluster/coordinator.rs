@@ -104,6 +104,7 @@ struct State {
     spoilt: bool,
     owed: stores::Owed,
     loses_beats: bool,
+    manual_retries: bool,
     /// What leases of jobs say of their limits.
     limits: BTreeMap<JobId, Rates>,
 }
@@ -276,6 +277,11 @@ impl Fake {
         let job = state.jobs.get_mut(&id).unwrap();
         assert!(job.running.take().is_some());
         job.waits = again;
+    }
+
+    /// From now on, a failed job runs again only after [`Self::retry`].
+    pub(crate) fn retry_manually(&self) {
+        self.state().manual_retries = true;
     }
 
     /// A job that failed is queued once more.
@@ -609,6 +615,7 @@ impl Fake {
 
     fn end(&self, id: LeaseId, failure: &Failure) -> Result<(), CallError> {
         let mut state = self.state();
+        let retries = !state.manual_retries && matches!(failure.kind, Kind::Retry | Kind::Lost);
         let Some(job) = state.jobs.get_mut(&id.job) else {
             return Err(fenced("no such job"));
         };
@@ -616,7 +623,7 @@ impl Fake {
             return Err(fenced("the job does not run under this lease"));
         }
         job.running = None;
-        job.waits = matches!(failure.kind, Kind::Retry | Kind::Lost);
+        job.waits = retries;
         job.failures.push(failure.clone());
         Ok(())
     }
