@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use futures::future::{join, join3};
+use futures::future::join;
 use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::{Backend, BackendError, ListedObject, delete_if_allowed};
@@ -46,23 +46,27 @@ async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<StoreC
 
     backend.create(name, std::slice::from_ref(&first)).await?;
     let again = backend.create(name, std::slice::from_ref(&second));
-    let listing = backend.list(folder).try_collect::<Vec<_>>();
-    let (again, listed, part) = join3(again, listing, backend.read_range(name, 4..9)).await;
+    let list = || backend.list(folder).try_collect::<Vec<_>>();
+    let (again, listed) = join(again, list()).await;
     let refused = match again {
         Ok(()) => false,
         Err(BackendError::Exists(..)) => true,
         Err(error) => return Err(error),
     };
-    // If the store overwrites, the concurrent requests may have seen either object.
-    let either = [&first, &second];
-    let is_it = |item: &ListedObject| item.name == name && either.iter().any(|bytes| bytes.len() as u64 == item.length);
-    let lists_fresh = listed?.iter().any(is_it);
+    let shows = |listed: &[ListedObject], bytes: &Bytes| {
+        let is_it = |item: &ListedObject| item.name == name && item.length == bytes.len() as u64;
+        listed.iter().any(is_it)
+    };
+    // A store may overwrite in place. Then the concurrent listing may have seen a truncated object, and is repeated.
+    let lists_fresh = shows(&listed?, &first) || (!refused && shows(&list().await?, &second));
+    // For the same reason, the reads wait until the put has ended.
+    let (stored, part) = join(backend.read(name, second.len()), backend.read_range(name, 4..9)).await;
+    let stored = stored?;
     let ranged_reads = match part {
-        Ok(part) => either.iter().any(|bytes| bytes.get(4..9) == Some(&part[..])),
+        Ok(part) => [&first, &second].iter().any(|bytes| bytes.get(4..9) == Some(&part[..])),
         Err(BackendError::Range(..) | BackendError::Refused(..)) => false,
         Err(error) => return Err(error),
     };
-    let stored = backend.read(name, first.len().max(second.len())).await?;
     delete_if_allowed(backend, name).await?;
     Ok(StoreCapabilities {
         create_only: refused && stored == first,
@@ -92,8 +96,8 @@ mod tests {
     use std::ops::Range;
 
     use async_trait::async_trait;
-    use futures::StreamExt;
     use futures::stream::BoxStream;
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
     use crate::backend::Memory;
@@ -125,6 +129,45 @@ mod tests {
         async fn delete(&self, _: &str) -> Result<(), BackendError> {
             Ok(())
         }
+    }
+
+    /// Truncates an object before it writes the new bytes, as `rclone serve s3` does.
+    #[derive(Default)]
+    struct InPlace(Memory);
+
+    #[async_trait]
+    impl Backend for InPlace {
+        async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
+            self.0.replace(name, Vec::new());
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            self.0.replace(name, buffers.concat());
+            Ok(())
+        }
+        async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
+            self.0.read(name, max).await
+        }
+        async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
+            self.0.read_range(name, range).await
+        }
+        async fn length(&self, name: &str) -> Result<u64, BackendError> {
+            self.0.length(name).await
+        }
+        fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
+            let prefix = prefix.to_owned();
+            async move { self.0.list(&prefix) }.flatten_stream().boxed()
+        }
+        async fn delete(&self, name: &str) -> Result<(), BackendError> {
+            self.0.delete(name).await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_overwrites_in_place_can_hold_a_vault() {
+        let found = probe(&InPlace::default()).await.unwrap();
+        assert!(
+            found.lists_fresh && found.ranged_reads && !found.create_only,
+            "{found:?}"
+        );
     }
 
     #[tokio::test]
