@@ -139,7 +139,7 @@ mod tests {
     impl Backend for InPlace {
         async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
             self.0.replace(name, Vec::new());
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            tokio::task::yield_now().await;
             self.0.replace(name, buffers.concat());
             Ok(())
         }
@@ -161,7 +161,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn a_store_that_overwrites_in_place_can_hold_a_vault() {
         let found = probe(&InPlace::default()).await.unwrap();
         assert!(
