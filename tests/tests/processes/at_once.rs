@@ -69,6 +69,12 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
     host.virsh(&["start", "web-2"]);
     host.until_it_answers("web-2");
 
+    // The command waits forever for a VM that is off.
+    while restoring.try_wait().unwrap().is_none() {
+        let state = host.virsh(&["domstate", "web-2", "--reason"]);
+        assert!(!state.contains("crashed"), "{state}");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
     assert!(
         restoring.wait().unwrap().success(),
         "the command ends when the disks are complete"

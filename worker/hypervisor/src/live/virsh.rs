@@ -3,6 +3,7 @@
 //! `virsh` reports errors only as text, which may change. So no decision parses an error; where the cause matters, libvirt is queried again.
 
 mod compatibility;
+mod node_listing;
 mod shell;
 
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, St
 use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
-use super::{addresses, bitmaps, pull};
+use super::{addresses, pull};
 use crate::qemu::Secret;
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
@@ -170,15 +171,16 @@ impl Virsh {
         }
     }
 
-    /// The name of QEMU's block node for an image.
+    /// The name of QEMU's block node for a qcow2 image. ◆ This lists no nodes, because an earlier attempt's `blockpull` may be ending.
     async fn node(&self, doing: &'static str, machine: MachineId, image: &str) -> Result<String, HypervisorError> {
         // The guest's own node may be a filter above it, as with `copy_on_read`.
         let domain = Domain::of(&self.domain(machine).await?);
         let domain = domain.map_err(|source| HypervisorError::Unreadable { doing, source })?;
-        let nodes = bitmaps::nodes(self, machine).await?;
         let disk = domain.disks.iter().find(|disk| disk.image.as_deref() == Some(image));
-        let node = disk.and_then(|disk| nodes.layers(disk).next());
-        node.map(str::to_owned).ok_or_else(|| HypervisorError::Refused {
+        let node = disk
+            .and_then(|disk| disk.nodes.first())
+            .map(|layer| format!("{layer}-format"));
+        node.ok_or_else(|| HypervisorError::Refused {
             doing,
             why: format!("the VM does not have {image}"),
         })
@@ -252,6 +254,7 @@ impl Hypervisor for Virsh {
 
     async fn sizes(&self, machine: MachineId) -> Result<BTreeMap<String, u64>, HypervisorError> {
         let doing = "ask for the sizes of the VM's disks";
+        let _guard = self.lock_nodes(machine).await?;
         match self.look(doing, machine, "domblkinfo", &["--all"]).await {
             Err(HypervisorError::Refused { .. }) => {}
             all => return Ok(sizes(&all?)),
@@ -366,6 +369,10 @@ impl Hypervisor for Virsh {
     }
 
     async fn monitor(&self, machine: MachineId, command: &str, arguments: Value) -> Result<Value, HypervisorError> {
+        let _guard = match command {
+            "query-named-block-nodes" => Some(self.lock_nodes(machine).await?),
+            _ => None,
+        };
         self.order("send a command to QEMU", machine, (command, arguments))
             .await
     }
@@ -466,8 +473,7 @@ impl Hypervisor for Virsh {
         let doing = "let go what is below an image";
         let node = self.node(doing, machine, image).await?;
         self.order(doing, machine, pull::leave(&node)).await?;
-        let words = ["blockpull", &machine.to_string(), image];
-        self.run(doing, &words, self.limits.call).await.map(drop)
+        self.block_pull(doing, machine, image).await
     }
 
     async fn manage(&self, machine: MachineId, action: VmAction<'_>) -> Result<(), HypervisorError> {

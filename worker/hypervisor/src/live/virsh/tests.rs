@@ -1,7 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 use super::*;
 use crate::live::guard::lock::Lock;
-use crate::live::{Bitmaps, discover, janitor};
+use crate::live::{Bitmaps, bitmaps, discover, janitor};
 
 const WEB: &str = "4dea22b3-1d52-d8f3-2516-782e98ab3fa0";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -202,10 +202,43 @@ esac"#
         said[is_said("block-stream")].contains(r#""auto-finalize":false"#),
         "{said:?}"
     );
+    assert!(!said.concat().contains("query-named-block-nodes"), "{said:?}");
     assert!(is_said("block-job-cancel") < is_said("blockpull"), "{said:?}");
 
     let refused = played.virsh.let_go(web(), image).await.unwrap_err();
     assert!(refused.to_string().ends_with("there is no such job"), "{refused}");
+}
+
+/// A listing in that time crashes QEMU.
+#[tokio::test]
+async fn no_block_nodes_are_listed_until_libvirt_has_dismissed_its_pull() {
+    // The second poll meets a busy libvirt. At the fourth one the job is gone, or the VM is.
+    for end in ["true", r#"touch "$said.off"; false"#] {
+        let played = Played::new(&format!(
+            r#"case $1 in
+dumpxml) echo "<domain><name>web</name><uuid>{WEB}</uuid><devices><disk><source file='/vda' index='1'/><target dev='vda'/></disk></devices></domain>" ;;
+domstate) [ -e "$said.off" ] && echo 'shut off (destroyed)' || echo 'running (booted)' ;;
+blockjob) case $(grep -c ^blockjob "$said") in 1|3) printf ' cur=8\n end=9\n' ;; 2) false ;; *) {end} ;; esac ;;
+qemu-monitor-command) echo '{{"return":[]}}' ;;
+esac"#
+        ));
+        let listing = async {
+            while !played.said().concat().contains("blockpull") {
+                tokio::task::yield_now().await;
+            }
+            tokio::try_join!(played.virsh.sizes(web()), bitmaps::nodes(&played.virsh, web()))
+        };
+        tokio::try_join!(played.virsh.let_go(web(), "/vda"), listing).unwrap();
+        let said = played.said();
+        let before = said
+            .iter()
+            .take_while(|line| !line.contains("domblkinfo") && !line.contains("block-nodes"));
+        assert_eq!(
+            before.filter(|line| line.starts_with("blockjob")).count(),
+            4,
+            "{said:?}"
+        );
+    }
 }
 
 #[tokio::test]
