@@ -413,6 +413,28 @@ fn a_lease_ends_when_its_worker_is_silent_and_a_new_leader_gives_it_a_full_term(
     );
 }
 
+/// A leader can stop after it has committed a lease, and before it has answered the worker.
+#[test]
+fn a_lease_that_never_reached_its_worker_expires_despite_heartbeats_and_its_job_is_retried() {
+    let mut world = World::new();
+    let item = world.item(10, VAULT, None);
+    let job = world.backup(item, VAULT);
+    let worker = world.ready_worker("w1");
+    world.lease(job, worker);
+    let mut ended = Vec::new();
+    for now_ms in [0, LEASE_MS / 2, LEASE_MS] {
+        world.presence.hear(worker, LIFE, 0, now_ms);
+        world.presence.beat(&world.state, worker, LIFE, &[], now_ms);
+        ended.extend(expired_leases(&world.state, &mut world.presence, world.now, now_ms));
+    }
+    let [Command::ExpireLease { retry_at: Some(at), .. }] = ended[..] else {
+        panic!("{ended:?}");
+    };
+    world.all(ended);
+    world.now = at;
+    assert_eq!(world.choose(worker, LEASE_MS), Some(job));
+}
+
 #[test]
 fn another_life_of_a_worker_ends_what_its_earlier_one_had() {
     let mut world = World::new();

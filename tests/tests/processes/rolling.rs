@@ -61,10 +61,7 @@ fn long_a_rolling_restart_fails_no_backup() {
         made
     });
     assert!(made.len() >= ITEMS.len(), "{made:?}");
-    let jobs = cluster.verb(&["job", "list"]);
-    for job in jobs["jobs"].as_array().unwrap() {
-        assert_eq!(job["state"], "done", "{job}");
-    }
+    cluster.assert_all_jobs_succeed();
     let mut points: Vec<String> = cluster.points().into_iter().collect();
     let mut made = made;
     points.sort();

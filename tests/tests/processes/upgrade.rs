@@ -101,10 +101,7 @@ fn upgrade_one_by_one(previous: &Path) {
         made.back_up(&cluster);
     }
 
-    let jobs = cluster.verb(&["job", "list"]);
-    for job in jobs["jobs"].as_array().unwrap() {
-        assert_eq!(job["state"], "done", "{job}");
-    }
+    cluster.assert_all_jobs_succeed();
     let expected: Vec<&String> = made.points.keys().collect();
     let points = cluster.points();
     assert_eq!(points.iter().collect::<Vec<_>>(), expected);

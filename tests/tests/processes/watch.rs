@@ -217,6 +217,13 @@ impl Cluster {
         })
     }
 
+    /// Waits until every listed job is done. A background job may still run, or wait for its retry after a restart.
+    pub(crate) fn assert_all_jobs_succeed(&self) {
+        for job in self.verb(&["job", "list"])["jobs"].as_array().unwrap() {
+            self.job_is(job["job"].as_u64().unwrap(), "done");
+        }
+    }
+
     /// Packs in the vault's store.
     pub(crate) fn packs(&self) -> usize {
         files(&self.path("store/packs")).len()
