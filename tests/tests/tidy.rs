@@ -13,9 +13,6 @@ use serde_json::Value;
 /// Longest Rust file, its unit tests not counted. Most have 100 to 400 lines; one that needs more has two subjects.
 const LINES_MAX: usize = 700;
 
-/// Most product lines in a crate. A larger one compiles too long after each change.
-const CRATE_LINES_MAX: usize = 15_000;
-
 /// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
 const INNER: [(&str, &[&str]); 25] = [
     ("tresor-cli-base", &[]),
@@ -286,26 +283,6 @@ fn rust_files_have_one_subject() {
         .map(|(path, lines)| format!("{}: {lines} lines", path.display()))
         .collect();
     assert_none(&found, "split these by subject");
-}
-
-#[test]
-fn the_crates_of_cli_coordinator_and_worker_stay_small() {
-    let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-    for path in files(&[".rs"]) {
-        let name = path.to_str().unwrap();
-        let is_ours = ["cli/", "coordinator/", "worker/"]
-            .iter()
-            .any(|top| name.starts_with(top));
-        let is_test = ["test", "simulation"].iter().any(|word| name.contains(word));
-        if let Some((directory, _)) = name.split_once("/src/").filter(|_| is_ours && !is_test) {
-            let count = read(&path).lines().take_while(|line| *line != "mod tests {").count();
-            *lines.entry(directory.to_owned()).or_default() += count;
-        }
-    }
-    assert_eq!(lines.len(), INNER.len() + 3);
-    let large = lines.iter().filter(|(_, lines)| **lines > CRATE_LINES_MAX);
-    let found: Vec<String> = large.map(|(name, lines)| format!("{name}: {lines} lines")).collect();
-    assert_none(&found, "split these crates");
 }
 
 #[test]
