@@ -388,22 +388,58 @@ fn a_new_item_reads_a_vdi_by_its_name() {
     }
 }
 
+/// The offset of a VHDX's metadata item, by the first bytes of its GUID.
+fn vhdx_item(image: &[u8], kind: [u8; 4]) -> usize {
+    let table = (0..image.len())
+        .step_by(1 << 20)
+        .find(|at| image[*at..].starts_with(b"metadata"))
+        .unwrap();
+    let entry = (table + 32..)
+        .step_by(32)
+        .find(|at| image[*at..].starts_with(&kind))
+        .unwrap();
+    table + u32::from_le_bytes(image[entry + 16..entry + 20].try_into().unwrap()) as usize
+}
+
+#[test]
+fn a_vhdx_keeps_its_physical_sector_size_and_its_id() {
+    const PHYSICAL_SECTOR_SIZE: [u8; 4] = 0xcda3_48c7_u32.to_le_bytes();
+    const DISK_ID: [u8; 4] = 0xbeca_12ab_u32.to_le_bytes();
+    const CREATOR: std::ops::Range<usize> = 8..520;
+    let site = Site::new();
+    site.json(&["backup", &site.file("web.img", noise(4, 1 << 20))]);
+    site.json(&["restore", "web", "--to", &site.text("old.vhdx")]);
+    let mut old = std::fs::read(site.path("old.vhdx")).unwrap();
+    for physical in [4096_u32, 512] {
+        let at = vhdx_item(&old, PHYSICAL_SECTOR_SIZE);
+        old[at..at + 4].copy_from_slice(&physical.to_le_bytes());
+        site.json(&["backup", &site.file("db.vhdx", &old)]);
+
+        let kept = site.run(&["restore", "db", "--to", &site.text(&format!("{physical}.vhdx"))]);
+        assert!(kept.code == 0 && !kept.stderr.contains("sectors"), "{kept}");
+        let new = std::fs::read(site.path(&format!("{physical}.vhdx"))).unwrap();
+        assert_eq!(
+            new[vhdx_item(&new, PHYSICAL_SECTOR_SIZE)..][..4],
+            physical.to_le_bytes()
+        );
+        assert_eq!(
+            new[vhdx_item(&new, DISK_ID)..][..16],
+            old[vhdx_item(&old, DISK_ID)..][..16]
+        );
+        assert_ne!(new[CREATOR], old[CREATOR]);
+
+        let raw = site.run(&["restore", "db", "--to", &site.text(&format!("{physical}.raw"))]);
+        let warnings = raw.stderr.matches("has physical sectors").count();
+        assert_eq!((raw.code, warnings), (0, usize::from(physical == 4096)), "{raw}");
+        old = new;
+    }
+}
+
 #[test]
 fn a_disk_keeps_its_sectors_of_4_kib_in_a_vhdx_and_other_formats_get_a_warning() {
     const LOGICAL_SECTOR_SIZE: [u8; 4] = 0x8141_bf1d_u32.to_le_bytes();
     let site = Site::new();
-    // Where an image has the size of its sectors.
-    let place = |image: &[u8]| {
-        let table = (0..image.len())
-            .step_by(1 << 20)
-            .find(|at| image[*at..].starts_with(b"metadata"))
-            .unwrap();
-        let entry = (table + 32..)
-            .step_by(32)
-            .find(|at| image[*at..].starts_with(&LOGICAL_SECTOR_SIZE))
-            .unwrap();
-        table + u32::from_le_bytes(image[entry + 16..entry + 20].try_into().unwrap()) as usize
-    };
+    let place = |image: &[u8]| vhdx_item(image, LOGICAL_SECTOR_SIZE);
     let bytes = noise(4, 1 << 20);
     site.json(&["backup", &site.file("web.img", &bytes)]);
     site.json(&["restore", "web", "--to", &site.text("old.vhdx")]);

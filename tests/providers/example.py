@@ -2,6 +2,7 @@
 
 import random
 
+import vhdx
 from kit import *
 
 
@@ -149,6 +150,21 @@ def offers():
     fails("no offer's name", *words[:4], "../offers/vm")
     file.chmod(0o666)
     fails("other than root", *words)
+
+
+def offered_vhdx() -> None:
+    base, child, data = Path("base.vhdx").absolute(), Path("offers/vm/child.vhdx"), b"x" * MIB
+    child.parent.mkdir()
+    Path("data").write_bytes(data)
+    sh("qemu-img", "convert", "-O", "vhdx", "data", base)
+    vhdx.set_sectors(base, 512, 4096)
+    vhdx.create_child(child, base, r"D:\base.vhdx")
+    disk = {"name": "a", "identity": "a", "size": MIB, "file": {"path": child.name, "format": "vhdx", "parents": [str(base)]}}
+    Path("offers/vm/offer.json").write_text(json.dumps({"one_moment": True, "disks": [disk]}))
+    tresor("backup", "--item", "vm", "--offer", "vm")
+    tresor("restore", "vm", "--to", "new.vhdx")
+    assert restored("vm") == {"a": data}
+    assert vhdx.attributes(Path("new.vhdx")) == vhdx.attributes(base)
 
 
 def long_liars():

@@ -64,6 +64,11 @@ fn only_a_valid_offer_of_root_is_backed_up() {
 }
 
 #[test]
+fn an_offered_vhdx_finds_its_parent_on_another_volume_and_keeps_its_attributes() {
+    run("example", "offered_vhdx");
+}
+
+#[test]
 fn long_each_liar_fails_the_check() {
     run("example", "long_liars");
 }

@@ -20,7 +20,9 @@ use crate::live::source::{REQUEST_TIMEOUT, hang_up};
 use crate::nbd::NbdOptions;
 use crate::protocol::{Access, Allocation, Changes, DiskOffer, ProviderError, RangeKind, Result};
 use crate::session::Session;
-use crate::source::{self, DiskSource, NbdSource, ReadStability, SourceDescription, SourceError, SourceSpec};
+use crate::source::{
+    self, DiskAttributes, DiskSource, NbdSource, ReadStability, SourceDescription, SourceError, SourceSpec,
+};
 
 /// How many samples of a disk's holes a full read takes, and their bytes.
 const HOLE_SAMPLES: u64 = 64;
@@ -67,6 +69,7 @@ pub(crate) struct OfferedDisk {
     source: Mutex<Option<Arc<dyn DiskSource>>>,
     nbd: Option<Arc<NbdSource>>,
     description: SourceDescription,
+    attributes: DiskAttributes,
     /// Loaded only for a full read, because the exact diff of RBD asks for every object.
     allocated: OnceCell<Vec<Extent>>,
 }
@@ -96,13 +99,14 @@ impl OfferedDisk {
                 ))
                 .clone()
             }
-            Access::File { path, format } => {
-                source::open(&SourceSpec {
+            Access::File { path, format, parents } => {
+                let spec = SourceSpec {
                     format: Some(format.parse()?),
                     allow_backing: true,
                     ..SourceSpec::new(folder.join(path))
-                })
-                .await?
+                };
+                let parents = parents.iter().map(|parent| folder.join(parent)).collect();
+                source::open_with_parents(&spec, parents).await?
             }
         };
         if source.size() != offer.size {
@@ -127,6 +131,7 @@ impl OfferedDisk {
             offer,
             terms,
             description: source.description().clone(),
+            attributes: source.attributes(),
             source: Mutex::new(Some(source)),
             nbd,
             allocated: OnceCell::new(),
@@ -227,6 +232,10 @@ impl DiskSource for OfferedDisk {
 
     fn description(&self) -> &SourceDescription {
         &self.description
+    }
+
+    fn attributes(&self) -> DiskAttributes {
+        self.attributes
     }
 
     async fn allocated(&self, within: Extent) -> std::result::Result<Vec<Extent>, SourceError> {

@@ -160,6 +160,9 @@ pub(crate) enum Access {
     File {
         path: PathBuf,
         format: String,
+        /// The ancestors of an offered VHDX or VHD, the nearest first.
+        #[serde(default)]
+        parents: Vec<PathBuf>,
     },
 }
 

@@ -92,7 +92,7 @@ impl NewMachine {
                         is_zeroed: target.zeroed,
                     })
                 }
-                Access::File { path, format } => {
+                Access::File { path, format, .. } => {
                     let spec = SinkSpec {
                         format: Some(format.parse()?),
                         sector_size: Some(disk.sector),
@@ -109,7 +109,7 @@ impl NewMachine {
         Ok(())
     }
 
-    /// Returns the new machine's id, and the provider's warnings. All sinks must be finished.
+    /// Returns the new machine's id, and the provider's warnings. All sinks must be finished, which closes their targets.
     pub async fn finish(&self, networks: BTreeMap<String, String>, start: bool) -> Result<(String, Vec<String>)> {
         let answer = self.session.call(Request::Finish { networks, start }).await;
         self.session.close().await;

@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -15,10 +15,10 @@ use super::raw::is_device;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
-use crate::blocking::blocking;
+use crate::blocking::{blocking, lock};
 use crate::nbd::NbdError;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
-use crate::source::{Chain, DiskFormat, SourceError, examine_encrypted, in_use, widen_sectors};
+use crate::source::{Chain, DiskAttributes, DiskFormat, SourceError, VhdxPatch, examine_encrypted, in_use};
 
 /// The largest VHD (2040 GiB): sectors are numbered by 32 bits.
 const VHD_MAX: u64 = 2040 << 30;
@@ -34,12 +34,12 @@ pub(super) struct ImageSink {
     size: u64,
     durable: bool,
     is_zeroed: bool,
-    /// The image is a new VHDX that is patched to 4 KiB sectors after QEMU has closed it.
-    widens: bool,
+    /// Set for a new VHDX, and applied after QEMU has closed it.
+    patch: Mutex<Option<VhdxPatch>>,
     export: QemuExport,
     writeback: Arc<Writeback>,
-    /// The image file, for writeback hints and fsync.
-    file: Arc<File>,
+    /// The image file, for writeback hints and fsync. `finish` and `abandon` close it.
+    file: Mutex<Option<Arc<File>>>,
     /// The unpublished new file. Writers share the lock. `finish` holds it exclusively until done, even if its future is dropped.
     new: Arc<RwLock<Option<NewFile>>>,
     /// The server has flushed everything and exited.
@@ -91,10 +91,11 @@ impl ImageSink {
         }
         let warnings = new.warnings.clone();
         let sink = Self::new(spec, export, file, Some(new), warnings)?;
-        Ok(Self {
-            widens: spec.has_wide_sectors(),
-            ..sink
-        })
+        *lock(&sink.patch) = (format == DiskFormat::Vhdx).then(|| VhdxPatch {
+            has_wide_sectors: spec.has_wide_sectors(),
+            attributes: DiskAttributes::default(),
+        });
+        Ok(sink)
     }
 
     /// Writes to a clone that later replaces the existing image. The image's other contents, such as snapshots, are kept.
@@ -155,10 +156,10 @@ impl ImageSink {
             durable: spec.durable,
             // The holes of a LUKS container decrypt to noise.
             is_zeroed: new.is_some() && spec.format() != DiskFormat::Raw,
-            widens: false,
+            patch: Mutex::default(),
             export,
             writeback: Arc::default(),
-            file: Arc::new(file),
+            file: Mutex::new(Some(Arc::new(file))),
             new: Arc::new(RwLock::new(new)),
             closed: AtomicBool::new(false),
             finished: AtomicBool::new(false),
@@ -181,13 +182,19 @@ impl ImageSink {
         }
         // Some formats write their tables at the very end.
         self.export.close().await.map_err(|source| failed(&self.path, source))?;
-        if self.widens {
-            let file = Arc::clone(&self.file);
-            let widened = blocking(move || widen_sectors(&file)).await;
-            widened.map_err(|source| SinkError::from_io("write", &self.path, source))?;
+        let patch = lock(&self.patch).filter(|patch| *patch != VhdxPatch::default());
+        if let Some(patch) = patch {
+            let file = self.file()?;
+            let patched = blocking(move || patch.apply(&file)).await;
+            patched.map_err(|source| SinkError::from_io("write", &self.path, source))?;
         }
         self.closed.store(true, Ordering::Release);
         Ok(())
+    }
+
+    fn file(&self) -> Result<Arc<File>, SinkError> {
+        let file = lock(&self.file).clone();
+        file.ok_or_else(|| SinkError::Finished(self.path.clone()))
     }
 
     fn check_open(&self) -> Result<(), SinkError> {
@@ -265,6 +272,14 @@ impl DiskSink for ImageSink {
         self.is_zeroed
     }
 
+    fn set_attributes(&self, attributes: DiskAttributes) -> bool {
+        let mut patch = lock(&self.patch);
+        if let Some(patch) = patch.as_mut() {
+            patch.attributes = attributes;
+        }
+        patch.is_some()
+    }
+
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
         check_range(offset, length, self.size)?;
@@ -274,7 +289,7 @@ impl DiskSink for ImageSink {
             return Err(self.failed(error).await);
         }
         if self.durable {
-            let (writeback, file) = (Arc::clone(&self.writeback), Arc::clone(&self.file));
+            let (writeback, file) = (Arc::clone(&self.writeback), self.file()?);
             blocking(move || writeback.wrote(&file, length)).await;
         }
         Ok(())
@@ -313,7 +328,7 @@ impl DiskSink for ImageSink {
         if !self.durable {
             return Ok(());
         }
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
+        let (file, path) = (self.file()?, self.path.clone());
         let synced = blocking(move || file.sync_all()).await;
         synced.map_err(|source| SinkError::from_io("sync", &path, source))
     }
@@ -324,7 +339,7 @@ impl DiskSink for ImageSink {
         if !self.durable {
             return Ok(());
         }
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
+        let (file, path) = (self.file()?, self.path.clone());
         let synced = blocking(move || file.sync_all()).await;
         synced.map_err(|source| SinkError::from_io("sync", &path, source))
     }
@@ -336,7 +351,9 @@ impl DiskSink for ImageSink {
         }
         self.close().await?;
         let (durable, is_given_up) = (self.durable, Arc::clone(&self.is_given_up));
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
+        let (file, path) = (self.file()?, self.path.clone());
+        // The closure has the last handle, and closes it.
+        *lock(&self.file) = None;
         blocking(move || match new.take() {
             Some(new) => new.publish(durable, &is_given_up),
             None if durable => file
@@ -353,7 +370,8 @@ impl DiskSink for ImageSink {
         // A write in flight returns once the server has exited. The server exits once the kernel has finished all its writes.
         self.export.kill().await;
         let new = self.new.write().await.take();
-        blocking(move || drop(new)).await;
+        let file = lock(&self.file).take();
+        blocking(move || drop((file, new))).await;
     }
 }
 
@@ -361,6 +379,31 @@ impl DiskSink for ImageSink {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+
+    fn open_files_in(folder: &Path) -> usize {
+        let folder = folder.canonicalize().unwrap();
+        let handles = std::fs::read_dir("/proc/self/fd").unwrap();
+        let files = handles.filter_map(|handle| std::fs::read_link(handle.ok()?.path()).ok());
+        files.filter(|file| file.starts_with(&folder)).count()
+    }
+
+    #[tokio::test]
+    async fn a_finished_or_abandoned_sink_has_no_open_file() {
+        for name in ["web.vhdx", "web.qcow2", "web.raw"] {
+            for is_finished in [true, false] {
+                let folder = tempfile::tempdir().unwrap();
+                let spec = SinkSpec::new(folder.path().join(name), 1 << 20);
+                let sink = crate::sink::create(&spec).await.unwrap();
+                sink.write(0, vec![vec![7; 4096].into()]).await.unwrap();
+                assert_ne!(open_files_in(folder.path()), 0);
+                match is_finished {
+                    true => sink.finish().await.unwrap(),
+                    false => sink.abandon().await,
+                }
+                assert_eq!(open_files_in(folder.path()), 0, "{name}, finished: {is_finished}");
+            }
+        }
+    }
 
     /// ◆ The next backup of the machine reads what the bitmap of its last backup marks, and takes the rest from there.
     #[tokio::test]

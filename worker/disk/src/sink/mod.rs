@@ -24,8 +24,8 @@ use bytes::{Bytes, BytesMut};
 use crate::blocking::blocking;
 pub use crate::extent::Extent;
 use crate::qemu::Secret;
-use crate::source::DiskFormat;
 use crate::source::device_users::{self, Users};
+use crate::source::{DiskAttributes, DiskFormat};
 pub use clone::{has_room, would_be as would_be_cloned};
 pub use error::SinkError;
 use image::ImageSink;
@@ -87,6 +87,11 @@ pub trait DiskSink: Send + Sync + 'static {
     /// Whether unwritten ranges are known to read as zeros, so that zeroing can be skipped.
     fn is_zeroed(&self) -> bool;
 
+    /// Gives the disk the attributes of its original, before it is settled. Returns whether the target records them, as a new VHDX does.
+    fn set_attributes(&self, _attributes: DiskAttributes) -> bool {
+        false
+    }
+
     /// Writes the pieces consecutively from `offset`, a multiple of 512. They total at most 32 MiB, and end at a multiple of 512 or the disk's end.
     /// Fails with [`SinkError::Range`] beyond the size.
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError>;
@@ -116,6 +121,8 @@ pub trait DiskSink: Send + Sync + 'static {
     /// Makes everything durable and, if it is a new file, visible under its name. Nothing can be written afterwards. If the future is dropped it may go on
     /// in the background, until [`abandon`](Self::abandon) returns.
     /// Fails with [`SinkError::Exists`] if another process created the target meanwhile.
+    ///
+    /// On success the target is closed, because Windows renames no directory with an open file.
     async fn finish(&self) -> Result<(), SinkError>;
 
     /// Warnings about the target that did not stop the restore.

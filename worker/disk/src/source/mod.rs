@@ -3,6 +3,7 @@
 //! Start with [`DiskSource`], then `format` (how the format is chosen) and `format_hint` (when the user must name it). Then read `raw`,
 //! `hyperv` and `image`.
 
+mod attributes;
 mod cached;
 mod change_check;
 mod dependent_images;
@@ -28,6 +29,7 @@ use async_trait::async_trait;
 use bytes::{Buf, BytesMut};
 
 pub use crate::extent::Extent;
+pub use attributes::DiskAttributes;
 pub(crate) use dependent_images::{DependentImage, image_above};
 pub use error::SourceError;
 pub use error::io_kind;
@@ -35,7 +37,7 @@ pub(crate) use first_sector::first_sector;
 pub use format::{DiskFormat, UnknownFormat, other_by_name};
 pub use format_hint::FormatHint;
 pub use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
-pub(crate) use hyperv::widen_sectors;
+pub(crate) use hyperv::VhdxPatch;
 use image::ImageSource;
 pub use image::{Chain, examine, examine_encrypted};
 pub use nbd::{NbdSource, is_nbd, parse_address};
@@ -191,6 +193,11 @@ pub trait DiskSource: Send + Sync + 'static {
         None
     }
 
+    /// The further attributes that the image states.
+    fn attributes(&self) -> DiskAttributes {
+        DiskAttributes::default()
+    }
+
     /// Extents inside `within` that may hold non-zero data: ascending, disjoint, none adjacent. Everything else reads as zeros.
     ///
     /// `within` is cut at the disk's end. Costs a few calls per extent: ask for large ranges (a GiB) at once.
@@ -239,6 +246,10 @@ trait BlockingDisk: Send + Sync + 'static {
         None
     }
 
+    fn attributes(&self) -> DiskAttributes {
+        DiskAttributes::default()
+    }
+
     fn is_cached(&self) -> bool {
         false
     }
@@ -265,6 +276,10 @@ impl<D: BlockingDisk> DiskSource for BlockingDiskSource<D> {
 
     fn sector_size(&self) -> Option<u32> {
         self.disk.sector_size()
+    }
+
+    fn attributes(&self) -> DiskAttributes {
+        self.disk.attributes()
     }
 
     async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
@@ -313,8 +328,24 @@ pub async fn open_encrypted(
     match spec.format() {
         _ if is_nbd(&spec.path) => Ok(Arc::new(Box::pin(NbdSource::open(spec)).await?)),
         DiskFormat::Raw if is_plain => blocking(move || raw::open(&asked)).await,
-        DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => blocking(move || hyperv::open(&asked)).await,
+        DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => blocking(move || hyperv::open(&asked, &[])).await,
         _ => Ok(Arc::new(ImageSource::open(spec, secrets).await?)),
+    }
+}
+
+/// As [`open`], with the files of a VHDX's or VHD's ancestors, the nearest first. They replace the Windows paths in the images.
+pub async fn open_with_parents(spec: &SourceSpec, parents: Vec<PathBuf>) -> Result<Arc<dyn DiskSource>, SourceError> {
+    let asked = spec.clone();
+    match spec.format() {
+        _ if parents.is_empty() => open(spec).await,
+        DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx => {
+            blocking(move || hyperv::open(&asked, &parents)).await
+        }
+        _ => Err(SourceError::Unsupported {
+            path: asked.path,
+            why: "only a VHDX or VHD can have a list of parents",
+            remedy: None,
+        }),
     }
 }
 

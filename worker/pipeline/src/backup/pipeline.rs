@@ -24,6 +24,7 @@ use super::write_pipeline::{WritePipeline, writer_of};
 use super::{BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, undeclared, unfinished};
 use crate::control::stores::put_manifest;
 use crate::control::{Commit, ControlError, OpenSession, Session};
+use crate::disk_attributes;
 use crate::error::WorkerError;
 use crate::source::SourceKind;
 
@@ -136,6 +137,7 @@ async fn make(
     if let Some(when_read) = &request.when_read {
         request.files.extend(when_read.all_read().await?);
     }
+    request.files.extend(disk_attributes::attachment(&request.disks));
     let new_disks: Vec<NewDisk> = lanes
         .iter()
         .zip(&roots)

@@ -8,7 +8,7 @@ use tresor_storage::throttle::{Direction, ThrottleChain};
 
 use crate::extent::Extent;
 use crate::sink::{DiskSink, SinkError};
-use crate::source::{DiskSource, ReadStability, SourceDescription, SourceError};
+use crate::source::{DiskAttributes, DiskSource, ReadStability, SourceDescription, SourceError};
 
 /// Throttled reads are split at multiples of this, to stay aligned to sectors and pages.
 const GRAIN: usize = 4096;
@@ -35,6 +35,10 @@ impl DiskSource for PacedSource {
 
     fn sector_size(&self) -> Option<u32> {
         self.inner.sector_size()
+    }
+
+    fn attributes(&self) -> DiskAttributes {
+        self.inner.attributes()
     }
 
     async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
@@ -91,6 +95,10 @@ impl DiskSink for PacedSink {
 
     fn is_zeroed(&self) -> bool {
         self.inner.is_zeroed()
+    }
+
+    fn set_attributes(&self, attributes: DiskAttributes) -> bool {
+        self.inner.set_attributes(attributes)
     }
 
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError> {

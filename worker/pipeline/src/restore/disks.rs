@@ -23,6 +23,7 @@ use super::place::{Existing, PlacedDisk, open_target};
 use super::{RestoreOutcome, RestoreRequest, space_check};
 use crate::blocking::blocking;
 use crate::cores::Cores;
+use crate::disk_attributes;
 use crate::error::WorkerError;
 use crate::limits::paced_sink;
 use crate::progress::Progress;
@@ -84,6 +85,8 @@ struct Disk {
     request: RestoreRequest,
     /// Set for an in-place restore.
     in_place: Option<(InPlaceTarget, Arc<Differences>)>,
+    /// Says which attributes of the disk its target lacks.
+    warning: Option<String>,
 }
 
 impl Disk {
@@ -141,10 +144,13 @@ async fn restore<E: From<WorkerError>>(
         .map(|(placed, sink)| Disk {
             request: of_disk(request, placed, sink),
             in_place: None,
+            warning: None,
         })
         .collect();
     if request.existing == Existing::InPlace {
         Box::pin(compare(reader, request, (&mut disks, sinks), opened, &cores, judge)).await?;
+    } else {
+        Box::pin(set_attributes(reader, request, &mut disks)).await;
     }
 
     let pending = &Arc::default();
@@ -181,12 +187,20 @@ async fn restore<E: From<WorkerError>>(
                 false => finish(&disk.request, &outcome).await,
             };
             outcome.warnings = disk.request.sink.warnings();
+            outcome.warnings.extend(disk.warning.clone());
             judge(&disk.request.disk, finished.map(|()| outcome))
         });
     let finishes: Vec<_> = finishes.collect();
     let outcomes: Vec<RestoreOutcome> = stream::iter(finishes).buffered(DISKS_AT_ONCE).try_collect().await?;
     forget(request, &outcomes).await;
     Ok(outcomes)
+}
+
+async fn set_attributes(reader: &VaultReader, request: &DisksRequest<'_>, disks: &mut [Disk]) {
+    for (disk, placed) in disks.iter_mut().zip(request.disks) {
+        let warning = disk_attributes::restore(reader, request.point, placed, disk.request.sink.as_ref()).await;
+        disk.warning = warning.inspect(|warning| tracing::warn!("{warning}"));
+    }
 }
 
 fn is_raw_device(placed: &PlacedDisk<'_>) -> bool {

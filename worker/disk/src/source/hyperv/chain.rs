@@ -12,7 +12,7 @@ use crate::source::change_check::{WatchedFile, all_steady};
 use crate::source::header::{HeaderError, check_reach, read_up_to};
 use crate::source::image::{CHAIN_MAX, ReferencePolicy, named_error};
 use crate::source::raw::{RawFile, check_size};
-use crate::source::{BlockingDisk, DiskFormat, ReadStability, SourceError, SourceSpec};
+use crate::source::{BlockingDisk, DiskAttributes, DiskFormat, ReadStability, SourceError, SourceSpec};
 
 /// A chain of differencing images, the newest first.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ struct Layer {
 }
 
 impl Chain {
-    /// Opens an image and all its ancestors.
-    pub(super) fn open(spec: &SourceSpec) -> Result<Self, SourceError> {
+    /// Opens an image and all its ancestors. Those beyond `parents` are sought where their children say.
+    pub(super) fn open(spec: &SourceSpec, parents: &[PathBuf]) -> Result<Self, SourceError> {
         let (path, rules) = ReferencePolicy::of(&spec.path, spec.allow_backing)?;
         let mut layers = vec![Layer::open(&path, spec)?];
         while let Some((above, parent)) = layers
@@ -45,7 +45,11 @@ impl Chain {
             if layers.len() == CHAIN_MAX {
                 return Err(refused("there are too many images below one another"));
             }
-            let layer = Layer::open(&find(&parent, &above, &rules)?, spec)?;
+            let path = match parents.get(layers.len() - 1) {
+                Some(given) => given.clone(),
+                None => find(&parent, &above, &rules)?,
+            };
+            let layer = Layer::open(&path, spec)?;
             let file = layer.file.watched.identity();
             if layers.iter().any(|other| other.file.watched.identity() == file) {
                 return Err(refused("the images refer to each other in a circle"));
@@ -116,6 +120,10 @@ impl BlockingDisk for Chain {
             super::Table::Vhdx(blocks) => Some(blocks.sector as u32),
             super::Table::Whole | super::Table::Vhd(_) => None,
         }
+    }
+
+    fn attributes(&self) -> DiskAttributes {
+        self.layers[0].image.attributes
     }
 
     fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {

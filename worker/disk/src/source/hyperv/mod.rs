@@ -13,16 +13,18 @@ mod vhdx;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustix::fs::FileType;
+use tresor_vocabulary::ids::random_bytes;
 
 use self::chain::Chain;
 use self::overlay::Overlay;
 use self::parent::Parent;
 use self::span::{PartialBlock, Span, SpanLocation};
 use super::header::HeaderError;
-use super::{BlockingDiskSource, DiskFormat, DiskSource, SourceDescription, SourceError, SourceSpec};
+use super::{BlockingDiskSource, DiskAttributes, DiskFormat, DiskSource, SourceDescription, SourceError, SourceSpec};
 use crate::extent::Extent;
 use crate::qemu::VhdSize;
 
@@ -44,6 +46,7 @@ pub(super) struct Image {
     /// The id that children refer to. It changes whenever the image is written.
     identity: Identity,
     pub(super) parent: Option<Parent>,
+    attributes: DiskAttributes,
     table: Table,
     /// Journal entries that are not applied to the file yet.
     overlay: Overlay,
@@ -115,21 +118,32 @@ pub(super) fn parse(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Im
     }
 }
 
-/// Patches a VHDX that QEMU has just created and closed to 4 KiB sectors. The file must still be unpublished.
-pub(crate) fn widen_sectors(file: &std::fs::File) -> std::io::Result<()> {
-    use std::os::unix::fs::FileExt as _;
-    let read = |offset: u64, length: usize| {
-        let mut bytes = vec![0; length];
-        file.read_exact_at(&mut bytes, offset).map_err(HeaderError::Io)?;
-        Ok(bytes)
-    };
-    let writes = vhdx::widening(file.metadata()?.len(), &read).map_err(|error| match error {
-        HeaderError::Io(error) => error,
-        _ => std::io::Error::other("QEMU has made an unexpected image"),
-    })?;
-    writes
-        .iter()
-        .try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))
+/// What QEMU cannot give a new VHDX. It creates only 512-byte sectors, and draws the disk's id.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct VhdxPatch {
+    /// The logical sectors have 4 KiB.
+    pub(crate) has_wide_sectors: bool,
+    pub(crate) attributes: DiskAttributes,
+}
+
+impl VhdxPatch {
+    /// Patches a VHDX that QEMU has just created and closed. The file must still be unpublished.
+    pub(crate) fn apply(self, file: &std::fs::File) -> std::io::Result<()> {
+        use std::os::unix::fs::FileExt as _;
+        let read = |offset: u64, length: usize| {
+            let mut bytes = vec![0; length];
+            file.read_exact_at(&mut bytes, offset).map_err(HeaderError::Io)?;
+            Ok(bytes)
+        };
+        let serial = u128::from_le_bytes(random_bytes());
+        let writes = vhdx::plan_patch(self, serial, file.metadata()?.len(), &read).map_err(|error| match error {
+            HeaderError::Io(error) => error,
+            _ => std::io::Error::other("QEMU has made an unexpected image"),
+        })?;
+        writes
+            .iter()
+            .try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))
+    }
 }
 
 /// The first sector of a disk, if the image itself holds it; otherwise empty.
@@ -161,8 +175,8 @@ pub(super) fn parse_foreign(bytes: &[u8]) {
 }
 
 /// Opens a Hyper-V image with all its ancestors.
-pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
-    let chain = Chain::open(spec)?;
+pub(super) fn open(spec: &SourceSpec, parents: &[PathBuf]) -> Result<Arc<dyn DiskSource>, SourceError> {
+    let chain = Chain::open(spec, parents)?;
     Ok(Arc::new(BlockingDiskSource {
         description: SourceDescription::of(spec, chain.kind() == FileType::BlockDevice, None),
         disk: Arc::new(chain),

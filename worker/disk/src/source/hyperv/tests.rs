@@ -344,3 +344,31 @@ async fn a_new_image_gets_wide_sectors_with_its_blocks_beyond_the_first_chunk() 
         assert!(read.iter().all(|found| *found == byte), "{offset}");
     }
 }
+
+#[tokio::test]
+async fn a_given_parent_replaces_the_windows_path_but_must_have_the_right_identity() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, build: Build| {
+        let path = folder.path().join(name);
+        fs::write(&path, build.image()).unwrap();
+        path
+    };
+    let child = |identity, parent| Build {
+        identity,
+        blocks: vec![Block::State(0)],
+        parent: Some((parent, vec![("absolute_win32_path", r"D:\elsewhere.vhdx")])),
+        ..base()
+    };
+    let top = spec(&write("top.vhdx", child(TOP, MIDDLE)));
+    let middle = write("middle.vhdx", child(MIDDLE, BASE));
+    let bottom = write("base.vhdx", base());
+
+    let too_few = source::open_with_parents(&top, vec![middle.clone()]).await;
+    assert!(matches!(too_few, Err(SourceError::Missing(_))));
+    let wrong = source::open_with_parents(&top, vec![bottom.clone()]).await;
+    assert!(matches!(wrong, Err(SourceError::Reference { .. })));
+    let raw = source::open_with_parents(&SourceSpec::new("top.raw"), vec![bottom.clone()]).await;
+    assert!(matches!(raw, Err(SourceError::Unsupported { .. })));
+    let source = source::open_with_parents(&top, vec![middle, bottom]).await.unwrap();
+    assert!(source.read(0, source::buffer(BLOCK)).await.unwrap() == block(1));
+}

@@ -117,6 +117,7 @@ pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
         _ => return Err(HeaderError::Unsupported("its type is unknown")),
     };
     let image = Image {
+        attributes: super::DiskAttributes::default(),
         size: footer.size,
         identity: footer.identity,
         parent,

@@ -2,6 +2,7 @@
 
 use super::{Identity, Read, identity};
 use crate::extent::Extent;
+use crate::source::DiskAttributes;
 use crate::source::header::{HeaderError, array, le16, le32, le64};
 use crate::source::hyperv::parent::{self, Parent};
 use crate::source::hyperv::read_all;
@@ -16,14 +17,10 @@ const ITEM_MIN: usize = 8;
 
 const PARAMETERS: Identity = identity(0xcaa1_6737_fa36_4d43_b3b6_33f0_aa44_e76b);
 const DISK_SIZE: Identity = identity(0x2fa5_4224_cd1b_4876_b211_5dbe_d83b_f4b8);
-const SECTOR_SIZE: Identity = identity(0x8141_bf1d_a96f_4709_ba47_f233_a8fa_ab5f);
+pub(super) const SECTOR_SIZE: Identity = identity(0x8141_bf1d_a96f_4709_ba47_f233_a8fa_ab5f);
 const PARENT: Identity = identity(0xa8d3_5f2d_b30b_454d_abf7_d3d8_4834_ab0c);
-/// Known items that are ignored: the disk's id and its physical sector size.
-const OTHERS: [Identity; 2] = [
-    identity(0xbeca_12ab_b2e6_4523_93ef_c309_e000_c746),
-    PHYSICAL_SECTOR_SIZE,
-];
-const PHYSICAL_SECTOR_SIZE: Identity = identity(0xcda3_48c7_445d_4471_9cc9_e988_5251_c556);
+pub(super) const DISK_ID: Identity = identity(0xbeca_12ab_b2e6_4523_93ef_c309_e000_c746);
+pub(super) const PHYSICAL_SECTOR_SIZE: Identity = identity(0xcda3_48c7_445d_4471_9cc9_e988_5251_c556);
 /// The only kind of parent that is defined: another VHDX.
 const PARENT_IS_VHDX: Identity = identity(0xb04a_efb7_d19e_4a81_b789_25b8_e944_5913);
 
@@ -38,6 +35,7 @@ pub(super) struct Metadata {
     pub(super) block: u64,
     /// Bytes of a sector: 512 or 4096.
     pub(super) sector: u64,
+    pub(super) attributes: DiskAttributes,
     pub(super) parent: Option<Parent>,
 }
 
@@ -55,7 +53,8 @@ impl Metadata {
                 DISK_SIZE => &mut size,
                 SECTOR_SIZE => &mut sector,
                 PARENT => &mut locator,
-                other if OTHERS.contains(&other) || le32(&table, at + 24)? & MUST_BE_KNOWN == 0 => continue,
+                DISK_ID | PHYSICAL_SECTOR_SIZE => continue,
+                _ if le32(&table, at + 24)? & MUST_BE_KNOWN == 0 => continue,
                 _ => return Err(HeaderError::Unsupported("some of its metadata has an unknown kind")),
             };
             let (offset, length) = (le32(&table, at + 16)?, le32(&table, at + 20)?);
@@ -90,21 +89,39 @@ impl Metadata {
             size: size - size % sector,
             block,
             sector,
+            attributes: parse_attributes(region, &table, read)?,
             parent,
         })
     }
 }
 
-/// File offsets of the logical and physical sector size items.
-pub(super) fn sector_sizes(region: Extent, read: &Read<'_>) -> Result<Vec<u64>, HeaderError> {
+/// Reads the disk's attributes. The data is readable without them, so a missing or invalid one is no error.
+fn parse_attributes(region: Extent, table: &[u8], read: &Read<'_>) -> Result<DiskAttributes, HeaderError> {
+    let item = |kind, length| match find_item(region, table, kind)? {
+        Some(place) => read(place, length),
+        None => Ok(Vec::new()),
+    };
+    let physical = le32(&item(PHYSICAL_SECTOR_SIZE, 4)?, 0).ok();
+    Ok(DiskAttributes {
+        physical_sector_size: physical.filter(|size| matches!(size, 512 | 4096)),
+        id: item(DISK_ID, 16)?.try_into().ok(),
+    })
+}
+
+/// The file offset of an item that must exist.
+pub(super) fn item_offset(region: Extent, kind: Identity, read: &Read<'_>) -> Result<u64, HeaderError> {
     let table = read_all(read, region.offset, TABLE)?;
-    let mut places = Vec::new();
-    for at in (0..usize::from(le16(&table, 10)?)).map(|number| 32 + number * ENTRY) {
-        if matches!(array(&table, at)?, SECTOR_SIZE | PHYSICAL_SECTOR_SIZE) {
-            places.push(region.offset + u64::from(le32(&table, at + 16)?));
+    find_item(region, &table, kind)?.ok_or(HeaderError::Malformed("its metadata lacks an item"))
+}
+
+fn find_item(region: Extent, table: &[u8], kind: Identity) -> Result<Option<u64>, HeaderError> {
+    for at in (0..usize::from(le16(table, 10)?)).map(|number| 32 + number * ENTRY) {
+        let found: Identity = array(table, at)?;
+        if found == kind {
+            return Ok(Some(region.offset.saturating_add(le32(table, at + 16)?.into())));
         }
     }
-    Ok(places)
+    Ok(None)
 }
 
 /// Reads a parent locator (2.6.2.6): names and values anywhere in the item, as UTF-16.

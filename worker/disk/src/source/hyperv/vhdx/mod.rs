@@ -14,12 +14,14 @@ pub(super) use self::blocks::Blocks;
 
 use self::header::{Header, Regions};
 use self::metadata::Metadata;
-use super::{Identity, Image, Overlay, Read, Table, read_all};
+use super::{Identity, Image, Overlay, Read, Table, VhdxPatch, read_all};
 use crate::extent::Extent;
 use crate::source::header::HeaderError;
 
 /// Size limit for a journal, which is read in one piece. Hyper-V creates journals of 1 MiB.
 const JOURNAL_MAX: u64 = 64 << 20;
+/// File offset of the name of the program that created the image (2.2.1).
+const CREATOR: u64 = 8;
 
 /// Parses the image in a file of `size` bytes.
 pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
@@ -56,14 +58,20 @@ pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
         size: metadata.size,
         identity: header.identity,
         parent: metadata.parent,
+        attributes: metadata.attributes,
         table: Table::Vhdx(blocks),
         overlay,
     })
 }
 
-/// Plans the writes (offset, bytes) that give 4 KiB sectors to a new image. QEMU creates only 512-byte sectors. No checksum covers these bytes.
+/// Plans the writes (offset, bytes) that patch a new image. No checksum covers these bytes. `serial` must be unique.
 /// Fails if the image was not closed or has a parent.
-pub(super) fn widening(size: u64, read: &Read<'_>) -> Result<Vec<(u64, Vec<u8>)>, HeaderError> {
+pub(super) fn plan_patch(
+    patch: VhdxPatch,
+    serial: u128,
+    size: u64,
+    read: &Read<'_>,
+) -> Result<Vec<(u64, Vec<u8>)>, HeaderError> {
     const SECTOR: u32 = 4096;
     let (Table::Vhdx(blocks), None, None) =
         parse(size, read).and_then(|image| Ok((image.table, image.parent, Header::current(read)?.journal)))?
@@ -71,9 +79,21 @@ pub(super) fn widening(size: u64, read: &Read<'_>) -> Result<Vec<(u64, Vec<u8>)>
         return Err(HeaderError::Unsupported("its sectors cannot be changed"));
     };
     let regions = Regions::parse(read)?;
-    let mut writes = vec![(regions.table.offset, blocks.for_sectors(SECTOR.into(), read)?)];
-    let sizes = metadata::sector_sizes(regions.metadata, read)?.into_iter();
-    writes.extend(sizes.map(|place| (place, SECTOR.to_le_bytes().to_vec())));
+    let item = |kind| metadata::item_offset(regions.metadata, kind, read);
+    let mut writes = Vec::new();
+    if patch.has_wide_sectors {
+        writes.push((regions.table.offset, blocks.for_sectors(SECTOR.into(), read)?));
+        writes.push((item(metadata::SECTOR_SIZE)?, SECTOR.to_le_bytes().to_vec()));
+    }
+    if patch.has_wide_sectors || patch.attributes.physical_sector_size == Some(SECTOR) {
+        writes.push((item(metadata::PHYSICAL_SECTOR_SIZE)?, SECTOR.to_le_bytes().to_vec()));
+    }
+    if let Some(id) = patch.attributes.id {
+        writes.push((item(metadata::DISK_ID)?, id.to_vec()));
+        // ◆ This file may replace its original, whose tracked changes do not apply to it. Hyper-V's provider tells them apart by this name.
+        let creator = format!("Tresor {serial:032x}\0");
+        writes.push((CREATOR, creator.encode_utf16().flat_map(u16::to_le_bytes).collect()));
+    }
     Ok(writes)
 }
 
