@@ -74,7 +74,7 @@ function Get-Machine($id) {
 }
 
 function Get-Configuration($vm, $type) {
-    Get-Instance Msvm_VirtualSystemSettingData VirtualSystemIdentifier $vm | Where-Object VirtualSystemType -eq "Microsoft:Hyper-V:$type"
+    Get-Instance Msvm_VirtualSystemSettingData VirtualSystemIdentifier $vm | Where-Object VirtualSystemType -like "Microsoft:Hyper-V:$type"
 }
 
 function Get-DiskSettings($settings) {
@@ -87,6 +87,10 @@ function Get-DirectStorage($settings) {
 }
 
 function Test-Shared($disk) { $disk.HostResource[0] -like '*.vhds' -or $disk.PersistentReservationsSupported }
+
+function Get-DiskFiles($settings) {
+    Get-DiskSettings $settings | Where-Object { -not (Test-Shared $_) } | ForEach-Object { [string]$_.HostResource[0] }
+}
 
 # A disk's name is its controller and slot. Its id has the form Microsoft:OWNER\CONTROLLER\NUMBER\SLOT\L.
 function Get-SlotName($id) {
@@ -171,6 +175,116 @@ function Remove-Mark($vm, $mark) {
     Remove-Item -LiteralPath "$path.json"
 }
 
+# Merges ------------------------------------------------------------------------------------------------------------------------
+#
+# A checkpoint puts an overlay (AVHDX) on each disk. Hyper-V merges it after the checkpoint has ended, and its mark may be gone by then.
+# So STATE\VM\overlays has an empty file with the name of each overlay of this script.
+
+function Get-OverlayFolder($vm) { Join-Path (Join-Path $session.state ([guid]$vm)) overlays }
+
+function Get-FileName($path) { $path.Split('\')[-1] }
+
+function Add-Overlays($vm, $checkpoint) {
+    $folder, $frozen = (Get-OverlayFolder $vm), @(Get-DiskFiles $checkpoint)
+    $null = New-Item -ItemType Directory -Force -Path $folder
+    foreach ($file in @(Get-DiskFiles (Get-Configuration $vm System:Realized))) {
+        if ((Get-VHD -Path $file).ParentPath -in $frozen) { Set-Content -LiteralPath (Join-Path $folder (Get-FileName $file)) -Value '' -NoNewline }
+    }
+}
+
+# Returns this script's overlays that have outlived their checkpoints, and forgets the merged ones.
+function Get-Unmerged($vm) {
+    $folder = Get-OverlayFolder $vm
+    if (-not (Test-Path -LiteralPath $folder)) { return }
+    $records = @(Get-ChildItem -LiteralPath $folder)
+    $chains = @(Get-DiskFiles (Get-Configuration $vm System:Realized) | ForEach-Object { Get-Chain $_ })
+    $frozen = @(Get-Configuration $vm 'Snapshot:*' | ForEach-Object { Get-DiskFiles $_ })
+    foreach ($record in $records) {
+        $overlays = @($chains | Where-Object { (Get-FileName $_) -eq $record.Name })
+        # The backup of another item may have removed it meanwhile.
+        if (-not $overlays.Count) { Remove-Item -LiteralPath $record.FullName -ErrorAction SilentlyContinue }
+        $overlays | Where-Object { (Get-VHD -Path $_).ParentPath -notin $frozen }
+    }
+}
+
+# A merge changes the chain, and the last backup's may still run. ◆ If merges are blocked, each backup would add an overlay until the volume is full.
+function Wait-Merged($vm) {
+    foreach ($try in 1..12) {
+        # 32772 means "merging disks".
+        $isMerging = 32772 -in (Get-Machine $vm).OperationalStatus
+        $unmerged = @(if (-not $isMerging) { Get-Unmerged $vm })
+        if (-not $isMerging -and -not $unmerged.Count) { return }
+        Start-Sleep -Seconds 5
+    }
+    if ($isMerging) { Stop-Verb retry "Hyper-V is still merging the VM's disks" }
+    Stop-Verb retry "Hyper-V has not merged $($unmerged[0]) of an earlier backup; restart the service vmms, or shut the VM down"
+}
+
+# Changes -----------------------------------------------------------------------------------------------------------------------
+
+# The functions are those of https://learn.microsoft.com/windows/win32/api/virtdisk/. Windows PowerShell compiles only C# 5.
+$changesSource = @'
+using System;
+using System.ComponentModel;
+using System.Runtime.InteropServices;
+
+public class TresorChanges {
+    const int RangesMax = 16384;
+
+    public long[] Offsets, Lengths;
+    public long ProcessedLength;
+
+    public struct StorageType { public uint Device; public Guid Vendor; }
+    public struct OpenParameters { public int Version, GetInfoOnly, ReadOnly; public Guid Resiliency, Snapshot; }
+    public struct ChangedRange { public long Offset, Length, Reserved; }
+
+    [DllImport("virtdisk.dll", CharSet = CharSet.Unicode, ExactSpelling = true)]
+    static extern int OpenVirtualDisk(ref StorageType type, string path, int access, int flags, ref OpenParameters parameters, out IntPtr disk);
+
+    [DllImport("virtdisk.dll", CharSet = CharSet.Unicode, ExactSpelling = true)]
+    static extern int QueryChangesVirtualDisk(
+        IntPtr disk, string since, long offset, long length, int flags, [Out] ChangedRange[] ranges, ref int count, out long processed);
+
+    [DllImport("kernel32.dll")]
+    static extern bool CloseHandle(IntPtr handle);
+
+    public static TresorChanges Query(string path, string since, long offset, long length) {
+        var anyType = new StorageType();
+        var parameters = new OpenParameters { Version = 2, ReadOnly = 1 };
+        IntPtr disk;
+        // Version 2 takes no access mask.
+        Check("OpenVirtualDisk", OpenVirtualDisk(ref anyType, path, 0, 0, ref parameters, out disk));
+        try {
+            var changes = new TresorChanges();
+            var ranges = new ChangedRange[RangesMax];
+            int count = ranges.Length;
+            Check("QueryChangesVirtualDisk", QueryChangesVirtualDisk(disk, since, offset, length, 0, ranges, ref count, out changes.ProcessedLength));
+            Array.Resize(ref ranges, count);
+            changes.Offsets = Array.ConvertAll(ranges, range => range.Offset);
+            changes.Lengths = Array.ConvertAll(ranges, range => range.Length);
+            return changes;
+        } finally {
+            // An open disk would block its merge.
+            CloseHandle(disk);
+        }
+    }
+
+    static void Check(string function, int code) {
+        if (code != 0) {
+            throw new Exception(string.Format("{0} failed with code 0x{1:x}: {2}", function, code, new Win32Exception(code).Message));
+        }
+    }
+}
+'@
+
+function Get-Changes($request) {
+    if (-not ('TresorChanges' -as [type])) { Add-Type -TypeDefinition $changesSource }
+    $disk, $offset = $session.backup.disks[$request.disk], [long]$request.offset
+    $changes = [TresorChanges]::Query($disk.path, $disk.since, $offset, $disk.size - $offset)
+    # ◆ The answer may cover only a part. The worker asks again from `until`, and reads all if that does not advance.
+    @{ offsets = $changes.Offsets; lengths = $changes.Lengths; until = $offset + $changes.ProcessedLength }
+}
+
 # Backups -----------------------------------------------------------------------------------------------------------------------
 
 function New-Checkpoint($vm, $path, $level) {
@@ -188,12 +302,32 @@ function Get-ParentDisks($vm, $parent) {
     if ($points.Count -and $parent.token.point -in $recorded) { $parent.token.disks }
 }
 
-function Start-Backup($request) {
-    # A merge changes the chain, and the last backup's may still run. 32772 means "merging disks".
-    for ($waited = 0; 32772 -in ($vm = Get-Machine $request.machine).OperationalStatus; $waited++) {
-        if ($waited -eq 60) { Stop-Verb retry "Hyper-V is still merging the VM's disks" }
-        Start-Sleep -Seconds 1
+# Hyper-V has the file open for writing, so a reader must share that right.
+function Copy-OpenFile([string]$from, [string]$to) {
+    $source = New-Object IO.FileStream $from, Open, Read, 'ReadWrite, Delete'
+    try {
+        $target = New-Object IO.FileStream $to, Create, Write, None
+        try { $source.CopyTo($target) } finally { $target.Dispose() }
+    } finally { $source.Dispose() }
+}
+
+# Copies a checkpoint's configuration, and returns the new paths.
+# ◆ ExportSystemDefinition without the disks locks their chains. Hyper-V then merges nothing until the VM or its service restarts.
+function Copy-Configuration($checkpoint, $folder) {
+    $definition = Join-Path $checkpoint.ConfigurationDataRoot $checkpoint.ConfigurationFile
+    $pattern = [IO.Path]::GetFileNameWithoutExtension($definition) + '.*'
+    $files = @(Get-ChildItem -LiteralPath (Split-Path $definition) -Filter $pattern -File | Where-Object Extension -in '.vmcx', '.vmgs', '.vmrs')
+    if (-not ($files | Where-Object Extension -eq '.vmcx')) { Stop-Verb retry "the checkpoint's configuration $definition is missing" }
+    foreach ($file in $files) {
+        $copy = Join-Path $folder $file.Name
+        Copy-OpenFile $file.FullName $copy
+        $copy
     }
+}
+
+function Start-Backup($request) {
+    Wait-Merged $request.machine
+    $vm = Get-Machine $request.machine
     $current, $path = (Get-Configuration $vm.Name System:Realized), (Get-MarkPath $vm.Name $request.mark)
     if ([version]$current.Version -lt [version]'8.0') { Stop-Verb invalid 'the VM needs version 8.0 or later; run Update-VMVersion' }
     $offer = @{ consistency = 'crash'; reason = 'the guest was not quiesced'; one_moment = $true; left_out = @(); disks = @() }
@@ -224,11 +358,12 @@ function Start-Backup($request) {
     }
     if (-not $checkpoint) { $checkpoint = New-Checkpoint $vm $path 2 }
     $backup['checkpoint'] = $checkpoint.InstanceID
+    Add-Overlays $vm.Name $checkpoint
 
     $before = @(Get-ParentDisks $vm.Name $request.parent)
     foreach ($disk in @(Get-DiskSettings $checkpoint | Where-Object { -not (Test-Shared $_) })) {
         $name, $file = (Get-SlotName $disk.InstanceID), [string]$disk.HostResource[0]
-        $vhd = Get-VHD -Path $file
+        $vhd, $chain = (Get-VHD -Path $file), @(Get-Chain $file)
         $identity, $since = [string]$vhd.DiskIdentifier, ''
         $changes = @{ unknown = 'no reference point of the last backup has this disk' }
         # ◆ Two swapped disks must not get each other's changes. Copied files share their id, so a shared id is not trusted either.
@@ -236,35 +371,16 @@ function Start-Backup($request) {
         if ($known.Count -eq 1 -and $known[0].name -eq $name -and $known[0].rct) {
             $since, $changes = $known[0].rct, @{ since = $request.parent.point; ranges = $true }
         }
-        $backup.disks[$name] = @{ path = $file; size = [long]$vhd.Size; identity = $identity; since = $since; chain = @(Get-Chain $file) -join '|' }
+        $backup.disks[$name] = @{ path = $file; size = [long]$vhd.Size; identity = $identity; since = $since; chain = $chain -join '|' }
         $offer.disks += @{
             name = $name; identity = $identity; size = [long]$vhd.Size; sector = [int]$vhd.LogicalSectorSize
-            file = @{ path = $file; format = "$($vhd.VhdFormat)".ToLower() }; changes = $changes
+            file = @{ path = $file; format = "$($vhd.VhdFormat)".ToLower(); parents = [string[]]@($chain | Select-Object -Skip 1) }
+            changes = $changes
         }
     }
     if ($offer.disks.Count -ne $paths.Count) { Stop-Verb retry 'the checkpoint does not have all disks of the VM' }
-    # Mode 3 exports one checkpoint for a backup.
-    $export = New-Settings Msvm_VirtualSystemExportSettingData @{
-        CopySnapshotConfiguration = 3; SnapshotVirtualSystem = $checkpoint.__PATH; BackupIntent = 1
-        CopyVmStorage = $false; CopyVmRuntimeInformation = $true; CreateVmExportSubdirectory = $false
-    } @{ DisableDifferentialOfIgnoredStorage = $true }
-    $null = Invoke-Method $management ExportSystemDefinition @{ ComputerSystem = $vm.__PATH; ExportDirectory = [string]$path; ExportSettingData = $export }
-    $offer['files'] = [string[]]@(Get-ChildItem -LiteralPath $path -Recurse -File | Where-Object Extension -in '.vmcx', '.vmgs', '.vmrs' | ForEach-Object { $_.FullName })
+    $offer['files'] = [string[]]@(Copy-Configuration $checkpoint $path)
     $offer
-}
-
-function Get-Changes($request) {
-    $disk, $offset = $session.backup.disks[$request.disk], [long]$request.offset
-    # The reference wants a length below the disk's size.
-    $length = [Math]::Min($disk.size - $offset, [Math]::Min([long]4GB, [long][Math]::Ceiling($disk.size / 2MB) * 1MB))
-    $out = Invoke-Method Msvm_ImageManagementService GetVirtualDiskChanges @{
-        Path = $disk.path; LimitId = $disk.since; ByteOffset = [uint64]$offset; ByteLength = [uint64]$length
-    }
-    $offsets, $lengths = [long[]]@(), [long[]]@()
-    if ($null -ne $out.ChangedByteOffsets) { $offsets, $lengths = [long[]]$out.ChangedByteOffsets, [long[]]$out.ChangedByteLengths }
-    if ($offsets.Count -ne $lengths.Count) { Stop-Verb retry 'the offsets and lengths of the changes do not match' }
-    # ◆ The answer may cover only a part. The worker asks again from `until`, and reads all if that does not advance.
-    @{ offsets = $offsets; lengths = $lengths; until = $offset + [long]$out.ProcessedByteLength }
 }
 
 function Complete-Backup {
@@ -321,20 +437,28 @@ function Edit-Planned($settings, $request) {
     }
 }
 
+# Windows renames no directory with an open file. An SMB client closes files some seconds late, and a virus scanner opens new ones.
+function Rename-Staging($request) {
+    foreach ($try in 1..30) {
+        if (Test-Path -LiteralPath $request.final) { Stop-Verb invalid "$($request.final) exists" }
+        try { Rename-Item -LiteralPath $request.staging -NewName $request.name; return } catch { $why = "$_" }
+        Start-Sleep -Seconds 1
+    }
+    Stop-Verb invalid "could not rename their directory: $why"
+}
+
 function Complete-Restore($request) {
-    # This fails if the name is taken.
-    Rename-Item -LiteralPath $request.staging -NewName $request.name
     $import, $planned = (Join-Path $request.final import), $null
     try {
         $file = @(Get-ChildItem -LiteralPath $import -Filter '*.vmcx')[0].FullName
-        $out = Start-Method $management ImportSystemDefinition @{ SystemDefinitionFile = $file; SnapshotFolder = [string]$import; GenerateNewSystemIdentifier = $true }
+        $out = Start-Method $management ImportSystemDefinition @{ SystemDefinitionFile = $file; GenerateNewSystemIdentifier = $true }
         $planned = Get-Result $out ImportedSystem Msvm_PlannedComputerSystem
         $warnings = @(Edit-Planned (Get-Configuration $planned.Name System:Planned) $request)
         $null = Invoke-Method $management RealizePlannedSystem @{ PlannedSystem = $planned.__PATH }
     } catch {
         $why = "$_"
         try { if ($planned) { $null = Invoke-Method $management DestroySystem @{ AffectedSystem = $planned.__PATH } } } catch { $why += "; $_" }
-        Stop-Verb invalid "the disks are restored in $($request.final), but Hyper-V did not import the VM: $why"
+        Stop-Verb invalid "Hyper-V did not import the VM: $why"
     }
     if ($session.cluster) {
         try { $null = Add-ClusterVirtualMachineRole -VMId $planned.Name } catch { $warnings += "run Add-ClusterVirtualMachineRole on the node: $_" }
@@ -373,6 +497,7 @@ function Invoke-Verb($request) {
         space { try { Assert-Space $session.backup.paths $session.backup.floor; @{} } catch { $session.backup = $null; throw } }
         ranges { Get-Changes $request }
         'end' { Complete-Backup }
+        rename { Rename-Staging $request; @{} }
         finish { Complete-Restore $request }
     }
 }

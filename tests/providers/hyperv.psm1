@@ -1,7 +1,8 @@
 # A stand-in for one node of a Hyper-V cluster. Its names follow Microsoft's reference; docs/hyper-v.md lists the assumptions.
 #
 # cluster.json has the WMI instances, each VM's node, and the faults. An instance belongs to the VM `_vm`, and is associated with `_of`.
-# A checkpoint copies the disks. RCT compares them with the raw copies of an earlier checkpoint.
+# A checkpoint copies the disks. RCT (virtdisk.c) compares them with the raw copies of an earlier checkpoint.
+# Its overlays are only entries of `overlays`, so the guest always writes to the same files.
 
 $ErrorActionPreference = 'Stop'
 $work, $node = $env:HOME, $env:NODE
@@ -49,6 +50,7 @@ function Family($path) { foreach ($it in Visible) { if ($path -in $it.__PATH, $i
 function Disks($family) { $family.Where({ $_.ResourceSubType -like '*Virtual Hard Disk' -and $_.HostResource[0] -like '*.vhdx' }) }
 function Drop($it) { $state.instances = @($state.instances.Where({ $it.__PATH -notin $_.__PATH, $_._of })) }
 function Raw($path) { "$(Unix $path).raw" }
+function IsOpen($prefix) { [bool](sh -c 'find /proc/[0-9]*/fd -lname "$0*" 2>/dev/null' (Unix $prefix)) }
 
 function Find($path, $class = '*') {
     foreach ($it in Visible) { if ($it.__PATH -eq $path -and $it.__CLASS -like "Msvm_$class") { return $it } }
@@ -74,6 +76,7 @@ function Change($steps) {
 # A custom object refuses to set an unknown property, as WMI's objects do.
 function Wrap($values) {
     $it = [pscustomobject]$values
+    foreach ($overlay in $state.overlays) { if ($overlay.disk -eq $values.InstanceID) { $it.HostResource = @($overlay.path) } }
     foreach ($name in $members.Keys) { $it.PSObject.Methods.Add([psscriptmethod]::new($name, $members[$name])) }
     $it
 }
@@ -86,7 +89,8 @@ $members = @{
     InvokeMethod = {
         param($method, $in, $options)
         $out = Blank "ReturnValue Job $($services[$this.__CLASS][$method][1])"
-        if ($method -eq 'GetVirtualDiskChanges') { $out.ReturnValue = GetVirtualDiskChanges $in $out; return [pscustomobject]$out }
+        # By a report from Server 2022, this method refuses valid ids.
+        if ($method -eq 'GetVirtualDiskChanges') { $out.ReturnValue = 32773; return [pscustomobject]$out }
         $job = @{ __CLASS = 'Msvm_ConcreteJob'; __PATH = NewId; JobState = 7; ErrorDescription = ''; _method = $method }
         Change {
             try { $made = & $method $in } catch { $job.JobState, $job.ErrorDescription = 10, "$_" }
@@ -110,15 +114,30 @@ function CreateSnapshot($in) {
     foreach ($disk in Disks $copy) {
         $frozen = "C:\ClusterStorage\Volume1\$(NewId).vhdx"
         cp --sparse=always (Unix $disk.HostResource[0]) (Unix $frozen)
-        qemu-img convert (Unix $frozen) (Raw $frozen)
+        # QEMU opens neither differencing images nor sectors of 4 KiB, so these have no RCT here.
+        qemu-img convert (Unix $frozen) (Raw $frozen) 2>$null
         $disk.HostResource = @($frozen)
+        $state.overlays += @{ path = "C:\ClusterStorage\Volume1\web [1]_$(NewId).avhdx"; parent = $frozen; disk = $disk.InstanceID.Replace($id, $vm) }
     }
+    $copy[0].ConfigurationFile = "Snapshots\$id.vmcx"
     $state.instances += $copy
+    SaveConfiguration $copy[0] "$($copy[0].ConfigurationDataRoot)\Snapshots" $id
     $copy[0]
 }
 
+function SaveConfiguration($checkpoint, $folder, $name) {
+    $folder, $vm = (New-Item -ItemType Directory -Force (Unix $folder)), $checkpoint._vm
+    $all = @(Find "vm $vm") + @(Family $checkpoint.__PATH)
+    Set-Content "$folder/$name.vmcx", "$folder/$name.vmgs", "$folder/$name.VMRS" (Text $all).Replace($checkpoint.__PATH, "Microsoft:$vm")
+}
+
+# The call succeeds even if the merge is blocked.
 function DestroySnapshot($in) {
-    Disks @(Family $in.AffectedSnapshot) | ForEach-Object { [IO.File]::Delete((Unix $_.HostResource[0])) }
+    foreach ($file in (Disks @(Family $in.AffectedSnapshot)).HostResource) {
+        if (Fault locked) { continue }
+        [IO.File]::Delete((Unix $file))
+        $state.overlays = @($state.overlays.Where({ $_.parent -ne $file }))
+    }
     Drop (Find $in.AffectedSnapshot VirtualSystemSettingData)
 }
 
@@ -126,6 +145,7 @@ function ConvertToReferencePoint($in) {
     $vm, $id, $disks = (Find $in.AffectedSnapshot)._vm, (NewId), @(Disks @(Family $in.AffectedSnapshot))
     # The reference promises no order.
     [array]::Reverse($disks)
+    foreach ($file in $disks.HostResource) { if (IsOpen $file) { $state.faults += 'locked' } }
     DestroySnapshot $in
     $state.instances += @{
         __CLASS = 'Msvm_VirtualSystemReferencePoint'; __PATH = "point $id"; _vm = $vm; InstanceID = $id; VirtualSystemIdentifier = $vm
@@ -135,35 +155,16 @@ function ConvertToReferencePoint($in) {
     $state.instances[-1]
 }
 
-function GetVirtualDiskChanges($in, $out) {
-    $size, $known = (Get-VHD $in.Path).Size, (OfClass Msvm_VirtualSystemReferencePoint).ResilientChangeTrackingIdentifiers
-    if ($in.LimitId -notin $known -or $in.ByteLength -ge $size -or $in.ByteOffset + $in.ByteLength -gt $size) { return 32773 }
-    $out.ProcessedByteLength = [uint64][Math]::Min([long]$in.ByteLength, 3MB)
-    $old, $new, $a, $b = [IO.File]::OpenRead((Raw $in.LimitId)), [IO.File]::OpenRead((Raw $in.Path)), [byte[]]::new(256KB), [byte[]]::new(256KB)
-    $old.Position = $new.Position = $in.ByteOffset
-    for ($at = $in.ByteOffset; $at -lt $in.ByteOffset + $out.ProcessedByteLength; $at += 256KB) {
-        if ($old.Read($a, 0, 256KB) -eq $new.Read($b, 0, 256KB) -and [Linq.Enumerable]::SequenceEqual($a, $b)) { continue }
-        $out.ChangedByteOffsets += @([uint64]$at)
-        $out.ChangedByteLengths += @([uint64]256KB)
-    }
-    $old.Dispose(); $new.Dispose()
-    if (Fault misspelt) { $out.Remove('ChangedByteOffsets') }
-    0
-}
-
 function ExportSystemDefinition($in) {
     $vm, $how = (Find $in.ComputerSystem ComputerSystem).Name, (Parse $in.ExportSettingData)
     if ($how.CopySnapshotConfiguration -ne 3 -or $how.CopyVmStorage) { throw 'Not supported' }
-    $folder = New-Item -ItemType Directory "$(Unix $in.ExportDirectory)/Virtual Machines"
-    $all = @(Find $in.ComputerSystem) + @(Family $how.SnapshotVirtualSystem)
-    Set-Content "$folder/$vm.vmcx", "$folder/$vm.vmgs", "$folder/$vm.VMRS" (Text $all).Replace($how.SnapshotVirtualSystem, "Microsoft:$vm")
-    # This is the last call of `begin`, so these faults strike while the worker reads.
-    $script:merged = Fault merge
-    if (Fault migrate) { $state.owners[$vm] = @('hv-a', 'hv-b' -ne $node)[0]; $state.faults = @() }
+    SaveConfiguration (Find $how.SnapshotVirtualSystem) "$($in.ExportDirectory)\Virtual Machines" $vm
+    # Bareos saw on real hosts that an export without the disks blocks all merges.
+    $state.faults += 'locked'
 }
 
 function ImportSystemDefinition($in) {
-    if (-not $in.GenerateNewSystemIdentifier -or -not (Test-Path $in.SnapshotFolder)) { throw 'Invalid parameter' }
+    if (-not $in.GenerateNewSystemIdentifier -or ($in.SnapshotFolder -and -not (Test-Path $in.SnapshotFolder))) { throw 'Invalid parameter' }
     $null = Get-Item ($in.SystemDefinitionFile -replace 'vmcx$', 'vmgs')
     $text, $id = (Get-Content $in.SystemDefinitionFile), (NewId)
     $all = Parse $text.Replace((Parse $text)[0].Name, $id)
@@ -185,8 +186,13 @@ function Modify($text) { $new = Parse $text; $old = Find $new.InstanceID; foreac
 function ModifySystemSettings($in) { Modify $in.SystemSettings }
 function ModifyResourceSettings($in) { foreach ($text in $in.ResourceSettings) { Modify $text } }
 function RemoveResourceSettings($in) { foreach ($path in $in.ResourceSettings) { Drop (Find $path) } }
-function DestroyReferencePoint($in) { Drop (Find $in.AffectedReferencePoint VirtualSystemReferencePoint) }
 function DestroySystem($in) { $state.owners.Remove((Find $in.AffectedSystem *ComputerSystem).Name) }
+
+function DestroyReferencePoint($in) {
+    $point = Find $in.AffectedReferencePoint VirtualSystemReferencePoint
+    foreach ($id in $point.ResilientChangeTrackingIdentifiers) { [IO.File]::Delete((Raw $id)) }
+    Drop $point
+}
 
 # Cmdlets -----------------------------------------------------------------------------------------------------------------------
 
@@ -211,15 +217,16 @@ Set-Alias Get-Reference Get-ByPath
 # It knows only QEMU's layout of the metadata.
 function Get-VHD([Parameter(Mandatory)][string]$Path) {
     Load
-    $file = [IO.BinaryReader]::new([IO.File]::OpenRead((Unix $Path)))
+    $parent = $state.overlays.Where({ $_.path -eq $Path }).parent
+    $file = [IO.BinaryReader]::new([IO.File]::OpenRead((Unix ($parent ?? $Path))))
     $file.BaseStream.Position = 192KB + 64
     $file.BaseStream.Position = $file.ReadInt64() + 64KB + 8
-    $base = 'C:\ClusterStorage\Volume1\0.vhdx'
-    [pscustomobject]@{
-        Size = $file.ReadUInt64(); DiskIdentifier = "$([guid]::new($file.ReadBytes(16)))"; LogicalSectorSize = (Fault 4k) ? 4096 : 512
-        VhdFormat = 'VHDX'; ParentPath = ((Fault merge) -and -not $merged -and $Path -ne $base) ? $base : ''
-    }
+    $disk = @{ Size = $file.ReadUInt64(); DiskIdentifier = "$([guid]::new($file.ReadBytes(16)))"; LogicalSectorSize = $file.ReadUInt32() }
+    if ([Text.Encoding]::Unicode.GetString($file.ReadBytes(4KB)) -match 'absolute_win32_path([^\0]+)') { $parent ??= $Matches[1] }
     $file.Dispose()
+    $base = 'C:\ClusterStorage\Volume1\0.vhdx'
+    if ((Fault merge) -and -not $merged -and $Path -ne $base) { $parent ??= $base }
+    [pscustomobject]($disk + @{ VhdFormat = 'VHDX'; ParentPath = "$parent" })
 }
 
 function Get-VM([Parameter()][Nullable[guid]]$Id) {
@@ -243,14 +250,36 @@ function Get-ClusterSharedVolume {
     @{ SharedVolumeInfo = @(@{ FriendlyVolumeName = 'C:\ClusterStorage\Volume1'; Partition = @{ FreeSpace = (Fault full) ? 512MB : 1TB } }) }
 }
 
+function OpenFile($path, $mode, $access, [IO.FileShare]$share = 'Read') {
+    if ($path -like '*\Snapshots\*') {
+        if (-not $share.HasFlag([IO.FileShare]::Write)) { throw "Another process uses the file $path" }
+        # This is the last step of `begin`, so these faults strike while the worker reads.
+        $script:merged = Fault merge
+        if (Fault migrate) { Change { $state.owners[$state.instances[0]._vm] = @('hv-a', 'hv-b' -ne $node)[0]; $state.faults = @() } }
+    }
+    [IO.FileStream]::new((Unix $path), [IO.FileMode]$mode, [IO.FileAccess]$access)
+}
+
+# Windows renames no directory with an open file. With `late close`, an SMB client still has one at the first try.
+function Rename-Item([Parameter(Mandatory)]$LiteralPath, $NewName) {
+    Load
+    $isLate = (Fault 'late close') -and -not $polled[$LiteralPath]++
+    if ($isLate -or (IsOpen "$LiteralPath\") -or (Fault scanner)) { throw "Access to the path '$LiteralPath' is denied." }
+    Microsoft.PowerShell.Management\Rename-Item @PSBoundParameters
+}
+
+# Waits of whole seconds end at once.
+function Start-Sleep([Parameter()][int]$Seconds, [int]$Milliseconds) { [Threading.Thread]::Sleep($Milliseconds) }
+
 function New-Object([Parameter()]$TypeName, $ArgumentList, [ValidateSet('Scripting.FileSystemObject')]$ComObject) {
+    if ($TypeName -eq 'IO.FileStream') { return OpenFile @ArgumentList }
     if (-not $ComObject) { return Microsoft.PowerShell.Utility\New-Object @PSBoundParameters }
     [pscustomobject]@{} | Add-Member -PassThru ScriptMethod GetDriveName { 'C:' } | Add-Member -PassThru ScriptMethod GetDrive { @{ FreeSpace = 1TB } }
 }
 
 function Get-ChildItem {
     Microsoft.PowerShell.Management\Get-ChildItem @args |
-        Select-Object BaseName, Extension, @{ Name = 'FullName'; Expression = { $_.FullName.Replace("$work/c", 'C:').Replace('/', '\') } }
+        Select-Object Name, BaseName, Extension, @{ Name = 'FullName'; Expression = { $_.FullName.Replace("$work/c", 'C:').Replace('/', '\') } }
 }
 
 Export-ModuleMember -Function *-* -Alias Get-Reference

@@ -3,10 +3,12 @@
 import contextlib
 import fcntl
 
+import vhdx
 from kit import *
 
 VM = "5A1C09E2-7B3D-4F60-9C11-0D2E4B6A8F37"
 CSV, VOLUME = r"C:\ClusterStorage\Volume1", Path("c/ClusterStorage/Volume1")
+OTHER_CSV, OTHER_VOLUME = r"C:\ClusterStorage\Volume2", Path("c/ClusterStorage/Volume2")
 STORAGE, SETTINGS, POINT = "StorageAllocationSettingData", "VirtualSystemSettingData", "VirtualSystemReferencePoint"
 CARD, PORT, FIBRE = "SyntheticEthernetPortSettingData", "EthernetPortAllocationSettingData", "SyntheticFcPortSettingData"
 FOREIGN = ["foreign checkpoint", "foreign point"]
@@ -46,10 +48,12 @@ def start_nodes():
     assert pwsh, "pwsh is missing"
     Path("modules/hyperv").mkdir(parents=True)
     shutil.copy(ROOT / "tests/providers/hyperv.psm1", "modules/hyperv")
+    sh("cc", "-shared", "-fPIC", "-Wall", "-Werror", "-o", "modules/virtdisk.dll", ROOT / "tests/providers/virtdisk.c")
+    os.symlink("virtdisk.dll", "modules/kernel32.dll")
     Path("bin/powershell").write_text(f"""#!/bin/sh
         export POWERSHELL_TELEMETRY_OPTOUT=1 POWERSHELL_UPDATECHECK=Off DOTNET_EnableDiagnostics=0 DOTNET_TieredPGO=0
         case $SSH_CONNECTION in *2201) NODE=hv-a ;; *) NODE=hv-b ;; esac
-        NODE=$NODE TMPDIR={work} PSModulePath={work}/modules exec {pwsh} "$@"
+        NODE=$NODE TMPDIR={work} PSModulePath={work}/modules LD_LIBRARY_PATH={work}/modules exec {pwsh} "$@"
     """)
     Path("bin/powershell").chmod(0o755)
     for key in "host", "user":
@@ -84,10 +88,11 @@ def set_up():
     for disk in 0, 1:
         create(disk, b"%d" % disk * MIB + bytes(7 * MIB))
     Path("lock").touch()
-    Path("cluster.json").write_text(json.dumps({"owners": {VM: "hv-a"}, "faults": [], "instances": instances()}))
+    Path("cluster.json").write_text(json.dumps({"owners": {VM: "hv-a"}, "faults": [], "overlays": [], "instances": instances()}))
     install("deploy/providers/hyperv.ps1")
+    mounts = f"[settings.mounts]\n'{CSV}' = '{VOLUME.absolute()}'\n'{OTHER_CSV}' = '{OTHER_VOLUME.absolute()}'"
     configure(
-        "hv", install("deploy/providers/hyperv"), tail=f"[settings.mounts]\n'{CSV}' = '{VOLUME.absolute()}'", nodes=["hv-a"], cluster=True,
+        "hv", install("deploy/providers/hyperv"), tail=mounts, nodes=["hv-a"], cluster=True,
         ssh_config=Path("ssh").absolute(), powershell=Path("bin/powershell").absolute(), state=rf"{CSV}\tresor", restore=rf"{CSV}\restored",
     )
 
@@ -114,6 +119,7 @@ def find(kind, vm=VM):
 def create(disk, data):
     Path("data").write_bytes(data)
     sh("qemu-img", "convert", "-f", "raw", "-O", "vhdx", "-o", "block_size=1M", "data", VOLUME / f"{disk}.vhdx")
+    vhdx.set_sectors(VOLUME / f"{disk}.vhdx", 512, 4096)
 
 
 def read(file):
@@ -130,11 +136,23 @@ def disks(vm=VM):
     return {f"83f8638b-0-{slot}": read(file) for slot, file in enumerate(files)}
 
 
+def overlays() -> list[dict[str, str]]:
+    with cluster() as state:
+        return state["overlays"]
+
+
+def merge() -> None:
+    """Does what a restart of Hyper-V's service does."""
+    with cluster() as state:
+        state["overlays"], state["faults"] = [], []
+
+
 def assert_marks(count):
-    """Tresor has no checkpoint, and another program still has its checkpoint and its reference point."""
+    """Tresor has no checkpoint or overlay, and another program still has its checkpoint and its reference point."""
     left = [it["InstanceID"] for it in find(SETTINGS)[1:] + find(POINT)]
-    ledgers = list(VOLUME.glob("tresor/*/*"))
+    ledgers = [path for path in VOLUME.glob("tresor/*/*") if path.name != "overlays"]
     assert left[:2] == FOREIGN and len(left) - 2 == len(ledgers) == count, (left, ledgers)
+    assert not overlays(), "a checkpoint was not merged"
 
 
 def verified(how="changes"):
@@ -186,13 +204,36 @@ def changes():
     fault("migrate")
     fails("stay the same", "backup", "--item", "web")
     assert_marks(1)
-    for names in ["misspelt", "no rct"], []:
+    # First Windows refuses the RCT ids. Then the reference point has none.
+    for copy in VOLUME.glob("*.raw"):
+        copy.unlink()
+    for names in ["no rct"], []:
         fault(*names)
         write(0, 0)
         verified("no valid changes")
     for old, new in "0x", "10", "x1":
         os.rename(VOLUME / f"{old}.vhdx", VOLUME / f"{new}.vhdx")
     verified("another image")
+    # A restored file has the id of its original.
+    tresor("restore", "web", "--to", "files/", "--format", "vhdx")
+    for disk in 0, 1:
+        os.replace(f"files/83f8638b-0-{disk}.vhdx", VOLUME / f"{disk}.vhdx")
+    verified("another image")
+
+
+def blocked_merge() -> None:
+    fault("locked")
+    back_up("web")
+    fails("has not merged", "backup", "--item", "web")
+    assert len(overlays()) == 2
+    # The overlay of another program stops no backup.
+    with cluster() as state:
+        state["faults"] = []
+        for overlay in state["overlays"]:
+            overlay["path"] = overlay["path"].replace("web", "foreign")
+    back_up("web")
+    merge()
+    assert len(list(VOLUME.glob("tresor/*/overlays/*"))) == 2
 
 
 def failures():
@@ -205,14 +246,18 @@ def failures():
     _, _, unproven = find(SETTINGS)
     with cluster() as state:
         state["instances"].remove(unproven)
-    fault()
+    merge()
     verified()
 
 
 def restores():
     fault("incompatible")
     fails("the disks are restored", "restore", "web", "--provider", "hv:refused")
-    fault()
+    fault("scanner")
+    said = fails("the disks are restored", "restore", "web", "--provider", "hv:copy")
+    (kept,) = VOLUME.glob("restored/.copy.*")
+    assert kept.name in said
+    fault("late close")
     tresor("restore", "web", "--provider", "hv:copy", "--network", "LAN=Test", "--start")
     with cluster() as state:
         (new,) = state["owners"].keys() - {VM}
@@ -222,10 +267,25 @@ def restores():
     (vm,), (settings,), (card,) = (find(kind, new) for kind in ("ComputerSystem", SETTINGS, CARD))
     assert vm["EnabledState"] == 2 and vm["_clustered"] and settings["ElementName"] == "copy" and not card["StaticMacAddress"]
     fails("exists", "restore", "web", "--provider", "hv:copy")
-    fault("4k")
-    tresor("backup", "--item", "web")
-    fails("4 KiB", "restore", "web", "--provider", "hv:large")
-    assert sorted(os.listdir(VOLUME / "restored")) == ["copy", "refused"]
+    assert vhdx.attributes(VOLUME / "restored/copy/83f8638b-0-0.vhdx") == vhdx.attributes(VOLUME / "0.vhdx")
+    assert sorted(os.listdir(VOLUME / "restored")) == [kept.name, "copy", "refused"]
+    for folder in kept, VOLUME / "restored/refused":
+        assert {file.stem: read(file) for file in folder.glob("*.vhdx")} == disks()
+
+
+def other_images() -> None:
+    """One disk gets a base on another volume, and the other gets sectors of 4 KiB."""
+    expected = disks()
+    OTHER_VOLUME.mkdir()
+    base = (VOLUME / "0.vhdx").rename(OTHER_VOLUME / "base.vhdx")
+    vhdx.create_child(VOLUME / "0.vhdx", base, rf"{OTHER_CSV}\base.vhdx")
+    vhdx.set_sectors(VOLUME / "1.vhdx", 4096, 4096)
+    assert restored(back_up("web", "no valid changes")["point"]) == expected
+    tresor("restore", "web", "--provider", "hv:wide")
+    wide = VOLUME / "restored/wide/83f8638b-0-1.vhdx"
+    assert vhdx.attributes(wide) == vhdx.attributes(VOLUME / "1.vhdx")
+    vhdx.set_sectors(wide, 512, 4096)
+    assert read(wide) == expected[wide.stem]
 
 
 def long_rules():
@@ -235,8 +295,10 @@ def long_rules():
     # No periodic full read may fall among the steps below.
     tresor("item", "protect", "web", "--read-all-every", "30")
     changes()
+    blocked_merge()
     failures()
     restores()
+    other_images()
     pin("user")
     fails("Host key verification failed", "-v", "backup", "--item", "web")
     pin("host")
