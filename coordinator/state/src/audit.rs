@@ -380,6 +380,8 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
         Command::ConfirmKeyCopy => ("confirm copy of cluster.key", String::new()),
         Command::NoteCopied { job, .. } => ("note copied", format!("job {job}")),
         Command::NoteDeleted { points, .. } => ("note deleted", points.len().to_string()),
+        Command::Observe(_) => ("record observation", String::new()),
+        Command::LocateItem { item, worker } => ("locate item", format!("{} on {worker}", item_name(state, *item))),
         Command::NoteHosts { hosts } => ("note hosts", hosts.len().to_string()),
         Command::LeaveOut { points, .. } => ("leave out", points.len().to_string()),
         Command::SetLeast { vault, least } => (

@@ -19,6 +19,7 @@ use super::key_slots::{KEYS_FORM, KeyChange};
 use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
 use super::machines::PROVIDERS_FORM;
+use super::observations::{OBSERVATIONS_FORM, Observation};
 use super::sign_ins::VISITS_FORM;
 use super::site::{SITES_FORM, SiteChange, StepSlot};
 
@@ -487,6 +488,12 @@ pub enum Command {
         clean: PointId,
     },
     Access(super::access::AccessChange),
+    Observe(Observation),
+    /// An operator states which worker's host has the current disks of an item's VM.
+    LocateItem {
+        item: ItemId,
+        worker: String,
+    },
 }
 
 impl Command {
@@ -507,7 +514,7 @@ impl Command {
     /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
-        const FIRSTS: [(CommandKind, u16); 13] = [
+        const FIRSTS: [(CommandKind, u16); 14] = [
             (CommandKind::AddChannel, 2),
             (CommandKind::NoteTested, 3),
             (CommandKind::NoteCertificates, 4),
@@ -521,10 +528,13 @@ impl Command {
             (CommandKind::SetPolicy, DRILLS_FORM),
             (CommandKind::Site, SITES_FORM),
             (CommandKind::Keys, KEYS_FORM),
+            (CommandKind::Observe, OBSERVATIONS_FORM),
         ];
         match self {
             // ◆ This entry changes what later ones may do, so an older member must stop at it.
-            Self::RaiseVersion { to: BOUNDS_FORM } => BOUNDS_FORM,
+            Self::RaiseVersion {
+                to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM),
+            } => *to,
             Self::Complete(completion) => completion.outcome.form(),
             Self::ProtectMachine { machine, .. } | Self::SetMachine { machine, .. } if !machine.at.is_qemu() => {
                 PROVIDERS_FORM

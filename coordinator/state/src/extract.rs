@@ -38,6 +38,8 @@ pub enum RowSelector {
     PointLocks(PointId),
     /// The ransomware signal of a suspect item.
     Signal(ItemId),
+    /// Where an item's VM last ran.
+    Location(ItemId),
 }
 
 impl State {
@@ -65,6 +67,18 @@ impl State {
             .collect()
     }
 
+    /// The stored rows of the machines that providers have restored from a vault's items.
+    pub fn stored_restored(&self, vault: VaultId) -> Vec<RowChange> {
+        let vault_of = |machine| Some(self.items.get(&self.restored_from(machine)?)?.spec.vault);
+        let machines = self
+            .restored
+            .iter()
+            .filter(|(machine, _)| vault_of(**machine) == Some(vault));
+        machines
+            .filter_map(|(machine, _)| self.restored.stored(55, machine))
+            .collect()
+    }
+
     /// A row in its stored form, if it exists. The literals are table numbers.
     pub fn stored(&self, row: RowSelector) -> Option<RowChange> {
         match row {
@@ -83,6 +97,7 @@ impl State {
             RowSelector::Quota(id) => self.quotas.stored(51, &id),
             RowSelector::PointLocks(id) => self.point_locks.stored(44, &id),
             RowSelector::Signal(id) => self.suspect(id).and_then(|_| self.signals.stored(47, &id)),
+            RowSelector::Location(id) => self.locations.stored(52, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

@@ -151,6 +151,8 @@ impl State {
                 spec,
                 Some(machine),
             ),
+            // Backups of an old copy would push the real points out.
+            C::LocateItem { .. } => whole(true),
             // A rule may protect a former item under another policy.
             C::AddRule { .. } => whole(true),
             C::Site {
@@ -231,7 +233,7 @@ impl State {
             C::AdoptPoints { .. } | C::AdoptTagged { .. } | C::DatePoints { .. } | C::ReportFindings { .. } => None,
             C::EndSweep { .. } | C::CountList { .. } | C::DropGivenUp { .. } | C::Tell(_) | C::NoteSent { .. } => None,
             C::NoteCopied { .. } | C::NoteDeleted { .. } | C::LeaveOut { .. } | C::NoteStore { .. } => None,
-            C::NoteHosts { .. } | C::RecordDrill { .. } => None,
+            C::NoteHosts { .. } | C::RecordDrill { .. } | C::Observe(_) => None,
         }
     }
 }

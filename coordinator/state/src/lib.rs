@@ -25,6 +25,7 @@
 //! | 13 | drills |
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
+//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -72,10 +73,12 @@ mod keys;
 mod leases;
 mod left_out;
 pub mod limits;
+pub mod locations;
 pub mod locks;
 pub mod logs;
 pub mod machines;
 mod nodes;
+pub mod observations;
 mod outcome;
 mod points;
 mod policies;
@@ -252,6 +255,13 @@ pub struct State {
     /// By the provider's group.
     grants: Table<String, access::Grant>,
     quotas: Table<VaultId, access::Quota>,
+    locations: Table<ItemId, locations::VmLocation>,
+    worker_hosts: Table<WorkerId, observations::WorkerObservations>,
+    detached_reads: Table<WorkerId, std::collections::BTreeSet<PointId>>,
+    /// Machines that providers have created in restores.
+    restored: Table<MachineId, observations::RestoredVm>,
+    /// The tenants that have placed holds. Other holds have no row.
+    hold_owners: Table<PointId, access::Scope>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -261,7 +271,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 52;
+const TABLES: u8 = 57;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -275,7 +285,8 @@ macro_rules! with_tables {
             (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy)
             (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys)
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
-            (48, token_access) (49, provider) (50, grants) (51, quotas))
+            (48, token_access) (49, provider) (50, grants) (51, quotas)
+            (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners))
     };
 }
 
@@ -378,8 +389,8 @@ impl State {
             Command::Protect { item, spec, also } => self.protect(index, *item, spec, *also, None),
             Command::UpdateItem { item, version, spec } => self.update_item(index, *item, *version, spec, false),
             Command::Unprotect { item } => self.unprotect(*item),
-            Command::Hold { point, reason } => self.hold(*point, reason),
-            Command::Release { point } => self.release(*point),
+            Command::Hold { point, reason } => self.hold(actor, *point, reason),
+            Command::Release { point } => self.release(actor, *point),
             Command::HidePoints { points, by_retention } => self.hide_points(points, *by_retention),
             Command::ShowPoint { point } => self.show_point(*point),
             Command::GiveUpPoints { points } => self.give_up_points(points),
@@ -503,6 +514,8 @@ impl State {
             Command::Approval(change) => self.change_approvals(actor, change),
             Command::AcceptItem { item, clean } => self.accept_item(*item, *clean),
             Command::Access(change) => self.change_access(change),
+            Command::Observe(observation) => self.record(observation),
+            Command::LocateItem { item, worker } => self.locate_item(*item, worker),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);
                 Ok(Reply::Done)

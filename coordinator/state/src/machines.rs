@@ -185,6 +185,9 @@ impl State {
 
     /// Sets or removes an item's VM row, and updates the indexes.
     pub(super) fn put_machine(&mut self, id: ItemId, row: Option<Machine>) {
+        if self.machines.get(&id).map(|known| &known.spec.at) != row.as_ref().map(|row| &row.spec.at) {
+            self.locations.remove(&id);
+        }
         self.place_anew(id, |state| {
             if let Some(before) = state.machines.remove(&id) {
                 state.views.note_machine(Change::Goes, id, &before);

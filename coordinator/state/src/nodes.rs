@@ -166,6 +166,8 @@ impl State {
         self.views.worker_names.remove(&name);
         self.free_slots(index, id);
         self.certificates.remove(&id);
+        self.worker_hosts.remove(&id);
+        self.detached_reads.remove(&id);
         self.limits.remove(&LimitSubject::Worker(id));
         self.clock.removals = index;
         Ok(Reply::Done)

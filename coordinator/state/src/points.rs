@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
+use super::access::Scope;
+use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
+use super::observations::OBSERVATIONS_FORM;
 use super::reply::{Refusal, Reply};
 use super::rows::Point;
 use super::texts::{check_batch, check_label};
@@ -28,7 +31,11 @@ impl State {
             return;
         };
         let (vault, was_held_back) = (self.vault_of(point), point.is_held_back());
+        let reason = point.held.clone();
         self.points.change(&id, change);
+        if self.points.get(&id).is_some_and(|point| point.held != reason) {
+            self.hold_owners.remove(&id);
+        }
         let is_held_back = self.points.get(&id).is_some_and(Point::is_held_back);
         if let Some(vault) = vault {
             self.catalogue_falls_behind(vault);
@@ -39,14 +46,42 @@ impl State {
         }
     }
 
-    pub(super) fn hold(&mut self, id: PointId, reason: &str) -> Result<Reply, Refusal> {
+    /// ◆ A tenant changes only the holds that it has placed. A hold without a recorded owner counts as the admin's.
+    pub fn check_hold_owner(&self, id: PointId, tenant: &Scope) -> Result<(), Refusal> {
+        if self.point(id)?.held.is_none() || self.hold_owners.get(&id) == Some(tenant) {
+            return Ok(());
+        }
+        Err(Refusal::denied(format!(
+            "point {id} has a hold that your team did not place; only an unlimited role may change it"
+        )))
+    }
+
+    /// The scope of an actor with a limited role. Earlier log versions know no owners of holds.
+    fn holding_tenant(&self, actor: &Actor) -> Option<Scope> {
+        let Actor::Token(token) = actor else { return None };
+        let scope = &self.token_access(*token)?.scope;
+        (scope.is_limited() && self.clock.form >= OBSERVATIONS_FORM).then(|| scope.clone())
+    }
+
+    pub(super) fn hold(&mut self, actor: &Actor, id: PointId, reason: &str) -> Result<Reply, Refusal> {
         check_label("reason", reason)?;
         self.point(id)?;
+        let tenant = self.holding_tenant(actor);
+        if let Some(tenant) = &tenant {
+            self.check_hold_owner(id, tenant)?;
+        }
         self.change_point(id, |point| point.held = Some(reason.into()));
+        match tenant {
+            Some(tenant) => self.hold_owners.insert(id, tenant),
+            None => self.hold_owners.remove(&id),
+        };
         Ok(Reply::Done)
     }
 
-    pub(super) fn release(&mut self, id: PointId) -> Result<Reply, Refusal> {
+    pub(super) fn release(&mut self, actor: &Actor, id: PointId) -> Result<Reply, Refusal> {
+        if let Some(tenant) = self.holding_tenant(actor) {
+            self.check_hold_owner(id, &tenant)?;
+        }
         if self.point(id)?.held.is_none() {
             return Err(Refusal::held(format!("point {id} is not held")));
         }
@@ -153,6 +188,7 @@ impl State {
             self.notes.remove(&id);
             self.tags.remove(&id);
             self.manual.remove(&id);
+            self.hold_owners.remove(&id);
             self.point_locks.remove(&id);
             if let Some(vault) = vault {
                 self.left_out.remove(&(vault, id));

@@ -77,6 +77,7 @@ impl State {
         self.check_refounding(refounding)?;
         let index = applied.max(self.clock.applied).saturating_add(GAP);
         self.drop_what_hangs();
+        self.doubt_locations();
         self.rename_doubles();
         self.views = SecondaryIndexes::of(self);
         self.clock.applied = index;
@@ -191,6 +192,7 @@ impl State {
         self.sites.change_all(|site| site.halt(now));
         self.tags.retain(|id, _| points.contains(id) || given_up.contains(id));
         self.notes.retain(|id, _| points.contains(id));
+        self.hold_owners.retain(|id, _| points.contains(id));
         self.left_out.retain(|(_, id), _| points.contains(id));
         self.together.retain(|id, _| policies.contains(id));
         self.policy_drills.retain(|id, _| policies.contains(id));
@@ -279,6 +281,8 @@ impl State {
         self.views.worker_names.clear();
         self.members.change_all(|member| member.removed = true);
         self.certificates.clear();
+        self.worker_hosts.clear();
+        self.detached_reads.clear();
         // Index slots belonged to incarnations of those workers.
         self.slots.clear();
         self.clock.slot_map = 0;

@@ -203,11 +203,14 @@ impl State {
         let (mut run, now) = (site.running(id, step)?.clone(), self.clock.now);
         match (event, run.steps[step].action, run.kind) {
             (StepEvent::Failed(why), ..) => run.fail(why, now),
-            (StepEvent::Moved(item, host), ..) => run
-                .machines
-                .get_mut(item)
-                .into_iter()
-                .for_each(|vm| vm.host.clone_from(host)),
+            (StepEvent::Moved(item, host), _, kind) => {
+                if let Some(vm) = run.machines.get_mut(item) {
+                    vm.host.clone_from(host);
+                    if kind == RunKind::Failover {
+                        self.locate_by_failover(*item, host);
+                    }
+                }
+            }
             (StepEvent::Chosen(machines), action, kind) => {
                 for (point, _) in machines.values().filter_map(|machine| machine.point) {
                     self.points.known("point", &point)?;
@@ -258,11 +261,14 @@ impl State {
                 site.record.fork(*item, point, self.rank(point).unwrap_or_default());
                 self.mark_branches(&site.record, *item);
                 self.change_point(point, |row| row.held = row.held.take().or(Some(FAILOVER_HOLD.into())));
+                // The failover relies on an existing hold, so a tenant may no longer release it.
+                self.hold_owners.remove(&point);
             }
             site.record
                 .members
                 .get(item)
                 .inspect(|member| self.import(*item, member));
+            self.locate_by_failover(*item, &machine.host);
         }
         for item in std::mem::take(&mut site.suspended) {
             self.set_protected(item, true);

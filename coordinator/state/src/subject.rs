@@ -61,6 +61,7 @@ impl Subject {
             | Command::SetMachine { item, .. }
             | Command::SetItemDrills { item, .. }
             | Command::AcceptItem { item, .. }
+            | Command::LocateItem { item, .. }
             | Command::Unprotect { item }
             | Command::DeclineMachine { item, .. } => Self::Item(*item),
             Command::Hold { point, .. } | Command::Release { point } | Command::ShowPoint { point } => {

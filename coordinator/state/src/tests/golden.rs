@@ -1,14 +1,15 @@
 //! What is in logs and rows that exist: entries of every kind and rows of every table, and what those entries come to. `entries-1.txt` has the first three forms
-//! of entries, `entries-4.txt` to `entries-15.txt` how the story goes on in later ones; the rows are those at the end of each.
+//! of entries, `entries-4.txt` to `entries-16.txt` how the story goes on in later ones; the rows are those at the end of each.
 //!
 //! The fixtures are never edited once something was released with them. A test that fails here says that logs or rows of an older program would be
 //! read as something else, or that members of two versions would part. Then the change needs a new form ([`LOG_VERSION`](crate::entry::LOG_VERSION),
-//! or the form of rows), which keeps reading the old one, and fixtures of its own. While nothing has been released, `TRESOR_WRITE_FIXTURES=1` writes
-//! them anew.
+//! or the form of rows), which keeps reading the old one, and fixtures of its own. Log versions up to 15 are released.
+//! `TRESOR_WRITE_FIXTURES=1` writes missing fixtures, so delete those of an unreleased version to renew them.
 
 use super::samples::KINDS;
 use super::story::{
-    apart, conditions, copies, drills, hosts, keys, left_out, machines, sequel, sites, story, sweeps, visits,
+    apart, conditions, copies, drills, hosts, keys, left_out, machines, observations, sequel, sites, story, sweeps,
+    visits,
 };
 use super::*;
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use tresor_vocabulary::ids::hex;
 
 const WHAT_TO_DO: &str =
     "bytes in existing logs and rows would mean something else: this change needs a new form, see tests/golden.rs";
-const TABLES: u8 = 52;
+const TABLES: u8 = 57;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -27,7 +28,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// The story and how it went on, by the form of entries that each part brought.
-fn parts() -> [(u8, (Vec<Entry>, Bench)); 13] {
+fn parts() -> [(u8, (Vec<Entry>, Bench)); 14] {
     [
         (1, story()),
         (4, sequel()),
@@ -42,12 +43,13 @@ fn parts() -> [(u8, (Vec<Entry>, Bench)); 13] {
         (13, drills()),
         (14, sites()),
         (15, keys()),
+        (16, observations()),
     ]
 }
 
 /// The lines of a fixture; written first, where that was asked for.
 fn fixture(name: &str, now: &str) -> Vec<String> {
-    if std::env::var_os("TRESOR_WRITE_FIXTURES").is_some() {
+    if std::env::var_os("TRESOR_WRITE_FIXTURES").is_some() && !path(name).exists() {
         std::fs::create_dir_all(path("")).unwrap();
         std::fs::write(path(name), now).unwrap();
     }

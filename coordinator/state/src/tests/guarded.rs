@@ -7,7 +7,7 @@ use super::*;
 use crate::command::CommandKind;
 
 const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock CreateJoinToken ForgetPoints GiveUpPoints \
-    HidePoints LosePoints Release RemoveChannel RemoveMember RemoveStore SetLock SetStore \
+    HidePoints LocateItem LosePoints Release RemoveChannel RemoveMember RemoveStore SetLock SetStore \
     TurnStores";
 
 /// Their values or the state decide. The leader's tests have the cases.
@@ -18,7 +18,7 @@ const HARMLESS: &str = "AddChannel AddMember AddStandby AddVault AddWorker Adopt
     Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine DoubtStore Drain \
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
-    RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
+    Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
     ReportFindings RevokeToken SetItemDrills SetLimit ShowPoint StartVisit StopExpiry Tell \
     TurnClockBack Unprotect";
 

@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 90;
+pub(super) const KINDS: u8 = 92;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -664,6 +664,14 @@ impl Dice {
                 change: self.key_change(),
             },
             86..90 => self.intruder_command(kind, vault),
+            90 => Command::Observe(crate::observations::Observation::Restored(
+                ItemId(self.bytes()),
+                self.some(|dice| MachineId(dice.bytes())),
+            )),
+            91 => Command::LocateItem {
+                item: ItemId(self.bytes()),
+                worker: self.text(),
+            },
             _ => panic!("there are {KINDS} kinds"),
         }
     }

@@ -8,6 +8,7 @@ mod hosts;
 mod intruder;
 mod keys;
 mod left_out;
+mod observations;
 mod sign_ins;
 mod sites;
 mod tenants;
@@ -19,6 +20,7 @@ pub(super) use drills::drills;
 pub(super) use hosts::hosts;
 pub(super) use keys::keys;
 pub(super) use left_out::left_out;
+pub(super) use observations::observations;
 pub(super) use sign_ins::visits;
 pub(super) use sites::sites;
 

@@ -211,6 +211,11 @@ impl RestoreTarget {
     /// The suffix of `format` for `--decrypt`. Released logs have this struct, so it cannot get another field.
     pub const DECRYPT: &str = "+decrypt";
 
+    /// The provider that creates the disks, if one does.
+    pub fn provider(&self) -> Option<&str> {
+        Some(self.path.strip_prefix(TARGET)?.split_once(':')?.0)
+    }
+
     /// An older leader would take the suffix for a format.
     fn log_version(&self, otherwise: u16) -> u16 {
         if self.format.ends_with(Self::DECRYPT) {

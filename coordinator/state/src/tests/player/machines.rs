@@ -1,6 +1,7 @@
 //! What is done with machines: their points, their groups, and rules for new ones.
 
 use super::*;
+use crate::observations::Observation;
 use crate::rules::RuleSpec;
 use crate::work::GroupBackupJob;
 use tresor_vocabulary::ids::MachineId;
@@ -54,6 +55,11 @@ impl Player {
                     also: self.dice.one_in(2),
                 }
             }
+            4 if uuid.0[0] < 2 => Command::LocateItem {
+                item,
+                worker: String::from("w1"),
+            },
+            4 if uuid.0[0] == 2 => Command::Observe(Observation::Restored(item, vec![uuid])),
             3 | 4 => Command::SetMachine {
                 item,
                 version: 0,
