@@ -20,7 +20,7 @@ FROM debian:bookworm-slim
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates curl libstdc++6 qemu-utils \
-    && rm -rf /var/lib/apt/lists/* \
+    && rm -rf /var/lib/apt/lists/* /etc/machine-id \
     && useradd --system --uid 10001 --user-group --home-dir /var/lib/tresor --create-home --shell /usr/sbin/nologin tresor \
     && install --directory --owner=tresor --group=tresor --mode=700 /run/tresor-admin /run/tresor-join /run/tresor-trust
 COPY --from=build /out/tresor /usr/bin/tresor

@@ -205,6 +205,7 @@ played! {
     check_locks(CheckLocksRequest) -> Job;
     lock_point(LockPointRequest) -> Job;
     accept_item(AcceptItemRequest) -> Item;
+    locate_item(LocateItemRequest) -> Item;
     require_approval(RequireApprovalRequest) -> Approvals;
     list_approvals(ListApprovalsRequest) -> Approvals;
     decide_approval(DecideApprovalRequest) -> Approvals;

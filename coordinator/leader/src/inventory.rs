@@ -1,13 +1,14 @@
 //! The VMs that workers see. Only the leader keeps this, in memory: hypervisors are the source of truth, and are reported every 30 s.
 //!
 //! Two workers may see one VM during a migration, or afterwards if its definition stays behind. The worker that runs the VM wins.
-//! If both appear to run it, the later report wins.
+//! If both appear to run it, the later report wins. That only serves lists and rules: `sources` decides which copy a backup reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
+use crate::sources::VmCopy;
 use crate::state::machines::{MachineSpec, VmLocator};
 
 /// How long a new leader waits before it treats an unreported VM as gone, in milliseconds: twice the workers' report interval.
@@ -50,6 +51,9 @@ pub struct ReportedVm {
     pub marked_by: BTreeSet<ItemId>,
     /// Set for a VM with secrets: the owner and cause of the first that the worker cannot read, or else empty.
     pub missing_secret: Option<String>,
+    pub copy: VmCopy,
+    /// The item from whose point a restore created this VM.
+    pub restored_from: Option<ItemId>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -172,6 +176,23 @@ impl VmInventory {
         })
     }
 
+    /// Whether a worker has sent this leader a list of its VMs.
+    pub(crate) fn has_reported(&self, worker: WorkerId) -> bool {
+        self.by.contains_key(&worker)
+    }
+
+    /// All VMs that a worker's host defines.
+    pub(crate) fn defined_on(&self, worker: WorkerId) -> impl Iterator<Item = MachineId> + '_ {
+        self.by.get(&worker).into_iter().flatten().copied()
+    }
+
+    /// Each worker's report of a VM, starting with the one that changed last.
+    pub fn reports_of(&self, machine: MachineId) -> Vec<(WorkerId, &ReportedVm)> {
+        let mut reports = Vec::from_iter(self.of.get(&machine).into_iter().flatten());
+        reports.sort_by_key(|(_, at)| std::cmp::Reverse(at.report));
+        reports.into_iter().map(|(worker, at)| (*worker, &*at.seen)).collect()
+    }
+
     /// All workers that see a VM, starting with its [`Self::place`].
     pub(crate) fn sightings(&self, machine: MachineId) -> impl Iterator<Item = (WorkerId, PowerState)> {
         let places = self.of.get(&machine).into_iter().flatten();
@@ -198,6 +219,8 @@ mod tests {
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
             missing_secret: None,
+            copy: doing.into(),
+            restored_from: None,
         }
     }
 

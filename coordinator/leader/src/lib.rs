@@ -23,6 +23,8 @@
 //! - `capacity`: how full stores are;
 //! - `unfinished`: disks left by interrupted in-place restores;
 //! - `inventory`: which VMs workers see;
+//! - `sources`: which host's copy of a VM backups read;
+//! - `registration`: which host may run a worker's identity;
 //! - `providers`: which workers have a provider, and which one lists its VMs;
 //! - `rules`: which VMs are protected automatically;
 //! - `group_barrier`: synchronises the jobs of a consistency group;
@@ -56,12 +58,16 @@ pub mod placement;
 pub mod plans;
 pub mod presence;
 pub mod providers;
+#[doc(hidden)]
+pub mod registration;
 pub mod relays;
 pub mod retries;
 pub mod rules;
 pub mod shares;
 pub mod sites;
 pub mod slots;
+#[doc(hidden)]
+pub mod sources;
 pub mod sweeps;
 pub mod timing;
 pub mod unfinished;

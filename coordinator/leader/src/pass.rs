@@ -9,6 +9,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::plans::Plans;
 use super::presence::Presence;
 use super::retries;
+use super::sources::VmCopies;
 use crate::schedule::retention::Verdict;
 use crate::schedule::{CalendarInstant, PointView, Retention, plan};
 use crate::state::command::{Command, JobSpec, VmLocator, Work};
@@ -135,7 +136,7 @@ pub fn due_groups(state: &State, presence: &Presence, plans: &Plans, now: Time, 
 /// The worker that hosts a VM: it reports the VM, or runs on the host of a QEMU without libvirt.
 fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerId> {
     match &state.machines().get(&item)?.spec.at {
-        VmLocator::Libvirt(machine) => presence.machines().place(*machine).map(|(worker, _)| worker),
+        VmLocator::Libvirt(_) => VmCopies::of(state, presence, item).source().ok(),
         VmLocator::Provider(_) | VmLocator::Offered => None,
         VmLocator::Qmp(_) => {
             let host = &state.items().get(&item)?.spec.host;
@@ -317,6 +318,7 @@ impl Expired {
                 continue;
             };
             match point.hidden {
+                Some(_) if state.has_detached_reader(point_id) => {}
                 Some(at) if now.since(at) >= UNDO_MS && point.held.is_none() && !state.is_pinned(point_id) => {
                     self.given_up.push(point_id);
                 }

@@ -15,6 +15,7 @@ use super::limits::{covers_stores, full};
 use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
+use super::sources::{SourceProblem, VmCopies, awaits_fence};
 use crate::schedule::{CompiledCalendar, retry_at};
 use crate::state::command::{ItemSpec, StoreRequirement, StoreTask, Urgency, Work};
 use crate::state::entry::Time;
@@ -67,6 +68,8 @@ pub enum Unfit {
         limit: String,
         max: u32,
     },
+    #[error("has a copy of the VM that may be outdated: {0}")]
+    OtherCopy(SourceProblem),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -276,14 +279,17 @@ fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     {
         return Some(Unfit::Provider(provider.to_owned()));
     }
-    let site = state.sites().get(&spec.vault);
     match machine_of(state, item) {
-        // ◆ That host may have an old copy, whose disks must not become the newest point.
-        Some(_) if site.is_some_and(|site| site.unfenced.contains(&worker.name) && site.fenced.contains(&item)) => {
-            Some(Unfit::Machine)
+        Some(_) if awaits_fence(state, item, &worker.name) => Some(Unfit::Machine),
+        // A standalone worker may not start before there is work. Its backup still asks before it reads.
+        Some(_) if presence.is_of_home() => lacks_label(worker, spec),
+        Some(_) => {
+            let copies = VmCopies::of(state, presence, item);
+            match copies.source() == Ok(id) {
+                true => lacks_label(worker, spec),
+                false => Some(copies.problem_on(id).map_or(Unfit::Machine, Unfit::OtherCopy)),
+            }
         }
-        Some(machine) if !presence.has_machine(id, machine) => Some(Unfit::Machine),
-        Some(_) => lacks_label(worker, spec),
         None => unfit_for_disks(worker, spec),
     }
 }
@@ -313,9 +319,18 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
         // Match only the worker's name: a restore must write its files on exactly the named worker.
         (_, Some(host)) if host != worker.name => Some(Unfit::Host(host.to_owned())),
         // In a group the first VM decides. The VMs share a host, or the job continues where the others are.
-        (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
+        (Some(item), _) => unfit_for_item(state, presence, id, worker, *item)
+            .filter(|unfit| !serves_rest_of_group(state, presence, id, job, unfit)),
         _ => None,
     })
+}
+
+/// A group's first VM must not block the others if it has no source. The worker asks before it reads each VM, and leaves that one out.
+fn serves_rest_of_group(state: &State, presence: &Presence, id: WorkerId, job: &Job, unfit: &Unfit) -> bool {
+    // Workers of earlier versions report no host, and do not ask.
+    let asks = state.worker_host(id).is_some();
+    let is_here = |item: &ItemId| VmCopies::of(state, presence, *item).source() == Ok(id);
+    matches!(unfit, Unfit::OtherCopy(_)) && asks && job.spec.work.items().iter().any(is_here)
 }
 
 fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
@@ -486,7 +501,7 @@ pub fn choose(
     ];
     match presence.is_of_home() {
         true => places.extend(state.awaited_machines().map(JobLocation::Machine)),
-        false => places.extend(presence.machines().on(id).map(JobLocation::Machine)),
+        false => places.extend(presence.machines().defined_on(id).map(JobLocation::Machine)),
     }
     let holds_backups = presence.holds_backups(now_ms);
     // ◆ The same workers run the copy jobs that a failover waits for. So backups blocked by the failover must not block other jobs.

@@ -137,6 +137,7 @@ pub struct Presence {
     wanted: BTreeSet<VaultId>,
     /// When a job in each vault last failed on an unreachable endpoint, by the monotonic clock.
     unanswered: BTreeMap<VaultId, u64>,
+    pub(crate) refused: super::registration::RefusedHosts,
     /// When this coordinator became leader.
     began: u64,
 }
@@ -352,12 +353,12 @@ impl Presence {
 
     /// Whether every worker has had time to report its VMs.
     pub fn knows_machines(&self, now: u64) -> bool {
-        self.is_of_home || now.saturating_sub(self.began) >= self.timing.machines_ms
+        self.is_of_home || self.led_for(now) >= self.timing.machines_ms
     }
 
-    /// Whether a worker hosts a VM now. Always true in standalone mode, where the worker may not start before there is work.
-    pub(crate) fn has_machine(&self, worker: WorkerId, machine: MachineId) -> bool {
-        self.is_of_home || self.machines.place(machine).is_some_and(|(at, _)| at == worker)
+    /// How long this coordinator has been the leader.
+    pub(crate) fn led_for(&self, now: u64) -> u64 {
+        now.saturating_sub(self.began)
     }
 
     /// Records whether index slots lack a live owner although an eligible worker exists.

@@ -2,8 +2,12 @@
 //!
 //! The first matching rule protects a new VM. A VM that a user has unprotected is not new. Neither is a VM with the name of an item
 //! that was protected by its disk files, because those files are taken to be the VM's.
+//!
+//! ◆ A restored VM has the data of its source item, and a name that a tenant may have chosen. So only the rules of that item's vault
+//! protect it. It gets that item's labels, and its name ties it to no other item.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
@@ -37,8 +41,10 @@ impl ProtectionStatus {
             return Self::Protected(item);
         }
         let mut is_left = state.declined().contains(&machine);
+        let is_restored = restored_from(state, machine, seen).is_some();
         for id in state
             .items_named(&seen.name)
+            .filter(|_| !is_restored)
             .filter(|id| !state.machines().contains(id) && !seen.metadata.contains_key(PROVIDER_KEY))
         {
             let Some(item) = state.items().get(&id).filter(|item| is_host(&item.spec.host, worker)) else {
@@ -92,6 +98,35 @@ pub fn matching<'r>(
     found.map(|(name, rule)| (*name, &rule.spec))
 }
 
+/// The item from whose point a restore created a VM. It may be gone, or belong to another cluster.
+pub fn restored_from(state: &State, machine: MachineId, seen: &ReportedVm) -> Option<ItemId> {
+    seen.restored_from.or_else(|| state.restored_from(machine))
+}
+
+/// The rule that protects a new VM: like [`matching`], but a restored VM stays in the vault of its source item.
+pub fn protecting<'r>(
+    state: &State,
+    rules: &[(&'r str, &'r Rule)],
+    (machine, seen): (MachineId, &ReportedVm),
+    worker: &Worker,
+) -> Option<(&'r str, &'r RuleSpec)> {
+    let Some(source) = restored_from(state, machine, seen) else {
+        return matching(rules, seen, worker);
+    };
+    let vault = state.items().get(&source)?.spec.vault;
+    let own = Vec::from_iter(rules.iter().copied().filter(|(_, rule)| rule.spec.vault == vault));
+    matching(&own, seen, worker)
+}
+
+/// The providers through which restores have begun. They may list a new machine before the log knows its source.
+fn restoring_providers(state: &State) -> BTreeSet<&str> {
+    let jobs = state.open_jobs().filter_map(|id| state.jobs().get(&id));
+    let restores = jobs
+        .filter(|job| !job.attempts.is_empty())
+        .filter_map(|job| job.spec.work.restore());
+    restores.filter_map(|(_, _, target)| target.provider()).collect()
+}
+
 /// Whether a name fits a pattern, in which `*` stands for any characters and `?` for one.
 pub fn fits(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
@@ -127,21 +162,31 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
     if rules.is_empty() || state.items().len() as u64 >= ITEMS_MAX {
         return Vec::new();
     }
+    let restoring = LazyCell::new(|| restoring_providers(state));
     let due = presence.machines().all().filter_map(|(machine, worker, seen)| {
         let worker = state.workers().get(&worker)?;
         if ProtectionStatus::of(state, machine, seen, worker) != ProtectionStatus::New {
             return None;
         }
-        let (_, rule) = matching(&rules, seen, worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
+        let (_, rule) =
+            protecting(state, &rules, (machine, seen), worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
+        if seen
+            .metadata
+            .get(PROVIDER_KEY)
+            .is_some_and(|provider| restoring.contains(provider.as_str()))
+        {
+            return None;
+        }
+        let source = restored_from(state, machine, seen).and_then(|item| state.items().get(&item));
         Some(Command::ProtectMachine {
             item: item_id(machine, rule.vault, now),
             spec: ItemSpec {
-                name: free_name(state, &seen.name, machine, rule.vault),
+                name: free_name(state, seen, machine, rule.vault),
                 vault: rule.vault,
                 policy: Some(rule.policy),
                 host: String::new(),
                 worker_labels: BTreeMap::new(),
-                labels: BTreeMap::new(),
+                labels: source.map(|item| item.spec.labels.clone()).unwrap_or_default(),
                 disks: Vec::new(),
                 allow_live: false,
                 allow_backing: false,
@@ -163,10 +208,13 @@ fn item_id(machine: MachineId, vault: VaultId, now: Time) -> ItemId {
 }
 
 /// The VM's name. If another item of the vault has that name, appends a prefix of the VM's UUID, or all of it.
-fn free_name(state: &State, name: &str, machine: MachineId, vault: VaultId) -> String {
+fn free_name(state: &State, seen: &ReportedVm, machine: MachineId, vault: VaultId) -> String {
+    let name = seen.name.as_str();
+    // ◆ With the name of an unprotected item, a restored VM would continue that item, and its owner would get those points.
+    let is_restored = restored_from(state, machine, seen).is_some();
     let is_free = |name: &str| {
         let mut items = state.items_named(name).filter_map(|id| state.items().get(&id));
-        !items.any(|item| item.protected && item.spec.vault == vault)
+        !items.any(|item| (item.protected || is_restored) && item.spec.vault == vault)
     };
     if is_free(name) {
         return name.to_owned();

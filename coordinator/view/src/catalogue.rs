@@ -245,6 +245,9 @@ impl Encoder {
         for declined in state.stored_declined(self.vault) {
             self.write_row(declined);
         }
+        for restored in state.stored_restored(self.vault) {
+            self.write_row(restored);
+        }
         self.phase = Phase::Items(None);
     }
 
@@ -260,6 +263,7 @@ impl Encoder {
                 RowSelector::Machine,
                 RowSelector::ItemDrills,
                 RowSelector::Signal,
+                RowSelector::Location,
             ];
             if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;

@@ -465,8 +465,8 @@ impl<'s> ItemsByHost<'s> {
         let mut machines: BTreeMap<WorkerId, u64> = BTreeMap::new();
         for (id, item) in state.items().iter().filter(|(_, item)| item.protected) {
             let spec = &item.spec;
-            if let Some(machine) = placement::machine_of(state, *id) {
-                if let Some((worker, _)) = presence.machines().place(machine)
+            if placement::machine_of(state, *id).is_some() {
+                if let Some(worker) = crate::machine::worker_of(state, presence, *id)
                     && let Some(row) = state.workers().get(&worker)
                     && placement::unreached_store(state, row, spec.vault).is_none()
                 {

@@ -12,9 +12,10 @@ use super::{convert, resolve};
 use crate::lead::inventory::ReportedVm;
 use crate::lead::presence::Presence;
 use crate::lead::providers::PROVIDER_KEY;
-use crate::lead::rules::{ProtectionStatus, matching};
+use crate::lead::rules::{ProtectionStatus, protecting, restored_from};
+use crate::lead::sources::{SourceProblem, VmCopies};
 use crate::state::State;
-use crate::state::command::{Hook, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
+use crate::state::command::{Hook, ItemSpec, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
 use crate::state::machines::READ_ALL_EVERY;
 use crate::state::rules::Rule;
 
@@ -120,6 +121,42 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
                 found: found.take(8).collect::<Vec<_>>().join(", "),
             })
         }
+    }
+}
+
+/// Like [`spec`], for the VM of `item`. ◆ A tenant chooses the name of a restored VM, so a name never gives that VM to another owner.
+pub fn spec_for(
+    state: &State,
+    presence: &Presence,
+    message: &v1::MachineSpec,
+    item: &ItemSpec,
+) -> Result<MachineSpec, RequestError> {
+    let spec = spec(state, presence, message)?;
+    let Some(machine) = spec.at.id().filter(|_| message.uuid.is_empty()) else {
+        return Ok(spec);
+    };
+    let spec_of = |id: ItemId| Some(&state.items().get(&id)?.spec);
+    let seen = presence.machines().place(machine);
+    let source = seen
+        .and_then(|(_, seen)| restored_from(state, machine, seen))
+        .and_then(spec_of);
+    let has_other_owner = |other: &ItemSpec| {
+        let mut labels = other.labels.iter();
+        other.vault != item.vault || labels.any(|(key, value)| item.labels.get(key).is_some_and(|own| own != value))
+    };
+    let is_bound = state
+        .items_of_machine(machine)
+        .filter_map(spec_of)
+        .any(|bound| bound.vault == item.vault && bound.name == item.name);
+    match source.filter(|source| has_other_owner(source) && !is_bound) {
+        Some(source) => {
+            let rule = format!(
+                "this VM was restored from item {}, which has another vault or other labels; to protect it anyway, name its UUID {machine}",
+                source.name
+            );
+            Err(RequestError::invalid("spec.machine", rule))
+        }
+        None => Ok(spec),
     }
 }
 
@@ -241,17 +278,46 @@ pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<Ru
 
 /// The worker that sees an item's VM now; empty if the item is no VM, or no worker sees it.
 pub fn machine_at(state: &State, presence: &Presence, item: ItemId) -> String {
-    let machine = state.machines().get(&item).and_then(|row| row.spec.at.id());
-    let place = machine.and_then(|machine| presence.machines().place(machine));
-    place
-        .map(|(worker, _)| convert::worker_name(state, worker))
+    worker_of(state, presence, item)
+        .map(|worker| convert::worker_name(state, worker))
         .unwrap_or_default()
+}
+
+/// The worker that has the current disks of an item's VM, or that lists it for a provider.
+pub(crate) fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerId> {
+    match &state.machines().get(&item)?.spec.at {
+        VmLocator::Libvirt(_) => VmCopies::of(state, presence, item).source().ok(),
+        other => Some(presence.machines().place(other.id()?)?.0),
+    }
+}
+
+/// What an operator can do if backups read no copy of an item's VM.
+pub fn source_cure(item: &str) -> String {
+    format!(
+        "start the VM and the worker on its present host, or name the host with its current disks: tresor item locate {item} --worker WORKER"
+    )
 }
 
 /// The VMs that workers see, and protected VMs that none sees, sorted by name.
 pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Machine> {
     let rules = state.rules_in_order();
     let seen = presence.machines().all().map(|(machine, at, seen)| {
+        let source = state
+            .protected_machine(machine)
+            .map(|item| VmCopies::of(state, presence, item).source());
+        let reports = presence.machines().reports_of(machine);
+        let of_source = reports.iter().find(|(worker, _)| source == Some(Ok(*worker)));
+        let (at, seen) = of_source.copied().unwrap_or((at, seen));
+        let others = reports.iter().filter(|(worker, _)| *worker != at);
+        let problem = source
+            .and_then(Result::err)
+            .filter(|problem| *problem != SourceProblem::Unseen);
+        let name_of = |item: ItemId| {
+            state
+                .items()
+                .get(&item)
+                .map_or_else(|| item.to_string(), |row| row.spec.name.clone())
+        };
         let worker = state.workers().get(&at);
         let standing = worker.map(|worker| ProtectionStatus::of(state, machine, seen, worker));
         let (word, item) = match standing {
@@ -261,12 +327,15 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
         };
         let rule = worker
             .filter(|_| word == "new")
-            .and_then(|worker| matching(&rules, seen, worker));
+            .and_then(|worker| protecting(state, &rules, (machine, seen), worker));
         v1::Machine {
             worker: convert::worker_name(state, at),
             state: seen.doing.word().to_owned(),
             provider: spec_message(&presence.machines().spec(machine)).provider,
             rule: rule.map(|(name, _)| name.to_owned()).unwrap_or_default(),
+            also_on: others.map(|(worker, _)| convert::worker_name(state, *worker)).collect(),
+            source_problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
+            restored_from: restored_from(state, machine, seen).map(name_of).unwrap_or_default(),
             ..message(state, machine, Some(seen), word, item)
         }
     });

@@ -3,6 +3,7 @@
 mod attention;
 mod causes;
 mod census;
+mod duplicates;
 mod history;
 mod space;
 mod stores;

@@ -58,8 +58,8 @@ rules! { tenant, m;
     list_items: ListItemsRequest => tenant.vault(&m.vault).and_then(|()| tenant.policy(&m.policy)),
     get_point: GetPointRequest => tenant.point(&mut m.name),
     list_points: ListPointsRequest => tenant.item(&mut m.item, &m.vault),
-    hold_point: HoldPointRequest => tenant.point(&mut m.name),
-    release_point: ReleasePointRequest => tenant.point(&mut m.name),
+    hold_point: HoldPointRequest => tenant.hold(&mut m.name),
+    release_point: ReleasePointRequest => tenant.hold(&mut m.name),
     undelete_point: UndeletePointRequest => tenant.point(&mut m.name),
     explain: ExplainRequest => tenant.explain(m),
     start_backup: StartBackupRequest => tenant.backup(m),
@@ -114,6 +114,14 @@ impl Tenant<'_> {
     fn point(&self, name: &mut String) -> Checked {
         *name = resolve::point_within(self.state, self.scope, name, &TimeZone::UTC)?.to_string();
         Ok(())
+    }
+
+    /// The log checks this again. But it would first ask for an approval, and it knows no owners during a rolling upgrade.
+    fn hold(&self, name: &mut String) -> Checked {
+        let point = resolve::point_within(self.state, self.scope, name, &TimeZone::UTC)?;
+        *name = point.to_string();
+        let checked = self.state.check_hold_owner(point, self.scope);
+        checked.map_err(|refusal| RequestError::denied(refusal.to_string()))
     }
 
     fn job(&self, id: u64) -> Result<&Job, RequestError> {

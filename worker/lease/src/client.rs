@@ -169,7 +169,12 @@ pub fn error_of(status: &Status) -> CallError {
         if info.kind == MOVED {
             return CallError::Moved(why());
         }
-        return match info.kind() {
+        // Coordinators describe a call that they do not know as invalid.
+        let kind = match status.code() {
+            Code::Unimplemented => Kind::Unsupported,
+            _ => info.kind(),
+        };
+        return match kind {
             Kind::Retry => CallError::Unanswered(why()),
             kind => CallError::Refused {
                 kind,
@@ -238,6 +243,7 @@ impl<C: Channels> Coordinator for Client<C> {
     async fn register(&self, life: Life, facts: &Facts) -> Result<Registered, CallError> {
         let message = v1::RegisterRequest {
             life: life.0.to_vec().into(),
+            host_ids: Some(crate::host_ids::of_this_host()),
             ..facts.clone()
         };
         let answer = one_try!(self, CALL, register(message))?;
@@ -439,6 +445,20 @@ impl<C: Channels> Coordinator for Client<C> {
         wire::machine::forget(one_try!(self, CALL, report_machines(message))?)
     }
 
+    async fn confirm_source(
+        &self,
+        lease: LeaseId,
+        item: ItemId,
+        copy: &v1::VmCopy,
+    ) -> Result<v1::ConfirmSourceResponse, CallError> {
+        let message = v1::ConfirmSourceRequest {
+            lease: wire::some_id(lease),
+            item: item.0.to_vec().into(),
+            copy: Some(copy.clone()),
+        };
+        one_try!(self, CALL, confirm_source(message))
+    }
+
     async fn report_providers(
         &self,
         request: v1::ReportProvidersRequest,
@@ -490,6 +510,11 @@ mod tests {
             assert_eq!(error_of(&info(word)), refused, "{word}");
         }
         assert!(matches!(error_of(&info("retry")), CallError::Unanswered(_)));
+        let invalid = info("invalid");
+        let details = invalid.details().to_vec().into();
+        let unknown_call =
+            Status::with_details_and_metadata(Code::Unimplemented, "no", details, invalid.metadata().clone());
+        assert_eq!(error_of(&unknown_call).kind(), Kind::Unsupported);
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub mod calls;
 pub mod client;
 pub mod detached;
 pub mod failure;
+mod host_ids;
 pub mod job_error;
 pub mod listener;
 pub mod paths;

@@ -609,6 +609,20 @@ pub trait Coordinator: Send + Sync + 'static {
         drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError>;
 
+    /// Asks whether a backup may read this host's copy of an item's VM. An older coordinator answers [`Kind::Unsupported`].
+    async fn confirm_source(
+        &self,
+        _lease: LeaseId,
+        _item: ItemId,
+        _copy: &v1::VmCopy,
+    ) -> Result<v1::ConfirmSourceResponse, CallError> {
+        Err(CallError::Refused {
+            kind: Kind::Unsupported,
+            why: String::from("the coordinator does not record where VMs run"),
+            hint: String::new(),
+        })
+    }
+
     /// Reports the worker's providers, and perhaps the VMs of one.
     async fn report_providers(
         &self,

@@ -370,6 +370,7 @@ pub fn beat(
         served: lease.served,
     };
     v1::BeatRequest {
+        host_ids: Some(crate::host_ids::of_this_host()),
         life: life.0.to_vec().into(),
         wall_ms,
         leases: leases.into_iter().map(progress).collect(),

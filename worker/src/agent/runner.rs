@@ -110,6 +110,8 @@ pub(super) struct Agent {
     /// Calls in flight, at most one of each kind. Each returns the incarnation that made it.
     calls: FuturesUnordered<BoxFuture<'static, (Life, Event)>>,
     is_registering: bool,
+    /// The cluster has fenced an earlier incarnation of this process.
+    is_displaced: bool,
     is_polling: bool,
     /// A poll for work that needs no permit is in flight. It began when no permit was free.
     is_polling_apart: bool,
@@ -155,6 +157,7 @@ impl Agent {
             logs: JoinSet::new(),
             calls: FuturesUnordered::new(),
             is_registering: false,
+            is_displaced: false,
             is_polling: false,
             is_polling_apart: false,
             is_beating: false,
@@ -227,7 +230,9 @@ impl Agent {
         let Some(terms) = &self.terms else {
             if !self.is_registering && now >= self.due.register && self.leaving.is_none() {
                 self.is_registering = true;
-                let (coordinator, facts) = (Arc::clone(&self.coordinator), self.config.facts(self.slots.as_deref()));
+                let (coordinator, mut facts) =
+                    (Arc::clone(&self.coordinator), self.config.facts(self.slots.as_deref()));
+                facts.displaced = self.is_displaced;
                 let call = async move { (life, Event::Registered(coordinator.register(life, &facts).await)) };
                 self.calls.push(call.boxed());
             }
@@ -406,6 +411,7 @@ impl Agent {
         self.seeing.clear();
         self.config.metrics.note_registered(None);
         self.life = Life::random();
+        self.is_displaced = true;
         self.terms = None;
         self.is_polling = false;
         self.is_polling_apart = false;

@@ -28,6 +28,19 @@ pub enum ItemVerb {
         #[arg(value_name = "ITEM")]
         item: String,
     },
+    /// States which host has the current disks of a VM that is off
+    ///
+    /// Backups follow a running VM by themselves. They read a stopped copy on another host only if it provably has the
+    /// same storage. Make sure that you name the right host: backups of outdated disks let the good points expire.
+    Locate {
+        /// The item
+        #[arg(value_name = "ITEM")]
+        item: String,
+
+        /// The worker on that host [default: the only worker]
+        #[arg(long, value_name = "NAME")]
+        worker: Option<String>,
+    },
     Discover(ItemDiscoverArgs),
     /// Rules: which new VMs the cluster protects automatically
     #[command(subcommand, arg_required_else_help = true)]

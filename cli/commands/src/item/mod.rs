@@ -5,7 +5,9 @@ mod output;
 mod protect;
 
 use serde::Serialize;
-use tresor_proto::v1::{GetItemRequest, ItemSpec, ListItemsRequest, UnprotectItemRequest, UpdateItemRequest};
+use tresor_proto::v1::{
+    GetItemRequest, ItemSpec, ListItemsRequest, LocateItemRequest, UnprotectItemRequest, UpdateItemRequest,
+};
 
 use super::machine;
 use super::output::note_more;
@@ -48,6 +50,7 @@ pub async fn run(app: &App, verb: ItemVerb) -> Result<Answer, CliError> {
                 ))
             }))
         }
+        ItemVerb::Locate { item, worker } => locate(app, item, worker).await,
         ItemVerb::Discover(args) => machine::discover(app, args).await,
         ItemVerb::Rule(verb) => machine::rule(app, verb).await,
     }
@@ -89,6 +92,23 @@ async fn show(app: &App, name: String) -> Result<Answer, CliError> {
     let item = app.need_cluster("item show")?.get_item(request).await;
     let item = ItemOutput::from(item.doing(|| format!("could not show item {name}"))?);
     Ok(app.screen.answer(&item, || item.text(app.now)))
+}
+
+async fn locate(app: &App, name: String, worker: Option<String>) -> Result<Answer, CliError> {
+    let request = LocateItemRequest {
+        name: name.clone(),
+        vault: app.cluster_vault(None),
+        worker: worker.clone().unwrap_or_default(),
+        ..Default::default()
+    };
+    let item = app.need_cluster("item locate")?.locate_item(request).await;
+    let item = ItemOutput::from(item.doing(|| format!("could not locate item {name}"))?);
+    let host = worker.unwrap_or_else(|| String::from("the only worker"));
+    Ok(app.screen.answer(&item, || {
+        human::plain(&format!(
+            "backups of {name} read its disks on {host}, until the VM runs elsewhere"
+        ))
+    }))
 }
 
 async fn rename(app: &App, args: ItemRenameArgs) -> Result<Answer, CliError> {

@@ -36,6 +36,12 @@ struct MachineOutput {
     item: Option<String>,
     vault: Option<String>,
     rule: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    also_on: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored_from: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -58,6 +64,9 @@ impl From<v1::Machine> for MachineOutput {
             item: some(machine.item),
             vault: some(machine.vault),
             rule: some(machine.rule),
+            also_on: machine.also_on,
+            source_problem: some(machine.source_problem),
+            restored_from: some(machine.restored_from),
         }
     }
 }
@@ -153,6 +162,25 @@ async fn wait_for_own(app: &App, cluster: &Cluster) {
     }
 }
 
+/// Sentences about a VM's other copies and its origin.
+fn notes(machine: &MachineOutput) -> Vec<String> {
+    let (name, mut notes) = (&machine.machine, Vec::new());
+    if !machine.also_on.is_empty() {
+        notes.push(format!("{name} is also defined on {}", machine.also_on.join(", ")));
+    }
+    if let Some(problem) = &machine.source_problem {
+        notes.push(format!(
+            "{name} is not backed up, because {problem}; see `tresor item locate --help`"
+        ));
+    }
+    if let Some(source) = machine.restored_from.as_ref().filter(|_| machine.item.is_none()) {
+        notes.push(format!(
+            "{name} was restored from item {source}, so only the rules of that item's vault protect it"
+        ));
+    }
+    notes
+}
+
 fn table(machines: &[MachineOutput]) -> String {
     let place = if machines.iter().any(|machine| machine.provider.is_some()) {
         "where"
@@ -176,6 +204,14 @@ fn table(machines: &[MachineOutput]) -> String {
         ]);
     }
     let mut text = table.render();
+    let notes: Vec<String> = machines
+        .iter()
+        .flat_map(notes)
+        .map(|note| human::plain(&note))
+        .collect();
+    if !notes.is_empty() {
+        text.push_str(&format!("\n\n{}", notes.join("\n")));
+    }
     let forgotten = machines
         .iter()
         .filter(|machine| machine.standing == "new" && machine.rule.is_none());

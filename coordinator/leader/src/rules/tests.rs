@@ -19,6 +19,8 @@ fn seen(name: &str) -> ReportedVm {
         metadata: BTreeMap::from([(String::from("owner"), String::from("ann"))]),
         marked_by: BTreeSet::new(),
         missing_secret: None,
+        copy: PowerState::Running.into(),
+        restored_from: None,
     }
 }
 
@@ -158,4 +160,65 @@ fn what_is_protected_by_its_files_is_not_protected_again() {
     let command = Command::UpdateItem { item, version: 0, spec };
     story.does(command);
     assert_eq!(protect(&mut story, &presence), ["web-51515151"]);
+}
+
+/// A leader that sees one VM, which was restored from `source`.
+fn seeing_restored(story: &Story, name: &str, source: ItemId) -> Presence {
+    let restored = ReportedVm {
+        restored_from: Some(source),
+        ..seen(name)
+    };
+    let mut presence = Presence::default();
+    presence.note_machines(&story.state, story.worker, BTreeMap::from([(WEB, restored)]));
+    presence
+}
+
+#[test]
+fn only_the_rules_of_its_source_vault_protect_a_restored_vm() {
+    let ((mut story, _), hr) = (story(&[]), VaultId([9; 16]));
+    story.makes_vault(hr, "hr", story.worker);
+    let source = story.protects("hr-web", hr, None);
+    let unknown = seeing_restored(&story, "web-copy", ItemId([0xee; 16]));
+    assert!(protect(&mut story, &unknown).is_empty());
+    let presence = seeing_restored(&story, "web-copy", source);
+    assert!(protect(&mut story, &presence).is_empty());
+
+    let spec = RuleSpec {
+        vault: hr,
+        ..story.state.rules_in_order()[0].1.spec.clone()
+    };
+    story.does(Command::AddRule {
+        name: String::from("hr"),
+        spec,
+    });
+    assert_eq!(protect(&mut story, &presence), ["web-copy"]);
+    let item = story.state.protected_machine(WEB).unwrap();
+    assert_eq!(story.state.items().get(&item).unwrap().spec.vault, hr);
+}
+
+#[test]
+fn a_restored_vm_keeps_its_labels_and_continues_no_item_of_its_name() {
+    let (mut story, _) = story(&[]);
+    let foreign = story.protect("shop-db", None);
+    story.backs_up(foreign);
+    story.does(Command::Unprotect { item: foreign });
+    let (source, labels) = (
+        ItemId([7; 16]),
+        BTreeMap::from([(String::from("team"), String::from("hr"))]),
+    );
+    let spec = ItemSpec {
+        labels: labels.clone(),
+        ..item_spec("hr-web", MAIN, None)
+    };
+    story.does(Command::Protect {
+        item: source,
+        spec,
+        also: false,
+    });
+
+    let presence = seeing_restored(&story, "shop-db", source);
+    assert_eq!(protect(&mut story, &presence), ["shop-db-51515151"]);
+    let item = story.state.protected_machine(WEB).unwrap();
+    assert_ne!(item, foreign);
+    assert_eq!(story.state.items().get(&item).unwrap().spec.labels, labels);
 }

@@ -208,7 +208,7 @@ impl<'s> SiteView<'s> {
         }
         let mut machines = BTreeMap::new();
         for (&item, member) in &site.record.members {
-            let seen = self.sightings(item).first().copied();
+            let seen = self.source_of(item);
             let old = site
                 .old_disks
                 .keys()

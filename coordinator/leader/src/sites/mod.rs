@@ -16,6 +16,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 use crate::Presence;
 use crate::inventory::PowerState;
 use crate::placement::{machine_of, unreached_store};
+use crate::sources::{VmCopies, awaits_fence};
 use crate::state::State;
 use crate::state::command::{Command, JobSpec, Work};
 use crate::state::entry::Time;
@@ -152,6 +153,21 @@ impl<'s> SiteView<'s> {
         let seen = seen.filter(|(worker, _)| self.presence.is_present(self.state, *worker, self.now_ms));
         seen.filter_map(|(worker, power)| Some((self.state.workers().get(&worker)?.name.as_str(), power)))
             .collect()
+    }
+
+    /// ◆ The live host with a VM's current disks. A release of an abandoned copy would leave the real VM running.
+    fn source_of(self, item: ItemId) -> Option<(&'s str, PowerState)> {
+        let copies = VmCopies::of(self.state, self.presence, item);
+        let location = self.state.location(item);
+        self.sightings(item)
+            .into_iter()
+            .find(|(host, power)| match awaits_fence(self.state, item, host) {
+                true => *power != PowerState::Off || location.is_none_or(|location| location.worker == *host),
+                false => self
+                    .state
+                    .worker_named(host)
+                    .is_some_and(|id| copies.problem_on(id).is_none()),
+            })
     }
 
     fn host_of(self, item: ItemId) -> Option<&'s str> {

@@ -182,7 +182,7 @@ impl<'s> SiteView<'s> {
                 site.record
                     .members
                     .keys()
-                    .filter_map(|item| Some((self.host_of(*item)?, *item, None))),
+                    .filter_map(|item| Some((self.source_of(*item)?.0, *item, None))),
             );
             site.used.iter().for_each(|host| _ = hosts.entry(host).or_default());
             let job = |(host, machines): (&str, Machines)| {

@@ -97,13 +97,16 @@ impl SiteView<'_> {
             let is_ready = |item: &ItemId| state.open_backup(*item).is_none() && is_due(*item, step.is_some());
             match step {
                 None => items.retain(is_ready),
-                Some(_) if items.iter().all(|item| is_ready(item) || self.host_of(*item).is_none()) => {}
+                Some(_)
+                    if items
+                        .iter()
+                        .all(|item| is_ready(item) || self.source_of(*item).is_none()) => {}
                 Some(_) => continue,
             }
             let hosts = super::by_host(
                 items
                     .iter()
-                    .filter_map(|item| Some((self.host_of(*item)?, *item, None))),
+                    .filter_map(|item| Some((self.source_of(*item)?.0, *item, None))),
             );
             let jobs: Vec<_> = hosts
                 .values()
@@ -148,6 +151,7 @@ impl SiteView<'_> {
             expired.extend(old.filter(|id| {
                 state.newest_point(item) != Some(*id)
                     && !self.presence.is_read(*id)
+                    && !state.has_detached_reader(*id)
                     && !is_needed(state, self.vault, item, *id)
             }));
         }

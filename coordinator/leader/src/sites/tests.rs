@@ -302,6 +302,8 @@ fn reported(name: String) -> ReportedVm {
         metadata: BTreeMap::new(),
         marked_by: BTreeSet::new(),
         missing_secret: None,
+        copy: crate::inventory::PowerState::Running.into(),
+        restored_from: None,
     }
 }
 

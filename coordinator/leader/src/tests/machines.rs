@@ -49,6 +49,8 @@ impl World {
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
             missing_secret: None,
+            copy: PowerState::Running.into(),
+            restored_from: None,
         };
         let machines = numbers
             .into_iter()

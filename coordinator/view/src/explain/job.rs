@@ -134,6 +134,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
         Unfit::Label(wanted) => (5, format!("have no label {wanted}")),
         Unfit::Host(wanted) => (6, format!("do not run on {wanted}, where the disks are")),
         Unfit::Provider(name) => (6, format!("do not have the provider {name}")),
+        Unfit::OtherCopy(problem) => (5, format!("have a copy of the VM that may be outdated: {problem}")),
         Unfit::Machine => (6, String::from("do not have the VM now")),
     };
     let mut counts = std::collections::BTreeMap::new();

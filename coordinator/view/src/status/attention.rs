@@ -6,7 +6,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 
-use super::{CLOCK_MS, ClusterView, Items, Notes, space, stores, unfinished};
+use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
 use crate::error::shown;
 use crate::lead::placement;
@@ -27,7 +27,7 @@ const CATALOGUE_MS: i64 = 6 * 3600 * 1000;
 /// Warn this long before a certificate expires, milliseconds. It should be renewed when ten days are left.
 const CERTIFICATE_MS: i64 = 7 * 24 * 3600 * 1000;
 /// Most names in a sentence. The rest are only counted.
-const NAMED_MAX: usize = 5;
+pub(super) const NAMED_MAX: usize = 5;
 /// Warn when a channel accepts no notification for longer, milliseconds. This allows for a restart of the receiver.
 const CHANNEL_MS: i64 = 15 * 60 * 1000;
 /// Warn when a table reaches this percentage of its bound.
@@ -70,6 +70,8 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Danger, &|said| stores::dangers(seen, said));
     tell(WarningTopic::Damage, &|said| intruders(seen, true, said));
     tell(WarningTopic::Cluster, &|said| intruders(seen, false, said));
+    tell(WarningTopic::Cluster, &|said| duplicates::vms(seen, said));
+    tell(WarningTopic::Cluster, &|said| duplicates::workers(seen, said));
     tell(WarningTopic::Vault, &|said| many_places(seen, said));
     tell(WarningTopic::Cluster, &|said| clock(seen, said));
     tell(WarningTopic::Vault, &|said| vaults(seen, said));

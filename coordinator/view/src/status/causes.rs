@@ -146,11 +146,11 @@ impl<'s> Causes<'s> {
     fn why(&self, id: ItemId, item: &Item, standing: &ItemCompliance, job: Option<JobId>) -> CauseKey {
         let ClusterView { state, presence, .. } = self.seen;
         let vault = item.spec.vault;
-        let machine = state.machines().get(&id).and_then(|row| row.spec.at.id());
-        let at = machine.and_then(|machine| presence.machines().place(machine));
+        let last_host = || state.worker_named(&state.location(id)?.worker);
+        let at = crate::machine::worker_of(state, presence, id).or_else(last_host);
         let host = item.spec.host.as_str();
         let there = match (at, host) {
-            (Some((worker, _)), _) => vec![worker],
+            (Some(worker), _) => vec![worker],
             (None, "") => Vec::new(),
             (None, host) => self.workers.get(host).cloned().unwrap_or_default(),
         };

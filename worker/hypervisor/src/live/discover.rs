@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tresor_proto::v1::VmCopy;
+use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
@@ -11,11 +13,11 @@ use tresor_vocabulary::ids::MachineId;
 use super::MachineConfig;
 use super::bitmap_cleanup::{self, BitmapSelector, Cleanup};
 use super::domain::Domain;
-use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
+use super::hypervisor::{Hypervisor, HypervisorError, PauseReason, VmRunState};
 use super::plan::left_out;
 use super::secrets::VmSecrets;
 use super::xml::Element;
-use super::{Bitmaps, bitmaps, janitor, name};
+use super::{Bitmaps, LiveError, bitmaps, janitor, name, origin, storage_id};
 use crate::port::machine::DiscoveredVm;
 use crate::port::{CallError, Coordinator, Life};
 
@@ -23,6 +25,8 @@ use crate::port::{CallError, Coordinator, Life};
 const EVERY: Duration = Duration::from_secs(30);
 /// The pause is at least this multiple of the scan's duration, which matters on hosts with many VMs.
 const REST: u32 = 20;
+/// libvirt's reasons for a pause during a migration. The target's disks are incomplete then, and the migration may still fail.
+const IN_TRANSITION: [&str; 5] = ["migrating", "starting up", "post-copy", "post-copy failed", "unknown"];
 
 /// Cached names of the bitmaps in a running VM's images, with its domain id. In an untainted VM they change only with the next start.
 type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
@@ -101,7 +105,16 @@ async fn look(
             Err(HypervisorError::Gone { .. }) => {
                 known.remove(&machine);
             }
-            Err(error) => tracing::debug!(%machine, error = chain(&error), "could not look at a VM"),
+            Err(error) => {
+                tracing::debug!(%machine, error = chain(&error), "could not look at a VM");
+                // ◆ The last known state does not prove that the VM still runs here.
+                if let Some(seen) = known
+                    .get_mut(&machine)
+                    .filter(|seen| seen.copy.activity() == Activity::Active)
+                {
+                    seen.copy.set_activity(Activity::Unspecified);
+                }
+            }
         }
     }
     Ok(())
@@ -138,6 +151,8 @@ pub(super) async fn see(
     let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
     let seen = DiscoveredVm {
         machine,
+        copy: copy_in_state(hypervisor, &definition, &domain, &state).await?,
+        restored_from: origin::of(&definition, &domain),
         state,
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
         disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
@@ -147,6 +162,33 @@ pub(super) async fn see(
         missing_secret: None,
     };
     Ok((seen, domain))
+}
+
+/// Looks at this host's copy of a VM now.
+#[doc(hidden)]
+pub async fn current_copy(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<(VmRunState, VmCopy), LiveError> {
+    let definition = hypervisor.domain(machine).await?;
+    let state = hypervisor.state(machine).await?;
+    let copy = copy_in_state(hypervisor, &definition, &Domain::of(&definition)?, &state).await?;
+    Ok((state, copy))
+}
+
+async fn copy_in_state(
+    hypervisor: &dyn Hypervisor,
+    definition: &Element,
+    domain: &Domain,
+    state: &VmRunState,
+) -> Result<VmCopy, HypervisorError> {
+    let activity = match state {
+        VmRunState::Off => hypervisor.last_activity(domain.machine).await?,
+        VmRunState::Paused(PauseReason::Other(why)) if IN_TRANSITION.contains(&why.as_str()) => Activity::Unspecified,
+        VmRunState::Running | VmRunState::Paused(_) | VmRunState::Other(_) => Activity::Active,
+    };
+    let storage = storage_id::of(hypervisor, definition, domain).await;
+    Ok(VmCopy {
+        activity: activity.into(),
+        storage: storage.map(|id| id.to_vec().into()).unwrap_or_default(),
+    })
 }
 
 /// Flattens a VM's title and metadata into keys for rules. A key is the XML path without prefixes, and the first duplicate wins.

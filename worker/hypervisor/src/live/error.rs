@@ -105,6 +105,8 @@ pub enum LiveError {
     Unwritten(String),
     #[error("VM {name} is restored, but it did not start: {why}")]
     NotStarted { name: String, why: String },
+    #[error("this host's copy of the VM may be outdated: {why}")]
+    NotSource { why: String, hint: String },
 }
 
 impl From<LiveError> for WorkerError {
@@ -138,6 +140,8 @@ impl LiveError {
             | Self::NotStarted { .. } => Kind::Invalid,
             Self::File(error) => error.kind(),
             Self::Provider { kind, .. } => *kind,
+            // The next attempt runs where the VM is.
+            Self::NotSource { .. } => Kind::Missing,
 Self::Room(_) => Kind::Full,
             Self::Scratch { source, .. } | Self::Secret(source) => crate::source::io_kind(source),
             // The machine was started a moment ago.
@@ -170,7 +174,9 @@ Self::Room(_) => Kind::Full,
                     "drop the memory with `virsh managedsave-remove {name}`, or start the VM and shut it down"
                 ));
             }
-            Self::Provider { hint, .. } => Some(hint.as_str()).filter(|hint| !hint.is_empty()),
+            Self::Provider { hint, .. } | Self::NotSource { hint, .. } => {
+                Some(hint.as_str()).filter(|hint| !hint.is_empty())
+            }
             Self::Off => Some("set `uri` in [machines] of this worker's configuration"),
             Self::Hypervisor(error) => error.hint(),
             Self::File(error) => error.hint(),

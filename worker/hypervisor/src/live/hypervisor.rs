@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::Value;
 use tresor_proto::v1::LabAddress;
+use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
@@ -138,6 +139,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
 
     /// A VM that does not exist is [`VmRunState::Off`].
     async fn state(&self, machine: MachineId) -> Result<VmRunState, HypervisorError>;
+
+    /// Whether a VM that is off has stopped here, has migrated away, or is only defined.
+    async fn last_activity(&self, _machine: MachineId) -> Result<Activity, HypervisorError> {
+        Ok(Activity::Defined)
+    }
 
     /// The job that a machine has. One that is off has none.
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError>;

@@ -21,6 +21,8 @@
 //!
 //! hypervisor        the port; virsh implements it for libvirt, and bare for QEMU alone
 //! look, discover    inspect one VM, and list all VMs
+//! storage_id        proves that two hosts share a VM's disks
+//! origin            marks a restored VM with its source item
 //! bitmaps, traces   add and read bitmaps, and remove them
 //! job, off, source  back up a running VM or one that is off, and read a disk's export
 //! snapshot          the ports for disks that providers supply
@@ -62,6 +64,7 @@ mod losses;
 pub mod name;
 mod nodes;
 pub mod offline_backup;
+mod origin;
 pub mod plan;
 mod pull;
 pub mod saved;
@@ -69,6 +72,7 @@ pub mod scratch_space;
 pub mod secrets;
 pub mod snapshot;
 pub mod source;
+mod storage_id;
 pub mod streams;
 pub mod trust;
 pub mod virsh;

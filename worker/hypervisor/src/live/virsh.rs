@@ -15,6 +15,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tresor_proto::drill::is_drill;
 use tresor_proto::v1::LabAddress;
+use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::ids::MachineId;
 
 use super::domain::{Domain, DomainError};
@@ -286,6 +287,17 @@ impl Hypervisor for Virsh {
             Err(HypervisorError::Gone { .. }) => Ok(VmRunState::Off),
             Err(error) => Err(error),
         }
+    }
+
+    async fn last_activity(&self, machine: MachineId) -> Result<Activity, HypervisorError> {
+        let text = self
+            .look("ask why the VM is off", machine, "domstate", &["--reason"])
+            .await?;
+        Ok(match text.trim() {
+            "shut off (migrated)" => Activity::Migrated,
+            "shut off (shutdown)" | "shut off (destroyed)" | "shut off (saved)" => Activity::Stopped,
+            _ => Activity::Defined,
+        })
     }
 
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError> {

@@ -91,6 +91,9 @@ pub struct DiscoveredVm {
     pub marked_by: BTreeSet<ItemId>,
     /// Set for a VM with secrets: the owner and cause of the first that the worker cannot read, or else empty.
     pub missing_secret: Option<String>,
+    pub copy: tresor_proto::v1::VmCopy,
+    /// The item from whose point a restore created this VM.
+    pub restored_from: Option<ItemId>,
 }
 
 /// The step of the group barrier that all VMs of a lease have reached.

@@ -97,6 +97,11 @@ pub fn report_machines(life: Life, machines: &[DiscoveredVm], drill_memory: u64)
         disks: seen.disks,
         metadata: seen.metadata.clone(),
         missing_secret: seen.missing_secret.clone(),
+        copy: Some(seen.copy.clone()),
+        restored_from: seen
+            .restored_from
+            .map(|item| item.0.to_vec().into())
+            .unwrap_or_default(),
         marked_by: seen.marked_by.iter().map(|item| item.0.to_vec().into()).collect(),
     };
     v1::ReportMachinesRequest {

@@ -6,6 +6,7 @@
 //! If one VM fails, the others continue. The job retries the failed VM later.
 
 mod barrier;
+mod source_check;
 
 use bytes::Bytes;
 use std::path::Path;
@@ -44,7 +45,6 @@ use crate::live::attached::{ADDRESSES, PAST, STAMPS};
 use crate::live::bare_qemu::BareQemu;
 use crate::live::carried_changes::CarriedChanges;
 use crate::live::domain::Domain;
-use crate::live::hypervisor::VmRunState;
 use crate::live::job::{JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec};
 use crate::live::plan::FullReadReason;
 use crate::live::snapshot::Snapshot;
@@ -227,12 +227,6 @@ impl Machine {
             point: self.point,
             parent: self.parent(),
         }
-    }
-
-    /// Whether this worker has to quiesce the guest.
-    async fn runs_here(&self) -> bool {
-        let Some((id, config)) = &self.qemu else { return false };
-        !matches!(config.hypervisor.state(*id).await, Ok(VmRunState::Off))
     }
 
     async fn prepare(&self) -> Result<PreparedVmBackup, LiveError> {

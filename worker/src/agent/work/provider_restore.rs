@@ -169,6 +169,7 @@ impl<'a> ProviderRestore<'a> {
             .unwrap_or_default();
         let (machine, warnings) = new.finish(networks, start).await.map_err(LiveError::from)?;
         tracing::info!(machine, "the provider has created the machine");
+        written.report.created_machine = machine;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         written.report.warnings.extend(warnings);
         if let Some((mut vm, access)) = vm {

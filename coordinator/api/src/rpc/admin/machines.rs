@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::v1;
-use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::ids::{ItemId, WorkerId};
 
 use super::items::{give_policy, vault_for};
+use crate::lead::placement::machine_of;
 use crate::lead::presence::Presence;
+use crate::lead::sources::Activity;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
 use crate::rpc::page::Page;
@@ -72,11 +74,12 @@ impl Services {
         if let Some(item) = known {
             return self
                 .change(caller, Kind::SetMachine, &key, |state| {
-                    let machine = machine::spec(state, &presence, &machine)?;
+                    let spec = changed(state, item, &spec, &machine::spec(state, &presence, &machine)?.at)?;
+                    let machine = machine::spec_for(state, &presence, &machine, &spec)?;
                     Ok(Command::SetMachine {
                         item,
                         version: 0,
-                        spec: changed(state, item, &spec, &machine.at)?,
+                        spec,
                         machine,
                     })
                 })
@@ -86,14 +89,36 @@ impl Services {
         self.change(caller, Kind::ProtectMachine, &key, |state| {
             give_policy(state, &mut spec, no_policy);
             let vault = vault_for(state, &spec.vault)?;
+            let spec = convert::item_spec(state, &spec, vault)?;
+            let machine = machine::spec_for(state, &presence, &machine, &spec)?;
             Ok(Command::ProtectMachine {
                 item,
-                spec: convert::item_spec(state, &spec, vault)?,
-                machine: machine::spec(state, &presence, &machine)?,
+                spec,
+                machine,
                 also,
             })
         })
         .await
+    }
+
+    /// Takes the operator's word for which host has the current disks of an item's VM.
+    pub(crate) async fn locate_item(&self, caller: &Caller, message: v1::LocateItemRequest) -> Answer<v1::Item> {
+        let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        let build = |state: &State| {
+            let item = resolve::item(state, &message.name, &message.vault)?;
+            let worker = match Vec::from_iter(state.workers_by_name().take(2))[..] {
+                _ if !message.worker.is_empty() => resolve::worker(state, &message.worker)?,
+                [(_, only)] => only,
+                _ => return Err(Refused::invalid("worker", "must name the worker on the VM's host")),
+            };
+            check_location(state, &presence, item, worker, now_ms)?;
+            let worker = convert::worker_name(state, worker);
+            Ok(Command::LocateItem { item, worker })
+        };
+        self.item_of(
+            self.change(caller, Kind::LocateItem, &message.idempotency_key, build)
+                .await?,
+        )
     }
 
     pub(crate) async fn list_machines(
@@ -179,6 +204,30 @@ impl Services {
     }
 }
 
+/// Refuses a location that the workers' reports contradict.
+fn check_location(state: &State, presence: &Presence, item: ItemId, worker: WorkerId, now_ms: u64) -> Answer<()> {
+    let machine = machine_of(state, item).ok_or_else(|| Refused::invalid("item", "must be a VM of libvirt"))?;
+    // A standalone worker may not have started.
+    if presence.is_of_home() {
+        return Ok(());
+    }
+    let reports = presence.machines().reports_of(machine);
+    let Some((_, named)) = reports.iter().find(|(other, _)| *other == worker) else {
+        let why = format!("worker {} does not see this VM", convert::worker_name(state, worker));
+        return Err(Refused::held(why, "`tresor item discover` shows which hosts define it"));
+    };
+    let running = reports
+        .iter()
+        .find(|(other, seen)| seen.copy.activity == Activity::Active && presence.is_present(state, *other, now_ms));
+    match running {
+        Some((other, _)) if named.copy.activity != Activity::Active => Err(Refused::held(
+            format!("the VM runs on {}", convert::worker_name(state, *other)),
+            "if that is the wrong copy, stop it, and try again in half a minute",
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The spec of an item that is converted to a VM: the old spec with the requested changes.
 fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &VmLocator) -> Answer<ItemSpec> {
     let row = found(state.items().get(&item), "item", item)?;
@@ -204,7 +253,10 @@ pub(super) fn changed_machine(
     item: ItemId,
     asked: Option<&v1::MachineSpec>,
 ) -> Answer<Option<MachineSpec>> {
-    let asked = asked.map(|asked| machine::spec(state, presence, asked)).transpose()?;
+    let spec = &found(state.items().get(&item), "item", item)?.spec;
+    let asked = asked
+        .map(|asked| machine::spec_for(state, presence, asked, spec))
+        .transpose()?;
     let known = state.machines().get(&item).map(|row| &row.spec);
     Ok(asked.filter(|asked| known != Some(asked)))
 }

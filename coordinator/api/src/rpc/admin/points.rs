@@ -12,7 +12,8 @@ use crate::rpc::refused::Answer;
 use crate::state::State;
 use crate::state::command::Command;
 use crate::state::command::CommandKind as Kind;
-use crate::state::entry::Time;
+use crate::state::entry::{Actor, Time};
+use crate::state::observations::OBSERVATIONS_FORM;
 use crate::view::error::found;
 use crate::view::{RequestError, convert, resolve};
 
@@ -78,6 +79,11 @@ impl Services {
 
     /// Puts a point under legal hold, which overrides retention.
     pub(crate) async fn hold_point(&self, caller: &Caller, message: v1::HoldPointRequest) -> Answer<v1::Point> {
+        if caller.scope.is_limited() && self.handle.read(|state| state.marks().form) < OBSERVATIONS_FORM {
+            // Only this log version records the owner. During a rolling upgrade, the hold counts as the admin's.
+            let raise = Command::RaiseVersion { to: OBSERVATIONS_FORM };
+            self.handle.change_if_due(Actor::Cluster, raise).await?;
+        }
         let reason = message.reason;
         let hold = |point| Command::Hold { point, reason };
         self.change_point(caller, Kind::Hold, &message.idempotency_key, &message.name, hold)

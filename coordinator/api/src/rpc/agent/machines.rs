@@ -34,12 +34,18 @@ pub(super) fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)>
     };
     let metadata = message.metadata.iter().take(METADATA_MAX);
     let marks = message.marked_by.iter().take(MARKS_MAX);
+    let doing = PowerState::ALL
+        .into_iter()
+        .find(|doing| doing.word() == message.state)
+        .unwrap_or(PowerState::Off);
     let seen = ReportedVm {
         name,
-        doing: PowerState::ALL
-            .into_iter()
-            .find(|doing| doing.word() == message.state)
-            .unwrap_or(PowerState::Off),
+        doing,
+        copy: message
+            .copy
+            .as_ref()
+            .map_or_else(|| doing.into(), super::observations::vm_copy),
+        restored_from: ItemId::from_slice(&message.restored_from).ok(),
         bytes: message.bytes,
         disks: message.disks,
         metadata: metadata
@@ -117,6 +123,7 @@ impl AgentService {
             self.services.known().note_machines(state, worker, machines.clone());
             forget
         });
+        self.record_locations(worker).await?;
         Ok(v1::ReportMachinesResponse { forget })
     }
 

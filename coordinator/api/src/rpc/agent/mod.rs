@@ -9,6 +9,7 @@
 //! - `detached`: which detached processes may continue, and the audit of file reads;
 //! - `contents`: streams of points and catalogue contents;
 //! - `machines`: the VM inventory, and the barrier for consistency groups;
+//! - `observations`: the hosts of workers and VMs, which the log records;
 //! - `providers`: the providers of workers, and their VMs;
 //! - `watch`: the slot map and the index's vaults;
 //! - `slot_map`: the slot map message;
@@ -21,6 +22,7 @@ mod contents;
 mod detached;
 pub mod lease;
 mod machines;
+mod observations;
 mod providers;
 mod regrant;
 mod report_parsing;
@@ -57,6 +59,9 @@ use crate::view::error::found;
 /// The tracing target for events that the job's requester also receives. A command that coordinates its own job filters them from its output.
 pub const ASKED: &str = "tresor_coordinator::asked";
 
+/// Workers share this many locks for their registrations. A prime spreads their ids evenly.
+const REGISTRATION_LOCKS: usize = 251;
+
 /// Vault keys from the standalone node's home. Key changes happen there, while the log keeps the key from the time of the takeover.
 pub trait LocalVaultKeys: Send + Sync + 'static {
     /// The platform's key of a vault, if the home has it.
@@ -70,6 +75,8 @@ pub(crate) struct AgentService {
     /// Takes precedence over the log as the source of vault keys.
     pub(super) keys_here: Option<Arc<dyn LocalVaultKeys>>,
     watches: watch::Watches,
+    /// A registration holds its worker's lock until the log has it, so that two hosts are never admitted at once.
+    registrations: Arc<[tokio::sync::Mutex<()>; REGISTRATION_LOCKS]>,
     stopping: CancellationToken,
 }
 
@@ -98,6 +105,7 @@ impl AgentService {
             key,
             keys_here: None,
             watches: watch::Watches::default(),
+            registrations: Arc::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
             stopping,
         }
     }
@@ -106,6 +114,10 @@ impl AgentService {
     fn hear(&self, worker: WorkerId, life: [u8; 16], clock_ms: Option<i64>, skills: Capabilities) {
         let now = self.services.clock.monotonic_ms();
         let mut presence = self.services.known();
+        // ◆ A poll for work may reach a new leader before a heartbeat. Every release that knows keys also checks stores.
+        if !skills.keys && presence.heard(worker).is_none_or(|heard| heard.life != life) {
+            presence.without_checks.insert(worker);
+        }
         let clock_ms = clock_ms.or_else(|| presence.heard(worker).map(|heard| heard.clock_ms));
         presence.hear(worker, life, clock_ms.unwrap_or(0), now);
         // Do this under the same lock, because the leader revokes the slots of a live worker that lacks a capability.
@@ -178,6 +190,7 @@ calls! {
     renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
     lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;
     report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
+    confirm_source(ConfirmSourceRequest) -> v1::ConfirmSourceResponse;
     report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;
     gather(GatherRequest) -> v1::GatherResponse;
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;

@@ -130,6 +130,9 @@ impl AgentService {
         let placed = request.placed.as_ref().map(stores::placed).transpose()?;
         let (mut completion, harmed) = report_parsing::completion(request)?;
         let lease = (completion.job, completion.epoch);
+        if let Some(report) = report.as_ref().filter(|report| !report.created_machine.is_empty()) {
+            self.record_restored(worker, lease, &report.created_machine).await?;
+        }
         if let Outcome::Copied { copied, .. } = &completion.outcome {
             self.leave_out(worker, lease, copied).await?;
         }

@@ -31,6 +31,7 @@ mod damage;
 mod dates;
 mod host_probe;
 mod machines;
+mod observations;
 mod stores;
 mod sweeps;
 mod unfinished;

@@ -9,10 +9,12 @@ use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 use super::super::host_probe::ProbeCapabilities;
 use super::super::refused::{Answer, Refused};
 use super::super::tickets;
-use super::{AgentService, denied, detached, fenced, lease, report_parsing};
+use super::observations::host_identity;
+use super::{AgentService, REGISTRATION_LOCKS, denied, detached, fenced, lease, report_parsing};
 use crate::lead::capabilities::Capabilities;
 use crate::lead::placement;
 use crate::lead::presence::ReportedLease;
+use crate::lead::registration::Applicant;
 use crate::lead::relays;
 use crate::node::NodeError;
 use crate::state::command::{Command, Work};
@@ -41,7 +43,17 @@ impl AgentService {
         let life = report_parsing::life(&request.life)?;
         let kept_life = report_parsing::kept_life(&request.kept_life)?;
         let skills = report_parsing::skills(request.lists, request.copies, request.key_loans);
+        let (ids, is_displaced) = (request.host_ids.clone(), request.displaced);
         let facts = report_parsing::facts(request)?;
+        let host = host_identity(&facts.host, &ids.clone().unwrap_or_default());
+        let _registering = self.registrations[worker.0 as usize % REGISTRATION_LOCKS].lock().await;
+        self.admit(Applicant {
+            worker,
+            life,
+            host,
+            is_displaced,
+        })
+        .await?;
         let serves = !facts.serves.is_empty();
         let command = Command::Register {
             worker,
@@ -60,6 +72,7 @@ impl AgentService {
                 .known()
                 .note_owners(true, self.services.clock.monotonic_ms());
         }
+        self.record_host(worker, ids.as_ref()).await?;
         let (name, coordinators) = self.services.handle.read(|state| {
             let name = state.workers().get(&worker).map(|row| row.name.clone());
             (name, convert::coordinators(state))
@@ -423,11 +436,14 @@ impl AgentService {
                 now,
             );
             let over = detached::over(state, &request.apart);
-            // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
-            let without_job = [over.0.as_slice(), &over.1].concat();
-            presence.note_read(worker, detached::points_of(&request.apart, &without_job));
             (answer, shares, drained, convert::coordinators(state), over)
         });
+        // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
+        let read = detached::points_of(&request.apart, &[ended.as_slice(), &unknown].concat());
+        self.services.known().note_read(worker, read.clone());
+        self.record_reads(worker, read).await?;
+        // The worker may have registered while a coordinator had an older version.
+        self.record_host(worker, request.host_ids.as_ref()).await?;
         let claim_checks = self.services.handle.read(|state| match request.checks_claims {
             true => crate::lead::checks::claim_checks(state, &mut self.services.known(), worker, now),
             false => Vec::new(),

@@ -343,3 +343,24 @@ esac"
     assert_eq!(aborts(), 1);
     assert_eq!(played.virsh.job(machine).await.unwrap(), Job::None);
 }
+
+#[tokio::test]
+async fn a_copy_tells_a_migration_from_a_shutdown() {
+    for (state, activity) in [
+        ("running (migrated)", Activity::Active),
+        ("paused (user)", Activity::Active),
+        ("paused (migrating)", Activity::Unspecified),
+        ("shut off (migrated)", Activity::Migrated),
+        ("shut off (shutdown)", Activity::Stopped),
+        ("shut off (failed)", Activity::Defined),
+    ] {
+        let played = Played::new(&format!(
+            r#"case $1 in
+domstate) echo '{state}' ;;
+dumpxml) echo "<domain><name>web</name><uuid>{WEB}</uuid></domain>" ;;
+esac"#
+        ));
+        let (_, copy) = discover::current_copy(&played.virsh, web()).await.unwrap();
+        assert_eq!(copy.activity(), activity, "{state}");
+    }
+}

@@ -6,7 +6,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
-use super::Machine;
+use super::{Machine, source_check};
 use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::job::Job;
 use crate::agent::port::machine::{BarrierArrival, BarrierCommand};
@@ -28,22 +28,22 @@ pub(super) fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, BegunBac
     Box::pin(async move {
         // All VMs of a lease have the same value.
         let moment = machines.first().and_then(|machine| machine.how.moment);
-        let mut states: Vec<Step<bool>> = Vec::with_capacity(machines.len());
+        let mut states: Vec<BoxFuture<'_, (Machine, Result<bool, LiveError>)>> = Vec::with_capacity(machines.len());
         for machine in machines {
             states.push(Box::pin(async move {
-                let runs = machine.runs_here().await;
+                let runs = source_check::runs_here(job, &machine).await;
                 (machine, runs)
             }));
         }
         let (mut running, mut resting, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for (machine, runs) in join_all(states).await {
-            if runs {
-                running.push(machine);
-                continue;
-            }
-            // ◆ Open stopped VMs before the others are quiesced. From then on any write to an image is detected, so this VM shares their instant.
-            match Box::pin(machine.open()).await {
-                Ok(opened) => resting.push((machine, opened)),
+            match runs {
+                Ok(true) => running.push(machine),
+                // ◆ Open stopped VMs before the others are quiesced. From then on any write to an image is detected, so this VM shares their instant.
+                Ok(false) => match Box::pin(machine.open()).await {
+                    Ok(opened) => resting.push((machine, opened)),
+                    Err(error) => failed.push((machine, error)),
+                },
                 Err(error) => failed.push((machine, error)),
             }
         }

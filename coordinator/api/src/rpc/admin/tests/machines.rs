@@ -24,6 +24,8 @@ impl Cluster {
             metadata: BTreeMap::new(),
             marked_by: BTreeSet::new(),
             missing_secret: None,
+            copy: PowerState::Running.into(),
+            restored_from: None,
         };
         let machines = machines.iter().map(|(machine, name)| (*machine, seen(name)));
         let machines = machines.collect();

@@ -50,6 +50,18 @@ async fn a_tenant_sees_and_overwrites_only_its_own() {
         "missing",
     );
     refused(ask!(get_config, Default::default()), "denied");
+    let hold = |number| v1::HoldPointRequest {
+        idempotency_key: key(number),
+        name: "web".into(),
+        reason: "legal case 17".into(),
+    };
+    call!(cluster, hold_point, hold(2)).unwrap();
+    refused(ask!(hold_point, hold(3)), "denied");
+    let release = v1::ReleasePointRequest {
+        idempotency_key: key(4),
+        name: "web".into(),
+    };
+    refused(ask!(release_point, release), "denied");
     let foreign = v1::StartRestoreRequest {
         idempotency_key: key(1),
         point: "web".into(),

@@ -243,3 +243,38 @@ async fn the_vm_of_a_drill_enters_no_inventory() {
     story.sees(story.w1, vec![seen(WEB, &[]), seen(drill, &[])]).await;
     assert!(story.service.services.presence().machines().on(story.w1).eq([WEB]));
 }
+
+#[tokio::test]
+async fn a_backup_that_finds_its_vm_migrated_is_refused_before_the_next_discovery() {
+    use v1::vm_copy::Activity;
+    let mut story = Story::with_vault().await;
+    let item = story.adds_machine("web", WEB);
+    story.sees(story.w1, vec![seen(WEB, &[])]).await;
+    assert_eq!(
+        story.node.read(|state| state.location(item).unwrap().worker.clone()),
+        "w1"
+    );
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
+    let lease = story.next(story.w1).await.unwrap().unwrap();
+    // The last one is the same copy after a restart of libvirt.
+    for (activity, may_read) in [
+        (Activity::Stopped, true),
+        (Activity::Migrated, false),
+        (Activity::Defined, false),
+    ] {
+        let request = v1::ConfirmSourceRequest {
+            lease: lease.id,
+            item: item.0.to_vec().into(),
+            copy: Some(v1::VmCopy {
+                activity: activity.into(),
+                ..Default::default()
+            }),
+        };
+        let answer = Agent::confirm_source(&story.service, story.by(story.w1, request)).await;
+        assert_eq!(
+            answer.unwrap().into_inner().refusal.is_empty(),
+            may_read,
+            "{activity:?}"
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! Warns of VMs that several hosts define, and of worker identities that several hosts use.
+
+use super::ClusterView;
+use super::attention::{NAMED_MAX, listed};
+use crate::convert::worker_name;
+use crate::lead::registration;
+use crate::lead::sources::{Activity, SourceProblem, VmCopies};
+use crate::machine::source_cure;
+
+pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let ClusterView { state, presence, .. } = seen;
+    let (mut urgent, mut leftovers) = (Vec::new(), Vec::new());
+    for (id, _) in state.machines().iter() {
+        let item = state
+            .items()
+            .get(id)
+            .filter(|item| item.protected && !state.is_standby(item.spec.vault));
+        let Some(name) = item.map(|item| &item.spec.name) else {
+            continue;
+        };
+        let copies = VmCopies::of(state, presence, *id);
+        let source = match copies.source() {
+            Ok(source) => source,
+            Err(SourceProblem::Unseen) => continue,
+            // That host may not have reported to this leader yet.
+            Err(SourceProblem::Elsewhere(_)) if !presence.knows_machines(seen.now_ms) => continue,
+            Err(problem) => {
+                urgent.push(format!(
+                    "VM {name} is not backed up, because {problem}. To go on, {}",
+                    source_cure(name)
+                ));
+                continue;
+            }
+        };
+        for (other, activity) in copies.other_copies() {
+            if !presence.is_present(state, other, seen.now_ms) {
+                continue;
+            }
+            let (source, other) = (worker_name(state, source), worker_name(state, other));
+            match activity {
+                Activity::Active => urgent.push(format!(
+                    "Both {source} and {other} report that they run VM {name}. Backups read it on {source}. Unless it has just migrated, stop the wrong copy"
+                )),
+                Activity::Defined | Activity::Stopped | Activity::Migrated => leftovers.push(format!("{name} on {other}")),
+                Activity::Unspecified => {}
+            }
+        }
+    }
+    append_some(said, urgent, "VMs have no certain source: tresor item discover");
+    if !leftovers.is_empty() {
+        said.push(format!(
+            "Backups ignore these second copies of VMs, whose disks may be outdated: {}. Undefine them, so that nobody starts them",
+            listed(leftovers.iter().map(String::as_str))
+        ));
+    }
+}
+
+pub(super) fn workers(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let warnings = registration::duplicates(seen.presence, seen.now_ms).filter_map(|(worker, other)| {
+        let row = seen.state.workers().get(&worker).filter(|row| !row.removed)?;
+        Some(format!(
+            "Worker {} belongs to host {}, so a second process with its identity on host {other} is refused. That process logs how to join as a new worker",
+            row.name, row.facts.host
+        ))
+    });
+    append_some(
+        said,
+        warnings.collect(),
+        "hosts use the identity of another host's worker",
+    );
+}
+
+/// Appends the first warnings, and counts the others in a sentence that ends with `rest`.
+fn append_some(said: &mut Vec<String>, warnings: Vec<String>, rest: &str) {
+    let more = warnings.len().saturating_sub(NAMED_MAX);
+    said.extend(warnings.into_iter().take(NAMED_MAX));
+    if more > 0 {
+        said.push(format!("{more} more {rest}"));
+    }
+}

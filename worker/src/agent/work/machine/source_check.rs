@@ -1,0 +1,59 @@
+//! ◆ Makes sure that this host has a VM's current disks, before a backup reads them. The VM may have migrated since the last discovery.
+
+use tresor_proto::v1::VmCopy;
+use tresor_proto::v1::vm_copy::Activity;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::ItemId;
+
+use super::Machine;
+use crate::agent::calls::{CallRetryPolicy, repeat};
+use crate::agent::job::Job;
+use crate::agent::port::CallError;
+use crate::agent::port::machine::VmLookupKey;
+use crate::live::hypervisor::VmRunState;
+use crate::live::{LiveError, discover};
+
+/// Whether this worker has to quiesce the guest. Fails if this host's copy must not be read.
+pub(super) async fn runs_here(job: &Job, machine: &Machine) -> Result<bool, LiveError> {
+    let Some((id, config)) = machine.qemu() else {
+        return Ok(false);
+    };
+    if !matches!(machine.how.at, VmLookupKey::Libvirt(_)) {
+        return Ok(!matches!(config.hypervisor.state(*id).await, Ok(VmRunState::Off)));
+    }
+    let checked = async {
+        let (state, copy) = discover::current_copy(config.hypervisor.as_ref(), *id).await?;
+        confirm(job, machine.work.item, &copy).await?;
+        Ok(state != VmRunState::Off)
+    };
+    // The leader needs a new report to place the next attempt.
+    checked.await.inspect_err(|_| job.processes.vms_changed.notify_one())
+}
+
+async fn confirm(job: &Job, item: ItemId, copy: &VmCopy) -> Result<(), LiveError> {
+    let call = || job.coordinator.confirm_source(job.lease.id, item, copy);
+    let answer = repeat(
+        "confirm the VM's host",
+        CallRetryPolicy::WORKING,
+        &job.stop.token(),
+        call,
+    )
+    .await;
+    let (why, hint) = match answer.result {
+        Ok(answer) if answer.refusal.is_empty() => return Ok(()),
+        Ok(answer) => (answer.refusal, answer.hint),
+        // An older leader records no locations, so only libvirt's word counts.
+        Err(CallError::Refused {
+            kind: Kind::Unsupported,
+            ..
+        }) => match copy.activity() {
+            Activity::Migrated => (
+                String::from("the VM has migrated to another host"),
+                String::from("start a worker on that host"),
+            ),
+            _ => return Ok(()),
+        },
+        Err(error) => return Err(LiveError::NotBegun(format!("could not confirm the VM's host: {error}"))),
+    };
+    Err(LiveError::NotSource { why, hint })
+}
