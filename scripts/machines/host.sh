@@ -63,6 +63,8 @@ unix_sock_group = "libvirt"
 unix_sock_rw_perms = "0770"
 auth_unix_rw = "none"
 CONF
+# libvirt migrates only between hosts with different UUIDs.
+echo "host_uuid = \"$(cat /proc/sys/kernel/random/uuid)\"" >>/etc/libvirt/libvirtd.conf
 # Not `exec`: the shell looks after processes that lost their parent, and libvirt would wait for their end in vain.
 libvirtd &
 wait "$!"

@@ -48,4 +48,5 @@ mod stores;
 mod sweeps;
 mod teams;
 mod together;
+mod two_hosts;
 mod upgrade;
