@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # The oldest first. tests/kit/src/released.rs names them, too.
-releases=(f72e8c1 ca403e05)
+releases=(f72e8c1 ca403e05 2459f5ed)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 say() { echo "previous: $*" >&2; }
@@ -50,7 +50,8 @@ build() { # folder version
     # Profiles are the last part of the workspace's Cargo.toml.
     {
         sed '/^\[profile\./,$d' "$place/source/Cargo.toml"
-        sed -n '/^\[profile\./,$p' Cargo.toml
+        # The program runs in a few tests, so none of Tresor's own crates is optimised.
+        sed -n '/^\[profile\./,$p' Cargo.toml | sed '/^\[profile\.dev\.package\.tresor/,/^$/d'
     } >"$place/Cargo.toml"
     mv "$place/Cargo.toml" "$place/source/Cargo.toml"
     if [ -d "$target/debug/.fingerprint" ]; then
@@ -59,10 +60,9 @@ build() { # folder version
         others build | xargs -0 cp -al -t "$place/target/debug/build"
         others .fingerprint | xargs -0 cp -a -t "$place/target/debug/.fingerprint"
     fi
-    # With one small test, of the whole workspace: what tests want of other crates is what is compiled already. It runs in a
-    # few tests, so nothing of it is optimised.
+    # With one small test, of the whole workspace: what tests want of other crates is what is compiled already.
     (cd "$place/source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_TARGET_DIR=$place/target CARGO_INCREMENTAL=0 \
-        cargo build --workspace --bin tresor --test tidy --config 'profile.dev.package.tresor-coordinator.opt-level=0')
+        cargo build --workspace --bin tresor --test tidy)
     mv "$place/target/debug/tresor" "$place/tresor"
     clean
     echo "$commit" >"$place/commit"

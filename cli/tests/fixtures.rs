@@ -4,7 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::json;
-use tresor_testkit::released::{FIRST, Release, SECOND};
+use tresor_coordinator::process::Folder;
+use tresor_coordinator::state::entry::Entry;
+use tresor_coordinator::state::{State, archive};
+use tresor_coordinator::store::rocks::Rocks;
+use tresor_coordinator::store::{EntryKind, Stamp, Store};
+use tresor_testkit::released::{FIRST, Release, SECOND, THIRD};
+use tresor_vocabulary::ids::MemberId;
 
 use crate::common::Site;
 
@@ -105,8 +111,8 @@ fn a_vault_of_format_2_restores_its_patched_point() {
     assert!(std::fs::read(site.path("back.raw")).unwrap() == bytes);
 }
 
-/// Opens what `tests/released/record-stored.sh` had a release make.
-fn open_stored(release: Release, stores: &[&str]) {
+/// A copy of what `tests/released/record-stored.sh` had a release make.
+fn copy_stored(release: Release) -> Site {
     let site = Site::new();
     // Git keeps no modes, and key files must be private.
     let script = r#"cp -r "$0" "$1" && chmod -R go= "$1""#;
@@ -116,22 +122,38 @@ fn open_stored(release: Release, stores: &[&str]) {
         .args([release.path("stored"), site.path("stored")])
         .status();
     assert!(copied.unwrap().success());
+    site
+}
+
+/// Verifies a stored store, and restores each point of a list of ids and hashes.
+fn assert_restores(site: &Site, store: &str, key: [&str; 2], listed: &str) {
+    let url = site.url(&format!("stored/{store}"));
+    let verified = site.json(&[&["vault", "verify", "--level", "all", "--store", &url][..], &key].concat());
+    assert_eq!(verified["findings"], json!([]), "{verified}");
+    for (point, sha256) in listed.lines().map(|line| line.split_once(' ').unwrap()) {
+        let restore = ["restore", point, "--to", "back.img", "--overwrite", "--store", &url];
+        site.json(&[&restore[..], &key].concat());
+        let sum = Command::new("sha256sum").arg(site.path("back.img")).output().unwrap();
+        assert!(sum.stdout.starts_with(sha256.as_bytes()), "{point} of {store}");
+    }
+}
+
+/// The items and points of all vaults of a release.
+struct Totals {
+    items: usize,
+    points: usize,
+}
+
+fn open_stored(release: Release, stores: &[&str], totals: &Totals) {
+    let site = copy_stored(release);
     let listed = release.read("stored/points.txt");
-    let points: Vec<(&str, &str)> = listed.lines().map(|line| line.split_once(' ').unwrap()).collect();
+    let points: Vec<&str> = listed.lines().collect();
     assert!(points.len() >= 6, "{listed}");
 
     // Each store alone restores every point.
     let kit = ["--recovery-kit", "stored/kit.txt"];
     for store in stores {
-        let url = site.url(&format!("stored/{store}"));
-        let verified = site.json(&[&["vault", "verify", "--level", "all", "--store", &url][..], &kit].concat());
-        assert_eq!(verified["findings"], json!([]), "{verified}");
-        for (point, sha256) in &points {
-            let restore = ["restore", point, "--to", "back.img", "--overwrite", "--store", &url];
-            site.json(&[&restore[..], &kit].concat());
-            let sum = Command::new("sha256sum").arg(site.path("back.img")).output().unwrap();
-            assert!(sum.stdout.starts_with(sha256.as_bytes()), "{point} of {store}");
-        }
+        assert_restores(&site, store, kit, &listed);
     }
 
     // The log's folder and the backup of its state have all points.
@@ -149,7 +171,7 @@ fn open_stored(release: Release, stores: &[&str]) {
     for verb in [&recover[..], &restore] {
         let founded = site.json(&[&["cluster"], verb, &["--address", "localhost:7420"]].concat());
         let counts = json!([founded["items"], founded["points"], founded["is_whole"]]);
-        assert_eq!(counts, json!([1, points.len(), true]), "{founded}");
+        assert_eq!(counts, json!([totals.items, totals.points, true]), "{founded}");
     }
 
     // This version takes the vault over, and finds its data.
@@ -165,11 +187,90 @@ fn open_stored(release: Release, stores: &[&str]) {
 
 #[test]
 fn the_stored_vault_and_log_of_the_first_release_open_whole() {
-    open_stored(FIRST, &["store"]);
+    open_stored(FIRST, &["store"], &Totals { items: 1, points: 8 });
 }
 
 #[test]
 fn the_stored_vault_and_log_of_the_second_release_open_whole() {
     assert!(SECOND.path("stored/store/moved").is_dir(), "the vault was swept");
-    open_stored(SECOND, &["store", "second-store"]);
+    open_stored(SECOND, &["store", "second-store"], &Totals { items: 1, points: 6 });
+}
+
+#[test]
+fn the_stored_vault_and_log_of_the_third_release_open_whole() {
+    assert!(THIRD.path("stored/store/moved").is_dir(), "the vault was swept");
+    open_stored(THIRD, &["store", "second-store"], &Totals { items: 4, points: 11 });
+}
+
+#[test]
+fn the_locked_vault_and_the_managed_key_of_the_third_release_open() {
+    let site = copy_stored(THIRD);
+    let kit = ["--recovery-kit", "stored/locked-kit.txt"];
+    assert_restores(&site, "locked-store", kit, &THIRD.read("stored/locked-points.txt"));
+    // Tresor runs only root's programs.
+    if rustix::process::geteuid().is_root() {
+        site.file(
+            "home/config.toml",
+            format!("key_managers = {:?}", site.text("stored/key-managers")),
+        );
+        assert_restores(
+            &site,
+            "store",
+            ["--key-manager", "test:backups"],
+            &THIRD.read("stored/points.txt"),
+        );
+    }
+}
+
+/// The state in a coordinator's directory, with all entries of its log applied.
+fn state_of(directory: &Path) -> State {
+    let name = Folder::new(directory).identity().unwrap().name();
+    let stamp = Stamp {
+        node: MemberId(name.id),
+        cluster: name.cluster,
+    };
+    let store = Store::open(Rocks::open(&directory.join("raft")).unwrap(), stamp).unwrap();
+    let loaded = store.read_rows(|rows| State::load(rows.map(|row| (row.table, row.key, row.value))));
+    let mut state = loaded.unwrap().unwrap();
+    for index in store.applied().index + 1..=store.last_index() {
+        let entry = &store.entries(index, index + 1, usize::MAX).unwrap()[0];
+        if entry.kind == EntryKind::Command && !entry.data.is_empty() {
+            state.apply(index, &Entry::decode(&entry.data).unwrap());
+        }
+    }
+    state
+}
+
+#[test]
+fn the_state_of_the_third_release_keeps_its_key_manager_locks_tenant_and_plan() {
+    let site = copy_stored(THIRD);
+    let (_, rows) = archive::read(&std::fs::read(site.path("stored/cluster-backup")).unwrap()).unwrap();
+    let listed = THIRD.read("stored/locked-points.txt");
+    let locked = listed.split_once(' ').unwrap().0.parse().unwrap();
+    for state in [State::load(rows).unwrap(), state_of(&site.path("stored/coordinator"))] {
+        let id_of = |name: &str| {
+            *state
+                .vaults()
+                .iter()
+                .find(|(_, vault)| vault.spec.name == name)
+                .unwrap()
+                .0
+        };
+        let (main, shop) = (id_of("main"), id_of("shop"));
+        let slots = &state.vault_keys().get(&main).unwrap().listing.slots;
+        assert!(slots.iter().any(|slot| slot.manager == "test:backups"));
+        assert_eq!(state.recovery_plan(main).unwrap().name, "shop");
+
+        assert!(state.store_locks(shop, 0).unwrap().floor().is_some());
+        let (_, until) = state.immutable_until(shop, locked).next().unwrap();
+        assert!(until.to_string().starts_with("2099-12-31"), "{until}");
+
+        let (token, _) = state
+            .tokens()
+            .iter()
+            .find(|(_, token)| token.name == "shop-ci")
+            .unwrap();
+        assert_eq!(state.token_access(*token).unwrap().scope.vaults, [shop].into());
+        assert_eq!(state.quota(shop).unwrap().0, 1 << 40);
+    }
 }

@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use serde_json::{Map, Value};
-use tresor_testkit::released::{FIRST, RELEASES, Release, SECOND};
+use tresor_testkit::released::{FIRST, RELEASES, Release, SECOND, THIRD};
 use tresor_testkit::wait::Wait;
 
 use crate::common::node::{Node, jobs, until};
@@ -278,6 +278,11 @@ fn site(release: Release) -> Site {
     site.file("db.img", noise(2, 200_000));
     site.file("log.img", noise(3, 100_000));
     site.file("word", "correct horse battery staple\n");
+    site.file("shop.toml", THIRD.read("../shop.toml"));
+    site.file(
+        "tresor.toml",
+        "[[policy]]\nname = \"applied\"\nretention = \"last 3\"\n",
+    );
     site.file("word2", "another horse battery staple\n");
     site
 }
@@ -347,8 +352,18 @@ fn a_home_with_a_node_answers_all_that_the_second_release_answered() {
 }
 
 #[test]
+fn a_home_with_a_node_answers_all_that_the_third_release_answered() {
+    play_with_node(THIRD);
+}
+
+#[test]
 fn a_home_without_a_node_answers_all_that_the_second_release_answered() {
     play_without_node(SECOND);
+}
+
+#[test]
+fn a_home_without_a_node_answers_all_that_the_third_release_answered() {
+    play_without_node(THIRD);
 }
 
 #[test]
@@ -387,12 +402,14 @@ fn the_console_has_every_released_route_of_its_api() {
     let call = |method: &str| status(&format!("/tresor.v1.Admin/{method}"), &["--data", "["]);
     assert_eq!(call("ListNothing"), "404");
     // The first release had no console.
-    let manual = SECOND.read("api.txt");
-    let table = manual.split_once("## Methods").unwrap().1;
-    let methods: Vec<&str> = table.split('`').skip(1).step_by(2).collect();
-    assert!(methods.len() > 70, "{methods:?}");
-    for method in methods {
-        assert_eq!(call(method), "400", "{method}");
+    for release in &RELEASES[1..] {
+        let manual = release.read("api.txt");
+        let table = manual.split_once("## Methods").unwrap().1;
+        let methods: Vec<&str> = table.split('`').skip(1).step_by(2).collect();
+        assert!(methods.len() > 70, "{methods:?}");
+        for method in methods {
+            assert_eq!(call(method), "400", "{method}");
+        }
     }
     for definition in ["/tresor/v1/admin.proto", "/tresor/v1/agent.proto"] {
         assert_eq!(status(definition, &[]), "200", "{definition}");
@@ -471,7 +488,7 @@ fn assert_answers_cover_manual(release: Release) {
 }
 
 /// Settings of the released manuals: the key in `config.toml`, the variable, and a value.
-const SETTINGS: [(&str, &str, &str); 15] = [
+const SETTINGS: [(&str, &str, &str); 23] = [
     ("vault", "TRESOR_VAULT", "archive"),
     ("cluster", "TRESOR_CLUSTER", "unix:/nowhere"),
     ("cluster_patience", "TRESOR_CLUSTER_PATIENCE", "5s"),
@@ -487,6 +504,14 @@ const SETTINGS: [(&str, &str, &str); 15] = [
     ("machines.scratch_free", "TRESOR_MACHINES_SCRATCH_FREE", "20%"),
     ("machines.job_max", "TRESOR_MACHINES_JOB_MAX", "6h"),
     ("machines.hooks", "TRESOR_MACHINES_HOOKS", "hooks"),
+    ("key_managers", "TRESOR_KEY_MANAGERS", "managers"),
+    ("machines.freeze_max", "TRESOR_MACHINES_FREEZE_MAX", "30s"),
+    ("machines.bitmaps", "TRESOR_MACHINES_BITMAPS", "memory"),
+    ("machines.providers", "TRESOR_MACHINES_PROVIDERS", "providers"),
+    ("machines.offers", "TRESOR_MACHINES_OFFERS", "offers"),
+    ("machines.secrets", "TRESOR_MACHINES_SECRETS", "secrets"),
+    ("machines.drills", "TRESOR_MACHINES_DRILLS", "drills"),
+    ("machines.drill_memory", "TRESOR_MACHINES_DRILL_MEMORY", "10%"),
 ];
 
 #[test]
@@ -498,11 +523,23 @@ fn assert_settings_are_taken(release: Release) {
     let manual = release.read("cli.txt");
     // The tests call the program with a home, and `login` has a test of its own for its variable.
     let known = ["TRESOR_HOME", "TRESOR_TOKEN_FILE"];
-    for name in manual.split('`').filter(|name| name.starts_with("TRESOR_")) {
+    // These are no settings: Tresor sets them for hooks.
+    let of_hooks = [
+        "TRESOR_ADDRESS",
+        "TRESOR_MACHINES",
+        "TRESOR_MACHINES_FILE",
+        "TRESOR_PLAN",
+    ];
+    for name in manual
+        .split('`')
+        .filter(|name| name.starts_with("TRESOR_") && !of_hooks.contains(name))
+    {
         let is_listed = known.contains(&name) || SETTINGS.iter().any(|(_, variable, _)| *variable == name);
         assert!(is_listed, "{name} is in the manual");
     }
     let stores = manual.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
+    // The example shows rare settings as comments.
+    let stores = &stores.replace("\n# ", "\n");
 
     let site = site(release);
     let port = listen();

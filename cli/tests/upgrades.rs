@@ -5,7 +5,7 @@
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
-use tresor_testkit::released::{FIRST, Release, SECOND};
+use tresor_testkit::released::{FIRST, Release, SECOND, THIRD};
 
 use crate::common::node::{Node, comes_back};
 use crate::common::{Site, files, noise, program};
@@ -52,7 +52,12 @@ fn long_a_home_of_the_second_release_goes_on_with_all_that_it_had() {
 }
 
 #[test]
-fn long_the_releases_refuse_an_upgraded_vault() {
+fn long_a_home_of_the_third_release_goes_on_with_all_that_it_had() {
+    upgrade_home(THIRD);
+}
+
+#[test]
+fn long_the_releases_before_format_2_refuse_an_upgraded_vault() {
     let mut site = Site::new();
     let (store, kit) = (site.url("store"), site.text("kit.txt"));
     site.json(&["vault", "create", "main", "--store", &store]);
@@ -175,6 +180,11 @@ fn long_a_vault_of_the_second_release_that_only_a_passphrase_opens_goes_on() {
     upgrade_vault_with_passphrase(SECOND);
 }
 
+#[test]
+fn long_a_vault_of_the_third_release_that_only_a_passphrase_opens_goes_on() {
+    upgrade_vault_with_passphrase(THIRD);
+}
+
 fn upgrade_vault_with_passphrase(release: Release) {
     let released = release.program();
     let mut site = Site::new();
@@ -272,6 +282,15 @@ fn long_the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_
 
 #[test]
 fn long_a_swept_vault_in_two_stores_of_the_second_release_goes_on_and_outlives_its_main_store() {
+    upgrade_swept_vault(SECOND);
+}
+
+#[test]
+fn long_a_swept_vault_in_two_stores_of_the_third_release_goes_on_and_outlives_its_main_store() {
+    upgrade_swept_vault(THIRD);
+}
+
+fn upgrade_swept_vault(release: Release) {
     let mut site = Site::new();
     let back_up = |site: &Site, seed: u64| {
         let bytes = noise(seed, 300_000);
@@ -284,7 +303,7 @@ fn long_a_swept_vault_in_two_stores_of_the_second_release_goes_on_and_outlives_i
         }
         site.json(&["vault", "sweep", "main", "--now", "--yes"]);
     };
-    site.program = SECOND.program();
+    site.program = release.program();
     let mut made: Vec<_> = (0..8).map(|seed| back_up(&site, seed)).collect();
     site.json(&["vault", "store", "add", "main", &site.url("second"), "--yes"]);
     forget_two(&site, &mut made);

@@ -32,3 +32,12 @@ mod second_release {
     example!(vocabulary, "../released/ca403e05/examples/vocabulary.rs");
     example!(worker, "../released/ca403e05/examples/worker.rs");
 }
+
+mod third_release {
+    example!(console, "../released/2459f5ed/examples/console.rs");
+    example!(coordinator, "../released/2459f5ed/examples/coordinator.rs");
+    example!(proto, "../released/2459f5ed/examples/proto.rs");
+    example!(storage, "../released/2459f5ed/examples/storage.rs");
+    example!(vocabulary, "../released/2459f5ed/examples/vocabulary.rs");
+    example!(worker, "../released/2459f5ed/examples/worker.rs");
+}

@@ -10,8 +10,10 @@ pub struct Release(&'static str);
 pub const FIRST: Release = Release("f72e8c1");
 /// Adds lists of packs, moved packs, several stores, and log forms up to 10.
 pub const SECOND: Release = Release("ca403e05");
+/// Adds vault format 2, key managers, locks, tenants, recovery plans, and log versions up to 15.
+pub const THIRD: Release = Release("2459f5ed");
 /// All releases, the oldest first.
-pub const RELEASES: [Release; 2] = [FIRST, SECOND];
+pub const RELEASES: [Release; 3] = [FIRST, SECOND, THIRD];
 
 impl Release {
     /// A path in this release's folder of `tests/released`.

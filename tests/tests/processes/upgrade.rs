@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use tresor_testkit::released::{FIRST, Release, SECOND, previous_program};
+use tresor_testkit::released::{FIRST, Release, SECOND, THIRD, previous_program};
 
 use super::cluster::Cluster;
 use super::lost::{REASON, assert_held, moves_over};
@@ -59,6 +59,11 @@ fn assert_new_things_wait_for(cluster: &Cluster, leader: &str, behind: &[String]
 #[test]
 fn long_a_cluster_of_the_first_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
     upgrade_one_by_one(&FIRST.program());
+}
+
+#[test]
+fn long_a_cluster_of_the_second_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
+    upgrade_one_by_one(&SECOND.program());
 }
 
 #[test]
@@ -121,6 +126,11 @@ fn long_a_cluster_of_the_first_release_is_started_and_founded_again_by_this_vers
 #[test]
 fn long_a_cluster_of_the_second_release_is_started_and_founded_again_by_this_version() {
     start_and_found_again(SECOND);
+}
+
+#[test]
+fn long_a_cluster_of_the_third_release_is_started_and_founded_again_by_this_version() {
+    start_and_found_again(THIRD);
 }
 
 fn start_and_found_again(release: Release) {
@@ -260,7 +270,16 @@ fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothin
 
 #[test]
 fn long_a_swept_vault_in_two_stores_of_the_second_release_is_upgraded_with_its_cluster() {
-    start_from_now_on(Some(&SECOND.program()));
+    upgrade_swept_vault(SECOND);
+}
+
+#[test]
+fn long_a_swept_vault_in_two_stores_of_the_third_release_is_upgraded_with_its_cluster() {
+    upgrade_swept_vault(THIRD);
+}
+
+fn upgrade_swept_vault(release: Release) {
+    start_from_now_on(Some(&release.program()));
     let mut cluster = Cluster::start(3);
     cluster.add_workers(&["w1", "w2"]);
     cluster.make_vault();

@@ -10,7 +10,7 @@ use site::Kind::{
     self, DataFile, HiddenBase, LuksQcow2, LuksRaw, Network, OldQcow2, Overlay, Qcow2, Raw, Slice, Tuned,
 };
 use site::{MIB, Machine, Site};
-use tresor_testkit::released::SECOND;
+use tresor_testkit::released::{SECOND, THIRD};
 
 use super::host::IMAGES;
 
@@ -375,6 +375,23 @@ fn long_what_the_second_release_left_on_a_machine_is_used_once_and_removed() {
         assert_eq!(machine.traces(), 0, "{name}");
         machine.sh("virsh undefine $M");
     }
+}
+
+#[test]
+fn long_the_bitmaps_of_the_third_release_are_used_and_removed() {
+    let Some(site) = Site::new("bitmaps of the third release") else {
+        return;
+    };
+    let mut machine = site.start(site.define("web", &[Qcow2, Overlay], NOTHING_MORE));
+    let uri = [("TRESOR_MACHINES_URI", "qemu:///system")];
+    let ran = site.run_at_home(&THIRD.program(), &["backup", "--machine", "web"], &uri);
+    assert_eq!(ran.code, 0, "{ran}");
+    machine.write();
+    let (point, read) = machine.back_up();
+    assert_eq!(read, [true, true]);
+    machine.assert_restores(&point, "after the upgrade");
+    site.done(&["item", "unprotect", "web", "--yes"]);
+    assert_eq!(machine.traces(), 0);
 }
 
 #[test]
