@@ -23,6 +23,7 @@ mod mail;
 mod mistakes;
 mod node;
 mod otlp;
+mod own_data;
 mod pages;
 mod quick_start;
 mod released;

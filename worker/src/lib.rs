@@ -69,6 +69,9 @@ pub use tresor_worker_pipeline::error;
 pub use tresor_worker_pipeline::home;
 pub use tresor_worker_pipeline::index;
 pub use tresor_worker_pipeline::limits;
+// Only the command line needs it.
+#[doc(hidden)]
+pub use tresor_worker_pipeline::path_guard;
 pub use tresor_worker_pipeline::point_disk;
 pub use tresor_worker_pipeline::restore;
 pub use tresor_worker_provider as provider;

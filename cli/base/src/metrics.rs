@@ -7,6 +7,7 @@ use std::path::Path;
 
 use prometheus::{Encoder as _, Gauge, GaugeVec, Opts, Registry, TextEncoder};
 use tresor_vocabulary::counts::{Counts, Requests};
+use tresor_worker::path_guard::{self, Write};
 
 use crate::error::CliError;
 use crate::exit::Failure;
@@ -29,8 +30,9 @@ pub fn write(path: &Path, run: &BackupRun) -> Result<(), CliError> {
     replace(path, &render(run, last_success(path)))
 }
 
-/// Replaces a file atomically.
+/// Replaces a file atomically, unless it is Tresor's own data.
 pub fn replace(path: &Path, text: &str) -> Result<(), CliError> {
+    path_guard::check(path, Write::Replace).map_err(|refusal| CliError::file("write", path)(refusal.into()))?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
     // The collector reads *.prom, so a temporary file, which a killed process may leave behind, needs another extension.
     name.push(format!(".{}.tmp", std::process::id()));

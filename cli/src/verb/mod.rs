@@ -6,6 +6,7 @@ mod cluster;
 mod config;
 mod console;
 mod coordinator;
+mod paths;
 mod process;
 mod status;
 mod support;
@@ -44,6 +45,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
             "`tresor vault seed OLD NEW` takes --as-of, and makes a vault that can be written",
         ));
     }
+    paths::guard(app, &verb)?;
     match (Box::pin(bootstrap::enter(app, &verb)).await, &verb) {
         // A failing node may be the reason for the support bundle.
         (Err(error), Verb::SupportBundle(_)) if !matches!(error, CliError::Interrupted) => {

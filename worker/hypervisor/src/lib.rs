@@ -32,4 +32,5 @@ use tresor_worker_pipeline::control;
 use tresor_worker_pipeline::error;
 use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::home;
+use tresor_worker_pipeline::path_guard;
 use tresor_worker_pipeline::restore;

@@ -22,5 +22,6 @@ use tresor_worker_pipeline::error;
 use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::home;
 use tresor_worker_pipeline::objects;
+use tresor_worker_pipeline::path_guard;
 use tresor_worker_pipeline::point_disk;
 use tresor_worker_pipeline::restore;

@@ -45,12 +45,14 @@ pub mod backup;
 pub mod control;
 pub mod cores;
 pub mod damage;
+mod disk_attributes;
 pub mod error;
 pub mod files;
 pub mod home;
 pub mod index;
 pub mod limits;
 pub mod objects;
+pub mod path_guard;
 pub mod point_disk;
 pub mod restore;
 

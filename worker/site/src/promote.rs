@@ -13,6 +13,7 @@ use tresor_worker_disk::source::{BackingState, look_below};
 use tresor_worker_lease::port::RestoreWork;
 use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::path_guard::{self, Write};
 
 use crate::live::define::{self, VmRestore};
 use crate::live::domain::Domain;
@@ -114,6 +115,7 @@ impl<'a> Promotion<'a> {
             this.start().await?;
         }
         for disk in &this.point.disks {
+            path_guard::check_target(&this.image(&disk.name), Write::Replace)?;
             define::make_folder(durable::folder_of(&this.image(&disk.name)))?;
         }
         let restore = RestoreWork {

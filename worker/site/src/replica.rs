@@ -23,6 +23,7 @@ use tresor_worker_disk::sink::{self, SinkSpec};
 use tresor_worker_disk::source::{self, DiskFormat, DiskSource, SourceSpec};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_pipeline::path_guard::{self, Write};
 use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
 use tresor_worker_pipeline::{files, restore};
 
@@ -154,6 +155,7 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
 }
 
 async fn seed(path: PathBuf, secret: Option<PathBuf>, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Image> {
+    path_guard::check_target(&path, Write::Replace)?;
     define::make_folder(durable::folder_of(&path))?;
     let sink = sink::create(&SinkSpec {
         format: Some(DiskFormat::Qcow2),
@@ -262,6 +264,7 @@ impl SiteHost<'_> {
             if !matches!(format, DiskFormat::Raw | DiskFormat::Qcow2) || !path.is_file() {
                 return fail(format!("{} is no raw or qcow2 file", path.display()));
             }
+            path_guard::check_target(&path, Write::InPlace)?;
             // ◆ The disks of a fenced VM may have the only copy of its last writes.
             let is_same = |other: &Path| other.canonicalize().is_ok_and(|other| other == path);
             for item in self.known_items() {

@@ -14,6 +14,8 @@ use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::durable;
 use tresor_vocabulary::lock::StoreTime;
 use tresor_worker::home::Stores;
+use tresor_worker::path_guard::{self, Write};
+use url::Url;
 use zeroize::Zeroizing;
 
 use crate::error::CliError;
@@ -203,6 +205,16 @@ impl StoreTables {
         }
     }
 
+    /// The credential and certificate files of all stores.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let of_tables = self
+            .tables
+            .iter()
+            .flat_map(|(url, table)| table.files(url, &self.home, |_| None));
+        let of_google = GOOGLE_FILES.iter().filter_map(std::env::var_os).map(PathBuf::from);
+        of_tables.chain(of_google).collect()
+    }
+
     /// Sets the combined rate limit of all stores, including those already open.
     pub fn limit(&self, rates: Rates) {
         self.throttle.set(rates);
@@ -262,9 +274,21 @@ impl Stores for StoreTables {
         config.renewal = Some(renewal);
         config.create_root |= create;
         config.as_of = self.as_of.filter(|_| !create).or(config.as_of);
+        if let Some(directory) = directory_of(url) {
+            if config.create_root {
+                let checked = path_guard::check(&directory, Write::Store);
+                checked.map_err(|refusal| BackendError::Configuration(url.to_owned(), refusal.to_string()))?;
+            }
+            path_guard::protect_store(&directory);
+        }
         let store = open(url, &config)?;
         Ok(store.throttled(ThrottleChain::new(Arc::clone(&self.throttle), [])))
     }
+}
+
+fn directory_of(url: &str) -> Option<PathBuf> {
+    let url = Url::parse(url).ok().filter(|url| url.scheme() == "file")?;
+    url.to_file_path().ok()
 }
 
 /// Reads a small text file unchanged. The text is zeroized on drop.

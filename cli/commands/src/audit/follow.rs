@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use tresor_worker::path_guard::{self, Write};
+
 use super::AuditEntryOutput;
 use crate::app::App;
 use crate::error::{CliError, ResultContext as _};
@@ -47,7 +49,9 @@ pub(super) async fn run(app: &App, cursor: Option<PathBuf>) -> Result<Answer, Cl
         // The cursor moves after the output. So a crash repeats entries, and loses none.
         if let Some((path, next)) = cursor.as_ref().zip(next).filter(|_| !is_quiet) {
             let new = path.with_added_extension("new");
-            std::fs::write(&new, format!("{next}\n"))
+            path_guard::check(&new, Write::InPlace)
+                .map_err(std::io::Error::from)
+                .and_then(|()| std::fs::write(&new, format!("{next}\n")))
                 .and_then(|()| std::fs::rename(&new, path))
                 .map_err(CliError::file("write", path))?;
         }

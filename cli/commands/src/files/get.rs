@@ -9,8 +9,10 @@ use std::time::Instant;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use tresor_proto::v1::NoteRestoreRequest;
+use tresor_vocabulary::causes::chain;
 use tresor_worker::guest_files::{Archived, FilesError, GuestPath, UnpackOptions, check_room, unpack};
 use tresor_worker::home::host_name;
+use tresor_worker::path_guard::{self, Write};
 
 use super::{guest_path, note_locked, open, tree, unless_interrupted};
 use crate::app::App;
@@ -143,11 +145,16 @@ async fn plan(app: &App, args: &FilesGetArgs, path: &GuestPath, to: &Path) -> Re
             (place, exists)
         }
     };
+    let protected = path_guard::check(&place, Write::Replace).err();
     let place = place.display().to_string();
-    let refused = match () {
-        () if args.overwrite => None,
-        () if exists => Some(FilesError::Exists(place.clone())),
-        () => check_room(to, bytes).await.err(),
+    let refused = match protected {
+        Some(refusal) => Some(FilesError::Write {
+            path: place.clone(),
+            source: refusal.into(),
+        }),
+        None if args.overwrite => None,
+        None if exists => Some(FilesError::Exists(place.clone())),
+        None => check_room(to, bytes).await.err(),
     };
     let shown = FileRestorePreview {
         point: point.id,
@@ -159,7 +166,7 @@ async fn plan(app: &App, args: &FilesGetArgs, path: &GuestPath, to: &Path) -> Re
         bytes,
         exists,
         hint: refused.as_ref().and_then(FilesError::hint).map(str::to_owned),
-        refused: refused.map(|refused| refused.to_string()),
+        refused: refused.map(|refused| chain(&refused)),
     };
     Ok(app.screen.answer(&shown, || planned_text(&shown)))
 }

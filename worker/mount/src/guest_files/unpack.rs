@@ -6,11 +6,13 @@
 //! A file is renamed into place when it is complete. So neither an error nor a kill leaves a partial file or destroys an existing one.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -23,6 +25,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 use super::archive::{Archive, Kind, Member, Piece};
 use super::error::FilesError;
 use crate::blocking::blocking;
+use crate::path_guard::{PathGuard, Write};
 use crate::restore::{Existing, free};
 
 /// Most archive buffers queued for the writer.
@@ -70,13 +73,14 @@ pub async fn unpack(
     folder: &Path,
     options: UnpackOptions,
 ) -> Result<Unpacked, FilesError> {
+    let path = folder.to_owned();
     let folder = File::open(folder).map_err(|source| FilesError::Write {
         path: folder.display().to_string(),
         source,
     })?;
     let (pieces_in, mut pieces) = mpsc::channel::<Bytes>(PIECES);
     let writing = blocking(move || {
-        let mut writer = Writer::new(folder.into(), options);
+        let mut writer = Writer::new(folder.into(), path, options);
         let mut archive = Archive::new();
         while let Some(piece) = pieces.blocking_recv() {
             archive.feed(&piece);
@@ -112,6 +116,8 @@ pub async fn unpack(
 
 struct Writer {
     root: OwnedFd,
+    root_path: PathBuf,
+    guard: PathGuard,
     options: UnpackOptions,
     is_root: bool,
     /// The file being written.
@@ -165,9 +171,11 @@ fn names(path: &[u8]) -> Result<Vec<Vec<u8>>, FilesError> {
 }
 
 impl Writer {
-    fn new(root: OwnedFd, options: UnpackOptions) -> Self {
+    fn new(root: OwnedFd, root_path: PathBuf, options: UnpackOptions) -> Self {
         Self {
             root,
+            root_path,
+            guard: PathGuard::load(),
             options,
             is_root: rustix::process::geteuid().is_root(),
             open: None,
@@ -213,11 +221,18 @@ impl Writer {
         Ok(folder)
     }
 
+    fn refuse_own_data(&mut self, names: &[Vec<u8>]) -> io::Result<()> {
+        let mut path = self.root_path.clone();
+        path.extend(names.iter().map(|name| OsStr::from_bytes(name)));
+        Ok(self.guard.check(&path, Write::Replace)?)
+    }
+
     fn begin(&mut self, member: Member) -> Result<(), MemberError> {
         let names = names(&member.path)?;
         let Some((name, above)) = names.split_last() else {
             return Ok(());
         };
+        self.refuse_own_data(&names)?;
         let folder = self.folder(above)?;
         self.done.files += 1;
         if !self.options.overwrite && fs::statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
@@ -252,6 +267,8 @@ impl Writer {
             }
             Kind::HardLink(target) => {
                 let target = self::names(&target)?;
+                // A second name would let a later restore write to the file.
+                self.refuse_own_data(&target)?;
                 let Some((target, above)) = target.split_last() else {
                     return Ok(());
                 };
@@ -543,6 +560,25 @@ mod tests {
         let is_known = free(&folder.path().join("new"), Existing::Refuse).is_some();
         let full = check_room(folder.path(), u64::MAX).await;
         assert_eq!(matches!(full, Err(FilesError::Full { .. })), is_known);
+    }
+
+    #[tokio::test]
+    async fn a_store_is_extracted_whole_but_never_overwritten() {
+        let folder = tempfile::tempdir().unwrap();
+        let overwrite = UnpackOptions {
+            overwrite: true,
+            special: false,
+        };
+        let store = ["store/vault.pb", "store/keys/1"].map(|name| member(name, b'0', &[], b"old"));
+        unpacked(folder.path(), &store, overwrite).await.unwrap();
+        for harmful in [
+            member("store/keys/1", b'0', &[], b"new"),
+            member("link", b'1', &[("linkpath", b"store/keys/1")], b""),
+        ] {
+            let error = unpacked(folder.path(), &[harmful], overwrite).await.unwrap_err();
+            assert!(matches!(error, FilesError::Write { .. }), "{error}");
+        }
+        assert_eq!(std::fs::read(folder.path().join("store/keys/1")).unwrap(), b"old");
     }
 
     #[tokio::test]

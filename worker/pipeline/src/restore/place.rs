@@ -13,8 +13,9 @@ use tresor_worker_disk::qemu::Secret;
 use super::targets::{DestinationKind, Target, plan_targets};
 use super::{MERGE_GAP_LOCAL, MERGE_GAP_REMOTE};
 use crate::error::WorkerError;
+use crate::path_guard::{self, Write};
 use crate::sink::{self, DiskSink, SinkError, SinkSpec};
-use crate::source::{DiskFormat, FormatHint, other_by_name};
+use crate::source::{DiskFormat, FormatHint, examine, other_by_name};
 
 /// What to do with an existing target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +120,9 @@ async fn first_bytes(reader: &Arc<VaultReader>, root: Root) -> Result<Bytes> {
 }
 
 /// Fails with [`SinkError::Exists`] or [`SinkError::Missing`] for the first target that conflicts with `existing`. Changes nothing.
+/// Also refuses targets in Tresor's own data.
 pub fn refuse_wrong_targets(placed: &[PlacedDisk<'_>], existing: Existing) -> Result<(), WorkerError> {
+    refuse_own_data(placed, existing)?;
     for PlacedDisk {
         disk, target, exists, ..
     } in placed
@@ -131,6 +134,27 @@ pub fn refuse_wrong_targets(placed: &[PlacedDisk<'_>], existing: Existing) -> Re
             _ => continue,
         };
         return Err(WorkerError::sink(&disk.name, source));
+    }
+    Ok(())
+}
+
+/// Refuses targets that the path guard protects.
+fn refuse_own_data(placed: &[PlacedDisk<'_>], existing: Existing) -> Result<(), WorkerError> {
+    let write = match existing {
+        Existing::InPlace => Write::InPlace,
+        Existing::Refuse | Existing::Overwrite => Write::Replace,
+    };
+    for PlacedDisk { disk, target, .. } in placed {
+        let check =
+            |path: &Path| path_guard::check_target(path, write).map_err(|source| WorkerError::sink(&disk.name, source));
+        check(&target.path)?;
+        // ◆ A VMDK descriptor can name any file below its directory as an extent. The sink reports an unreadable image.
+        if write == Write::InPlace
+            && target.format == DiskFormat::Vmdk
+            && let Ok(chain) = examine(&target.path, target.format, true, false)
+        {
+            chain.files.iter().try_for_each(|extent| check(&extent.path))?;
+        }
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ use super::xml::Element;
 use super::{name, streams};
 use crate::blocking::blocking;
 use crate::error::WorkerError;
+use crate::path_guard::{self, Write};
 use crate::qemu;
 use crate::restore::PlacedDisk;
 use crate::sink::make_file;
@@ -112,6 +113,7 @@ pub fn place(folder: &Path, format: Option<DiskFormat>, point: PointId) -> Resul
     if format != Some(DiskFormat::Qcow2) {
         return Err(LiveError::NotQcow2);
     }
+    path_guard::check_target(folder, Write::Replace)?;
     let name = format!("{SOCKET_PREFIX}{}", hex(&point.0[..POINT_BYTES]));
     name::socket_in(folder, &name).ok_or_else(|| LiveError::LongPath(folder.to_owned()))
 }
