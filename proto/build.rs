@@ -3,15 +3,18 @@
 //! A method's permission is a comment after it: `// permission: ReadState`. A custom option would import `descriptor.proto`, and clients
 //! that compile our files without that import would break.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use prost::Message as _;
-use protox::prost_reflect::{DescriptorPool, Kind, MethodDescriptor};
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
 
 /// The services of a coordinator. Each of their methods must name a permission.
 const GUARDED: [&str; 5] = ["Admin", "Agent", "Join", "KeyCheck", "Peer"];
+/// The services that users call. Their requests have tighter limits than those of nodes.
+const FOR_USERS: [&str; 2] = ["Admin", "Files"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -25,6 +28,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("tresor.v1.bin"), set.encode_to_vec())?;
     let pool = DescriptorPool::from_file_descriptor_set(set.clone())?;
     std::fs::write(out.join("calls.rs"), macros(&pool)?)?;
+    std::fs::write(out.join("shapes.rs"), shapes(&pool)?)?;
     // The command line prints these messages as they are.
     let printed = [
         "RecoveryPlan",
@@ -53,6 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .fold(tonic_prost_build::configure(), |builder, (name, derive)| {
             builder.type_attribute(format!(".tresor.v1.{name}"), derive)
         })
+        .codec_path("crate::input_limits::protobuf::LimitedCodec")
         .btree_map(".")
         .bytes(".")
         .compile_fds(set)?;
@@ -84,6 +89,66 @@ fn macros(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         )
     };
     Ok(define("permissions", &permissions) + &define("admin_calls", &calls) + &define("admin_streams", &streams))
+}
+
+/// The shapes of all messages, and the limits of each request, for `src/input_limits/protobuf.rs`.
+fn shapes(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let messages = Vec::from_iter(pool.all_messages());
+    let index = |message: &MessageDescriptor| {
+        messages
+            .iter()
+            .position(|known| known == message)
+            .expect("the pool has all")
+    };
+    let mut code = String::from("static SHAPES: &[Shape] = &[\n");
+    for message in &messages {
+        let bytes = if message.is_map_entry() {
+            String::from("0")
+        } else {
+            let maps = message.fields().filter(|field| field.is_map()).count();
+            format!(
+                "size_of::<v1::{}>(){}",
+                message.name(),
+                " + MAP_NODE_BYTES".repeat(maps)
+            )
+        };
+        writeln!(code, "Shape {{ bytes: {bytes}, fields: &[")?;
+        for field in message.fields() {
+            let contents = match field.kind() {
+                Kind::Message(inner) => format!("Message({})", index(&inner)),
+                Kind::String if field.name() != "toml" => String::from("Text"),
+                Kind::String | Kind::Bytes => String::from("Opaque"),
+                _ if field.is_list() => String::from("PackedNumbers"),
+                _ => continue,
+            };
+            writeln!(code, "({}, {:?}, Contents::{contents}),", field.number(), field.name())?;
+        }
+        writeln!(code, "] }},")?;
+    }
+    writeln!(code, "];")?;
+
+    let mut limited = BTreeMap::new();
+    for service in pool.services() {
+        let limits = if FOR_USERS.contains(&service.name()) {
+            "USERS"
+        } else {
+            "NODES"
+        };
+        for method in service.methods() {
+            let (input, output) = (method.input(), method.output());
+            limited
+                .entry(output.name().to_owned())
+                .or_insert_with(|| String::from("None"));
+            limited.insert(input.name().to_owned(), format!("Some(({}, {limits}))", index(&input)));
+        }
+    }
+    for (name, request) in limited {
+        writeln!(
+            code,
+            "impl Limited for v1::{name} {{ const REQUEST: Option<(usize, Limits)> = {request}; }}"
+        )?;
+    }
+    Ok(code)
 }
 
 /// The text after `permission:` in the comment that follows a method.

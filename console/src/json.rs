@@ -20,6 +20,7 @@ use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
+use tresor_proto::input_limits;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure::Kind;
@@ -39,7 +40,7 @@ pub(crate) static OPENAPI: LazyLock<String> = LazyLock::new(|| {
     crate::openapi::describe(&admin.expect("the descriptors have it")).to_string()
 });
 
-fn method_named(name: &str) -> Option<MethodDescriptor> {
+pub(crate) fn method_named(name: &str) -> Option<MethodDescriptor> {
     let admin = POOL.get_service_by_name("tresor.v1.Admin")?;
     admin.methods().find(|method| method.name() == name)
 }
@@ -83,7 +84,8 @@ impl Decoder for Raw {
 }
 
 /// Parses a request. A change without an idempotency key gets a random one, so it is not safe to resend.
-fn read(wanted: &MessageDescriptor, body: &[u8]) -> Result<Bytes, String> {
+pub(crate) fn read(wanted: &MessageDescriptor, body: &[u8]) -> Result<Bytes, String> {
+    input_limits::json::check(body).map_err(|error| error.to_string())?;
     let body: &[u8] = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let mut text = serde_json::Deserializer::from_slice(body);
     let options = DeserializeOptions::new().deny_unknown_fields(true);
@@ -270,6 +272,13 @@ mod tests {
             (Some("ab"), Some(1 << 40))
         );
         assert_eq!(found["next_page_token"].as_str(), Some(""));
+    }
+
+    #[test]
+    fn a_body_of_too_many_values_is_refused() {
+        let body = format!(r#"{{"spec": {{"disks": [{}{{}}]}}}}"#, "{},".repeat(40_000));
+        let error = read(&method_named("ProtectItem").unwrap().input(), body.as_bytes()).unwrap_err();
+        assert_eq!(error, "JSON may have at most 32768 values");
     }
 
     #[test]

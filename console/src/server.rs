@@ -36,6 +36,8 @@ use crate::tls::{Browsers, Certificate, Peer};
 
 /// Largest form: enough for some thousand pasted names.
 const FORM_MAX: usize = 1 << 20;
+/// Most fields of a form. A page lets users tick some thousand rows.
+const FIELDS_MAX: usize = 32_768;
 /// Grace period for requests at shutdown. A download or a job watch could otherwise last for hours.
 const LAST: Duration = Duration::from_secs(5);
 /// The Content Security Policy: only this server's resources, and nothing inline. So injected markup cannot run.
@@ -211,6 +213,11 @@ impl Console {
                 status => self.door.heard(place, id, status != StatusCode::UNAUTHORIZED),
             }
             return response;
+        }
+        if body.split(|byte| *byte == b'&').nth(FIELDS_MAX).is_some() {
+            let why = format!("a form may have {FIELDS_MAX} fields at most");
+            let large = PageError::refused(Kind::Invalid, why, "go back, and send it in parts");
+            return sorry(frame, large, is_change);
         }
         let query = Fields::parse(parts.uri.query().unwrap_or_default().as_bytes());
         if let Some(cookie) = self.door.enter(query.get("key")) {
@@ -519,6 +526,13 @@ mod tests {
             .unwrap()
             .to_owned();
         (console, cookie)
+    }
+
+    #[tokio::test]
+    async fn a_form_of_too_many_fields_is_refused_before_the_sign_in() {
+        let team = console(&Cluster::new(), Door::team(false));
+        let (.., page) = sends(&team, asks(Method::POST, "/sign-in", ""), "a&".repeat(FIELDS_MAX + 1)).await;
+        assert!(page.contains("32768 fields at most"), "{page}");
     }
 
     #[tokio::test]

@@ -27,6 +27,8 @@ pub mod damage;
 pub mod drill;
 mod failed;
 pub mod files_ticket;
+#[doc(hidden)]
+pub mod input_limits;
 pub mod metrics;
 pub mod points;
 mod refused;

@@ -14,7 +14,7 @@ use crate::frame::{Frame, Section};
 use crate::labels::{count, many, url};
 use crate::reply::{PageError, Reply, page};
 
-mod lines;
+pub(crate) mod lines;
 
 const ROWS: usize = 100;
 /// VMs per call, and most calls per request.

@@ -6,12 +6,17 @@ use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::Value;
+use tresor_proto::input_limits;
 use tresor_proto::token::pkce_challenge;
 
 use crate::state::access::{Grant, Provider};
 
 /// How far the provider's clock may differ, in seconds.
 const LEEWAY: i64 = 60;
+/// Enough for some thousand groups.
+const TOKEN_BYTES_MAX: usize = 256 << 10;
+/// Each key costs a check of the signature. Providers publish a few.
+const KEYS_MAX: usize = 256;
 const STRONGEST_FIRST: [&str; 5] = ["admin", "operator", "restorer", "auditor", "read-only"];
 
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +59,11 @@ fn is_signed(algorithm: &str, key: &Value, message: &[u8], signature: &[u8]) -> 
 }
 
 fn signed_claims(token: &str, keys: &Value) -> Option<Value> {
-    let json = |part: &str| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
+    let json = |part: &str| {
+        let text = BASE64.decode(part).ok()?;
+        input_limits::json::check(&text).ok()?;
+        serde_json::from_slice::<Value>(&text).ok()
+    };
     let (message, signature) = token.rsplit_once('.')?;
     let ((header, claims), signature) = (message.split_once('.')?, BASE64.decode(signature).ok()?);
     let header = json(header).filter(|header| header["crit"].is_null())?;
@@ -77,6 +86,12 @@ pub fn verify(
     verifier: &str,
     now: i64,
 ) -> Result<Person, &'static str> {
+    if token.len() > TOKEN_BYTES_MAX {
+        return Err("the ID token has more than 256 KiB");
+    }
+    if keys["keys"].as_array().is_some_and(|keys| keys.len() > KEYS_MAX) {
+        return Err("the provider has more than 256 keys");
+    }
     let claims = signed_claims(token, keys).ok_or("no key of the provider has signed the ID token")?;
     let (client, subject) = (provider.client_id.as_str(), claims["sub"].as_str().unwrap_or_default());
     let is_for_us =
@@ -188,6 +203,7 @@ mod tests {
             ("azp", json!("other"), "client"),
             ("nonce", json!(nonce(&pkce_challenge("w"))), "another sign-in"),
             ("sub", json!(""), "subject"),
+            ("name", json!("x".repeat(TOKEN_BYTES_MAX)), "256 KiB"),
         ] {
             assert!(
                 check(&token(&ours, "ES256", claim, value)).unwrap_err().contains(why),

@@ -8,7 +8,8 @@ use super::error::{RequestError, shown};
 macro_rules! masked {
     ($type:ident: $present:ident, $asked:ident, $mask:ident; $($field:ident)*) => {{
         let v1::$type { $($field),* } = $asked;
-        for name in $mask {
+        // A name that is repeated must not copy its field each time.
+        for name in std::collections::BTreeSet::from_iter($mask) {
             match name.strip_prefix("spec.").unwrap_or(name) {
                 $(stringify!($field) => $present.$field.clone_from($field),)*
                 _ => {

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 
 use tresor_proto::v1::{AdminDisk, ItemSpec};
 
+/// A short line becomes an item of half a kilobyte.
+const LINES_MAX: usize = 32_768;
+/// The cluster accepts no more, and each disk is compared with the others.
+const DISKS_MAX: usize = 128;
+
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ParseLineError {
+pub(crate) struct ParseLineError {
     pub(super) line: usize,
     pub(super) why: String,
 }
@@ -35,7 +40,14 @@ fn place(text: &str) -> Option<(&str, &str)> {
 /// Parses lines such as `kvm-7:/vm/web.qcow2` or `web=kvm-7:/vm/data.img`. Lines with the same name form one item.
 ///
 /// `needs_host` refuses a path without a host. ◆ Otherwise one item's backups could alternate between the disks of different hosts.
-pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, ParseLineError> {
+pub(crate) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, ParseLineError> {
+    if text.lines().nth(LINES_MAX).is_some() {
+        let why = format!("a list may have {LINES_MAX} lines at most");
+        return Err(ParseLineError {
+            line: LINES_MAX + 1,
+            why,
+        });
+    }
     let mut items: Vec<ItemSpec> = Vec::new();
     let mut named: BTreeMap<String, usize> = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
@@ -77,6 +89,9 @@ pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, ParseL
         if item.host != host {
             return Err(wrong(format!("all disks of {name} must be on one host")));
         }
+        if item.disks.len() == DISKS_MAX {
+            return Err(wrong(format!("{name} may have {DISKS_MAX} disks at most")));
+        }
         if item.disks.iter().any(|other| other.name == disk.name) {
             disk.name = format!("{}-{}", disk.name, item.disks.len() + 1);
         }
@@ -89,6 +104,13 @@ pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, ParseL
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_and_disks_are_bounded() {
+        for limit in [DISKS_MAX, LINES_MAX] {
+            assert_eq!(read(&"web=/a\n".repeat(limit + 1), false).unwrap_err().line, limit + 1);
+        }
+    }
 
     #[test]
     fn a_line_is_a_disk_and_names_join_them() {

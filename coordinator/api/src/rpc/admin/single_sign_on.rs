@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use tresor_proto::input_limits::json;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
 use tresor_vocabulary::causes::chain;
@@ -81,11 +82,13 @@ async fn fetch(request: reqwest::RequestBuilder) -> Answer<Value> {
         .map_err(|_| Refused::Busy("too many people sign in now"))?;
     let mut response = request.send().await.map_err(|error| failed(&chain(&error)))?;
     let mut body = Vec::new();
-    while body.len() < RESPONSE_MAX
-        && let Some(bytes) = response.chunk().await.map_err(|error| failed(&chain(&error)))?
-    {
+    while let Some(bytes) = response.chunk().await.map_err(|error| failed(&chain(&error)))? {
+        if body.len() + bytes.len() > RESPONSE_MAX {
+            return Err(failed(&format!("its answer has more than {RESPONSE_MAX} bytes")));
+        }
         body.extend(bytes);
     }
+    json::check(&body).map_err(|error| failed(&error.to_string()))?;
     match serde_json::from_slice::<Value>(&body) {
         Ok(answer) if response.status().is_success() => Ok(answer),
         Ok(answer) if answer["error"].is_string() => Err(denied(shown(&format!(
