@@ -58,6 +58,32 @@ def home():
     assert "[[item]]" not in sh("tresor", "export")
 
 
+def previews() -> None:
+    tresor("vault", "create", "main", "--store", f"file://{Path.cwd()}/store")
+    Path("web.img").write_bytes(b"x" * 4096)
+    text = FILE.split("[[limit]]")[0].replace("/vm", str(Path.cwd())).replace('schedule = "daily 02:00"', "")
+    apply(text)
+    for _ in range(3):
+        tresor("backup", "--item", "web")
+    Path("all.toml").write_text(text.replace("last 7", "last 1"))
+    assert "2 points will expire" in sh("tresor", "apply", "-f", "all.toml", "--dry-run")
+    fails("2 points will expire", "apply", "-f", "all.toml")
+    fails("1 point will expire", "policy", "edit", "nightly", "--retention", "last 2")
+    assert tresor("policy", "edit", "nightly", "--retention", "last 2", "--yes")["points_expiring"] == 1
+
+    real = Path("secrets/ops.url").resolve()
+    Path("repo").mkdir()
+    Path("repo/link").symlink_to(real)
+    for name in real, "../secrets/ops.url", "link":
+        Path("repo/all.toml").write_text(f'[[channel]]\nname = "ops"\nkind = "webhook"\nurl_file = "{name}"')
+        shown = tresor("apply", "-f", "repo/all.toml", "--dry-run")
+        assert f'url_file = "{name}"' in shown["changes"][0]["differences"], shown
+        assert shown["notes"] == [f"channel ops reads its url_file from {real}, outside the configuration's directory"], shown
+
+    os.truncate("all.toml", 64 << 20)
+    fails("all.toml is too large", "apply", "-f", "all.toml")
+
+
 def long_round_trip():
     start_cluster(one={})
     more = f"""

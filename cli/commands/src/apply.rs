@@ -1,26 +1,27 @@
 //! `tresor export` and `tresor apply`. The cluster compares the file, and this sends the requests that it returns.
 
-use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
+use tresor_coordinator::view::config::FILE_BYTES_MAX;
+use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{self, config_request::Request};
+use tresor_vocabulary::durable;
 
 use crate::app::App;
 use crate::args::ApplyArgs;
 use crate::cluster::Cluster;
-use crate::config::read_text;
 use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::job::wait_done;
 use crate::screen::Answer;
+use crate::secret_files::Secrets;
 
 /// Concurrent requests share a write of the Raft log.
 pub(crate) const AT_ONCE: usize = 64;
-
-type Secrets = BTreeMap<String, String>;
 
 pub async fn export(app: &App) -> Result<Answer, CliError> {
     let file = app.need_cluster("export")?.get_config(Default::default()).await;
@@ -28,44 +29,38 @@ pub async fn export(app: &App) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&json!({"toml": toml}), || toml.trim_end().to_owned()))
 }
 
+fn too_large(path: &Path) -> CliError {
+    let limit = human::size(FILE_BYTES_MAX as u64);
+    CliError::usage(format!(
+        "{} is too large; a request may have {limit} at most",
+        path.display()
+    ))
+}
+
+/// Reads a file for a request. It may be twice as large as the request, because UTF-16 shrinks.
+pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+    let bytes = File::open(path).and_then(|file| durable::read(&file, 2 * FILE_BYTES_MAX));
+    let bytes = bytes.map_err(CliError::file("read", path))?;
+    Ok(bytes.ok_or_else(|| too_large(path))?.to_vec())
+}
+
 fn read(path: &Path) -> Result<String, CliError> {
-    let bytes = std::fs::read(path).map_err(CliError::file("read", path))?;
+    let bytes = read_bytes(path)?;
     let wrong = |line| {
         CliError::usage_hint(
             format!("{}: line {line} is neither UTF-8 nor UTF-16", path.display()),
             "save the file as UTF-8",
         )
     };
-    Ok(tresor_storage::text::decode_whole(&bytes)
-        .map_err(|error| wrong(error.line))?
-        .to_string())
-}
-
-/// The contents of the files that channels name, relative to the configuration. The cluster says which missing ones it needs.
-fn secrets(text: &str, path: &Path) -> Result<Secrets, CliError> {
-    let file = text
-        .contains("_file")
-        .then(|| text.parse::<toml::Table>().ok())
-        .flatten()
-        .unwrap_or_default();
-    let channels = file
-        .get("channel")
-        .and_then(toml::Value::as_array)
-        .into_iter()
-        .flatten();
-    let names = channels
-        .flat_map(|channel| ["url_file", "secret_file"].map(|key| channel.get(key)?.as_str()))
-        .flatten();
-    let present = names
-        .map(|name| (name, path.with_file_name("").join(name)))
-        .filter(|(_, path)| path.is_file());
-    present
-        .map(|(name, path)| Ok((name.to_owned(), read_text(&path)?.trim().to_owned())))
-        .collect()
+    let text = tresor_storage::text::decode_whole(&bytes).map_err(|error| wrong(error.line))?;
+    if text.len() > FILE_BYTES_MAX {
+        return Err(too_large(path));
+    }
+    Ok(text.to_string())
 }
 
 async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets) -> Result<(), CliError> {
-    let secret = |name: &String| secrets.get(name).cloned().unwrap_or_default();
+    let secret = |name: &String| secrets.contents.get(name).cloned().unwrap_or_default();
     match request {
         Request::CreateVault(request) => {
             _ = Box::pin(wait_done(app, cluster, cluster.create_vault(request).await?)).await?;
@@ -112,17 +107,35 @@ fn title(change: &v1::ConfigChange) -> String {
 
 pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
     let (toml, cluster) = (read(&args.file)?, app.need_cluster("apply")?);
-    let secrets = secrets(&toml, &args.file)?;
+    let secrets = Secrets::read(&toml, &args.file)?;
     let planned = cluster
         .preview_config(v1::PreviewConfigRequest {
             toml,
             prune: args.prune,
-            secrets: secrets.clone(),
+            secrets: secrets.contents.clone(),
         })
         .await;
-    let v1::ConfigChanges { changes, notes } =
-        planned.doing(|| format!("could not apply {}, and nothing was changed", args.file.display()))?;
+    let v1::ConfigChanges {
+        changes,
+        mut notes,
+        points_expiring,
+    } = planned.doing(|| format!("could not apply {}, and nothing was changed", args.file.display()))?;
     notes.iter().for_each(|note| app.screen.note(&human::plain(note)));
+    let mut sends_outside_file = false;
+    for source in &secrets.sources {
+        let is_sent = changes
+            .iter()
+            .any(|change| change.kind == "channel" && change.name == source.named.channel);
+        if source.is_outside {
+            app.screen.say(&human::plain(&source.note()));
+        } else if is_sent {
+            app.screen.note(&human::plain(&source.note()));
+        }
+        notes.extend((is_sent || source.is_outside).then(|| source.note()));
+        sends_outside_file |= is_sent && source.is_outside;
+    }
+    // An older cluster does not count.
+    let expiring = points_expiring.map_or_else(String::new, |points| format!("\n{}", expiry::words(points)));
     let lines = |change: &v1::ConfigChange| {
         title(change)
             + &String::from_iter(
@@ -133,11 +146,15 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
             )
     };
     let (differences, count) = (
-        Vec::from_iter(changes.iter().map(lines)).join("\n"),
+        Vec::from_iter(changes.iter().map(lines)).join("\n") + &expiring,
         human::many(changes.len(), "change"),
     );
     if !args.dry_run && !changes.is_empty() {
-        let is_agreed = args.yes || changes.iter().all(|change| change.action == "add");
+        // Scripts may keep their secrets elsewhere, so only a person is asked about that.
+        let needs_review = changes.iter().any(|change| change.action != "add")
+            || points_expiring > Some(0)
+            || sends_outside_file && app.screen.can_ask();
+        let is_agreed = args.yes || !needs_review;
         if is_agreed {
             app.screen.note(&differences);
         } else {
@@ -172,10 +189,11 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
     }
     let rows = changes.iter().map(|change| json!({"action": change.action, "kind": change.kind, "name": change.name, "differences": change.differences}));
     Ok(app.screen.answer(
-        &json!({"changes": Vec::from_iter(rows), "notes": notes, "applied": !args.dry_run}),
+        &json!({"changes": Vec::from_iter(rows), "notes": notes, "points_expiring": points_expiring, "applied": !args.dry_run}),
         || match () {
             () if changes.is_empty() => String::from("the configuration matches the file"),
             () if args.dry_run => format!("{differences}\n{count}; nothing was changed"),
+            () if points_expiring > Some(0) => format!("made {count}{expiring}"),
             () => format!("made {count}"),
         },
     ))

@@ -27,6 +27,7 @@ pub mod recovery;
 pub mod reference;
 pub mod report;
 pub mod restore;
+mod secret_files;
 pub mod serve;
 pub mod sign_in;
 

@@ -12,6 +12,8 @@
 //! - `machine`: VMs, and rules that protect them, as messages;
 //! - `policy`, `limits`: policies and limits as messages;
 //! - [`fields`], `resolve`: parsing of user input, and lookup of names;
+//! - `expiry`: how many points a change of retention expires;
+//! - `toml_outline`: the limits of TOML files;
 //! - `error`: errors in a request;
 //! - [`catalogue`]: the part of the state that a vault stores beside its data.
 #![allow(missing_docs, reason = "inner crate")]
@@ -22,6 +24,8 @@ pub mod config;
 pub mod convert;
 pub mod drills;
 pub mod error;
+#[doc(hidden)]
+pub mod expiry;
 pub mod explain;
 pub mod field_mask;
 pub mod fields;
@@ -41,6 +45,7 @@ pub mod status;
 pub mod stores;
 pub mod sweep;
 pub mod tenant;
+mod toml_outline;
 
 use tresor_coordinator_leader as lead;
 use tresor_coordinator_schedule as schedule;

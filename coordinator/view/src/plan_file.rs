@@ -10,13 +10,14 @@ use toml::Spanned;
 use tresor_proto::drill::Check;
 use tresor_vocabulary::ids::{VaultId, is_name};
 
-use super::error::RequestError;
+use super::error::{RequestError, shown};
 use super::{fields, resolve};
 use crate::lead::{rules::fits, sites::members};
 use crate::schedule::Schedule;
 use crate::state::State;
 use crate::state::drills::CHECKS_MAX;
 use crate::state::site::{Group, Network, Plan, PlanStep, StepKind};
+use crate::toml_outline::outline;
 
 const MINUTE: i64 = 60_000;
 const BYTES_MAX: usize = 32 << 10;
@@ -406,8 +407,9 @@ pub fn parse(state: &State, text: &str, zone: &str) -> Result<(VaultId, Plan), R
     }
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let parse = || {
+        outline(&text).map_err(|(offset, error)| (offset..offset, error.to_string()))?;
         let file: File =
-            toml::from_str(&text).map_err(|error| (error.span().unwrap_or_default(), error.message().to_owned()))?;
+            toml::from_str(&text).map_err(|error| (error.span().unwrap_or_default(), shown(error.message())))?;
         let plan = file.plan(&text, zone)?;
         Ok((file.vault(state, &plan)?, plan))
     };

@@ -155,6 +155,13 @@ pub fn windows(field: &str, texts: &[String]) -> Result<Vec<String>, RequestErro
     if texts.is_empty() {
         return Ok(Vec::new());
     }
+    let bytes_max = WINDOWS_READ_MAX * TEXT_MAX;
+    if texts.iter().map(String::len).sum::<usize>() > bytes_max {
+        return Err(RequestError::invalid(
+            field,
+            format!("must have at most {bytes_max} bytes"),
+        ));
+    }
     let windows: Windows = texts
         .join("; ")
         .parse()
@@ -292,6 +299,7 @@ pub fn preview(
             .collect(),
         points_held: held.map_or(0, |held| held.points_max),
         has_drills: false,
+        points_expiring: None,
         zone: spec.zone.clone(),
     })
 }

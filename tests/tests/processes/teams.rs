@@ -8,6 +8,11 @@ fn a_configuration_file_is_applied_once_in_any_encoding() {
 }
 
 #[test]
+fn previews_name_expiring_points_and_the_real_secret_files() {
+    run_case("teams/config.py", "previews");
+}
+
+#[test]
 fn long_an_export_fills_an_empty_cluster() {
     run_case("teams/config.py", "long_round_trip");
 }

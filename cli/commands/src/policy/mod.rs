@@ -4,6 +4,7 @@ mod output;
 mod spec;
 
 use serde_json::json;
+use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{
     CreatePolicyRequest, ListPoliciesRequest, PolicySpec, PreviewPolicyRequest, UpdatePolicyRequest,
 };
@@ -16,7 +17,7 @@ use crate::confirm::confirm;
 use crate::error::{CliError, ResultContext as _};
 use crate::human;
 use crate::screen::Answer;
-use output::{PolicyOutput, PreviewOutput, table};
+use output::{EditOutput, PolicyOutput, PreviewOutput, table};
 
 /// How many runs the preview of a new or changed policy has.
 const RUNS_SHOWN: u32 = 3;
@@ -36,7 +37,7 @@ async fn create(app: &App, args: PolicyCreateArgs) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("policy create")?;
     let spec = spec::made(args.name, &args.options);
     let name = human::plain(&spec.name);
-    say_meaning(app, &cluster, &spec, args.yes).await?;
+    say_meaning(app, &cluster, "", &spec, args.yes).await?;
     confirm(&app.screen, args.yes, &format!("Make policy {name}?"))?;
     let request = CreatePolicyRequest {
         spec: Some(spec),
@@ -68,11 +69,12 @@ async fn edit(app: &App, args: PolicyEditArgs) -> Result<Answer, CliError> {
             "`tresor policy edit --help` lists what you can change",
         ));
     }
-    say_meaning(app, &cluster, &spec, args.yes).await?;
+    let points_expiring = say_meaning(app, &cluster, &args.name, &spec, args.yes).await?;
+    let items = human::many(known.items as usize, "item");
     confirm(
         &app.screen,
         args.yes,
-        &format!("Change policy {name}, which {} items use?", human::count(known.items)),
+        &format!("Change policy {name}, which applies to {items}?"),
     )?;
     let request = UpdatePolicyRequest {
         name: args.name,
@@ -82,14 +84,29 @@ async fn edit(app: &App, args: PolicyEditArgs) -> Result<Answer, CliError> {
         ..Default::default()
     };
     let policy = PolicyOutput::from(cluster.update_policy(request).await.doing(doing)?);
-    Ok(app
-        .screen
-        .answer(&policy, || format!("changed policy {}", human::plain(&policy.policy))))
+    let mut text = format!("changed policy {}", human::plain(&policy.policy));
+    text.extend(points_expiring.map(|points| format!("; {}", expiry::words(points))));
+    Ok(app.screen.answer(
+        &EditOutput {
+            policy,
+            points_expiring,
+        },
+        || text,
+    ))
 }
 
 /// Prints what a policy will do. This preview request already fails for an invalid policy.
-async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed: bool) -> Result<(), CliError> {
+///
+/// Returns how many points will expire under the policy `replaced`, which is empty for a new one. An older cluster does not count.
+async fn say_meaning(
+    app: &App,
+    cluster: &Cluster,
+    replaced: &str,
+    spec: &PolicySpec,
+    confirmed: bool,
+) -> Result<Option<u64>, CliError> {
     let request = PreviewPolicyRequest {
+        name: replaced.to_owned(),
         spec: Some(spec.clone()),
         runs: RUNS_SHOWN,
         ..Default::default()
@@ -104,13 +121,14 @@ async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed:
             "upgrade its coordinators first",
         ));
     }
+    let points_expiring = preview.points_expiring;
     let text = PreviewOutput::new(some(spec.name.clone()), preview).text();
     if confirmed {
         app.screen.note(&text);
     } else {
         app.screen.say(&text);
     }
-    Ok(())
+    Ok(points_expiring)
 }
 
 async fn list(app: &App) -> Result<Answer, CliError> {

@@ -32,6 +32,13 @@ pub(super) struct PolicyOutput {
 }
 
 #[derive(Debug, Serialize)]
+pub(super) struct EditOutput {
+    #[serde(flatten)]
+    pub(super) policy: PolicyOutput,
+    pub(super) points_expiring: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
 pub(super) struct PreviewOutput {
     policy: Option<String>,
     words: Vec<String>,
@@ -184,6 +191,7 @@ mod tests {
     fn preview() -> v1::PreviewPolicyResponse {
         v1::PreviewPolicyResponse {
             has_drills: false,
+            points_expiring: None,
             words: vec![
                 String::from("Backs up every day at 02:30 in Europe/Berlin."),
                 String::from("Keeps the last 3 points, and one for each of 14 days."),

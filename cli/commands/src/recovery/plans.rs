@@ -21,7 +21,7 @@ type Reply = Result<Answer, CliError>;
 
 pub(super) async fn apply(app: &App, cluster: &Cluster, file: &Path, dry_run: bool, yes: bool) -> Reply {
     let doing = || format!("could not apply {}", file.display());
-    let toml = String::from_utf8(std::fs::read(file).map_err(CliError::file("read", file))?)
+    let toml = String::from_utf8(crate::apply::read_bytes(file)?)
         .map_err(|_| CliError::usage("the file is not UTF-8"))
         .doing(doing)?;
     let request = |dry_run| v1::ApplyRecoveryPlanRequest {

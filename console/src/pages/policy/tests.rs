@@ -25,6 +25,7 @@ fn preview() -> v1::PreviewPolicyResponse {
     };
     v1::PreviewPolicyResponse {
         has_drills: false,
+        points_expiring: None,
         words: vec![String::from("Backs up every 4 hours.")],
         runs: vec![String::from("2026-12-21T05:30:00Z")],
         points: vec![

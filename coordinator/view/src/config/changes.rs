@@ -1,6 +1,7 @@
 //! Compares a configuration file with the state.
 
 mod prune;
+mod retention;
 mod vaults;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,14 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
-use super::export;
-use super::file::{self, Entry, Settings, differences, located, read};
+use self::retention::{ItemWithPoints, items_with_points};
+use super::file::{self, Entry, Settings, differences, located};
+use super::{export, parse};
 use crate::error::{RequestError, found};
+use crate::expiry::NewRetention;
 use crate::lead::presence::Presence;
 use crate::lead::sites::members;
 use crate::state::State;
 use crate::state::channels::ChannelSpec;
-use crate::state::command::{Command, ItemSpec};
+use crate::state::command::{Command, ItemSpec, PolicySpec};
 use crate::state::limits::LimitSubject;
 use crate::state::reply::{Refusal, Reply};
 use crate::state::trial::Trial;
@@ -36,21 +39,16 @@ pub struct Planner<'s> {
     trial: Trial,
     presence: &'s Presence,
     zone: &'s str,
-    /// The policies of items that have points. The trial knows no points.
-    with_points: BTreeMap<ItemId, PolicyId>,
+    with_points: BTreeMap<ItemId, ItemWithPoints>,
+    old_policies: BTreeMap<PolicyId, PolicySpec>,
+    /// How long the file's recovery plans keep short points; `None` for a pruned plan. The trial keeps the old plans.
+    short_keep_ms: BTreeMap<VaultId, Option<i64>>,
     /// The names of protected items, by the host and path of their first disk.
     by_disk: BTreeMap<(String, String), String>,
     /// The two-person rule is on.
     needs_approvals: bool,
     seen: BTreeSet<(&'static str, String)>,
     result: v1::ConfigChanges,
-}
-
-/// The text under `key` in each entry that has one.
-fn names<'f>(entries: &'f [Entry], key: &'f str) -> impl Iterator<Item = &'f str> {
-    entries
-        .iter()
-        .filter_map(move |entry| entry.get_ref().get(key)?.as_str())
 }
 
 fn first_disk(spec: &ItemSpec) -> Option<(String, String)> {
@@ -60,11 +58,6 @@ fn first_disk(spec: &ItemSpec) -> Option<(String, String)> {
 impl<'s> Planner<'s> {
     /// Copies what it needs, so that the state is free again while a large file is checked.
     pub fn new(state: &State, presence: &'s Presence, zone: &'s str) -> Self {
-        let items = state
-            .items()
-            .iter()
-            .filter(|(id, _)| state.points_of(**id).next().is_some());
-        let with_points = items.filter_map(|(id, item)| Some((*id, item.spec.policy?))).collect();
         let protected = state.items().values().filter(|item| item.protected);
         let by_disk = protected
             .filter_map(|item| Some((first_disk(&item.spec)?, item.spec.name.clone())))
@@ -74,70 +67,82 @@ impl<'s> Planner<'s> {
             trial: Trial::of(state),
             presence,
             zone,
-            with_points,
+            with_points: items_with_points(state),
+            old_policies: state
+                .policies()
+                .iter()
+                .map(|(id, row)| (*id, row.spec.clone()))
+                .collect(),
+            short_keep_ms: BTreeMap::new(),
             needs_approvals: state.approvals().is_some(),
             seen: BTreeSet::new(),
             result: Default::default(),
         }
     }
 
-    pub fn plan(mut self, request: &v1::PreviewConfigRequest, channels: &dyn Channels) -> Planned<v1::ConfigChanges> {
+    pub fn plan(self, request: &v1::PreviewConfigRequest, channels: &dyn Channels) -> Planned<v1::ConfigChanges> {
+        self.plan_with_retentions(request, channels).map(|(changes, _)| changes)
+    }
+
+    /// Also returns the items whose retention changes. The caller counts their points in the real state.
+    #[doc(hidden)]
+    pub fn plan_with_retentions(
+        mut self,
+        request: &v1::PreviewConfigRequest,
+        channels: &dyn Channels,
+    ) -> Planned<(v1::ConfigChanges, Vec<NewRetention>)> {
         let text = &request.toml.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        let file = file::parse(text)?;
+        let file = parse::parse(text)?;
         if request.prune && file.vault.is_empty() && file.policy.is_empty() && file.item.is_empty() {
             return Err(RequestError::invalid(
                 "toml",
                 "has no vault, policy or item, so pruning would end all backups",
             ));
         }
-        let each = |this: &mut Self, entries: &[Entry], plan: &dyn Fn(&mut Self, toml::Table) -> Planned| {
-            entries
-                .iter()
-                .try_for_each(|entry| plan(this, entry.get_ref().clone()).map_err(|error| located(text, entry, &error)))
-        };
-        each(&mut self, &file.vault, &|this, entry| this.vault(&read(entry)?))?;
-        each(&mut self, &file.policy, &|this, entry| this.policy(read(entry)?))?;
+        let unknown_hosts = self.unknown_hosts_note(&file);
+        self.each(text, file.vault, |this, entry| this.vault(&entry))?;
+        self.each(text, file.policy, Self::policy)?;
         if request.prune {
             // A renamed VM leaves its old item first, and then gets its points again.
-            self.prune_items(&file)?;
+            self.prune_items(&file.item, &file.rule)?;
         }
         let mut once = BTreeSet::new();
-        let twice = BTreeSet::from_iter(names(&file.item, "name").filter(|name| !once.insert(*name)));
-        each(&mut self, &file.item, &|this, entry| this.item(entry, &twice))?;
-        each(&mut self, &file.rule, &|this, entry| this.rule(read(entry)?))?;
-        each(&mut self, &file.limit, &Self::limit)?;
-        each(&mut self, &file.channel, &|this, entry| {
-            this.channel(read(entry)?, &request.secrets, channels)
+        let names = file.item.iter().map(|entry| &entry.value.spec.name);
+        let twice = BTreeSet::from_iter(names.filter(|name| !once.insert(*name)).cloned());
+        self.each(text, file.item, |this, entry| this.item(entry, &twice))?;
+        self.each(text, file.rule, Self::rule)?;
+        self.each(text, file.limit, Self::limit)?;
+        self.each(text, file.channel, |this, entry| {
+            this.channel(entry, &request.secrets, channels)
         })?;
-        each(&mut self, &file.plan, &|this, entry| this.recovery_plan(read(entry)?))?;
+        self.each(text, file.plan, Self::recovery_plan)?;
+        self.shorten_retention_last();
         if request.prune {
             self.prune_others()?;
         }
-        self.note_unknown_hosts(&file);
-        Ok(self.result)
+        self.result.notes.extend(unknown_hosts);
+        let retentions = self.new_retentions();
+        Ok((self.result, retentions))
+    }
+
+    fn each<T>(&mut self, text: &str, entries: Vec<Entry<T>>, plan: impl Fn(&mut Self, T) -> Planned) -> Planned {
+        for Entry { start, value } in entries {
+            plan(self, value).map_err(|error| located(text, start, &error))?;
+        }
+        Ok(())
     }
 
     /// An unknown host is no error, because its worker may join later.
-    fn note_unknown_hosts(&mut self, file: &file::File) {
+    fn unknown_hosts_note(&self, file: &file::File) -> Option<String> {
         let workers = self.state().workers().values().filter(|row| !row.removed);
         let known = BTreeSet::from_iter(workers.flat_map(|row| [row.name.clone(), row.facts.host.clone()]));
-        let named = BTreeSet::from_iter(
-            [&file.item, &file.rule, &file.limit]
-                .into_iter()
-                .flat_map(|entries| names(entries, "host")),
-        );
-        let unknown = Vec::from_iter(
-            named
-                .into_iter()
-                .filter(|host| !host.is_empty() && !known.contains(*host))
-                .take(8),
-        );
-        if !unknown.is_empty() && !self.presence.is_of_home() {
-            self.result.notes.push(format!(
-                "there is no worker {}; backups there wait until it joins",
-                unknown.join(", ")
-            ));
-        }
+        let mut named = BTreeSet::from_iter(file.item.iter().map(|entry| &*entry.value.spec.host));
+        named.extend(file.rule.iter().map(|entry| &*entry.value.host));
+        named.extend(file.limit.iter().map(|entry| &*entry.value.subject.host));
+        named.retain(|host| !host.is_empty() && !known.contains(*host));
+        let unknown = Vec::from_iter(named.into_iter().take(8)).join(", ");
+        (!unknown.is_empty() && !self.presence.is_of_home())
+            .then(|| format!("there is no worker {unknown}; backups there wait until it joins"))
     }
 
     fn state(&self) -> &State {
@@ -245,15 +250,8 @@ impl<'s> Planner<'s> {
     }
 
     /// `twice` has the names that the file protects in several vaults.
-    fn item(&mut self, mut entry: toml::Table, twice: &BTreeSet<&str>) -> Planned {
-        let wanted = entry
-            .remove("drills")
-            .map(|drills| drills.try_into::<file::ItemDrills>())
-            .transpose();
-        let wanted = wanted
-            .map_err(|error| RequestError::invalid("drills", error.message()))?
-            .unwrap_or_default();
-        let mut message: v1::ItemSpec = read(entry)?;
+    fn item(&mut self, entry: file::Item, twice: &BTreeSet<String>) -> Planned {
+        let (mut message, wanted) = (entry.spec, entry.drills);
         let id = resolve::usual_vault(self.state(), &message.vault)?;
         let (name, vault) = (message.name.clone(), convert::vault_name(self.state(), id));
         let title = format!("{name} in vault {vault}");
@@ -287,7 +285,7 @@ impl<'s> Planner<'s> {
         let machine = message
             .machine
             .as_ref()
-            .map(|of| machine::spec(self.state(), self.presence, of))
+            .map(|of| machine::spec_for(self.state(), self.presence, of, &spec))
             .transpose()?;
         let (item, also) = (known.unwrap_or(ItemId(self.new_id())), twice.contains(&*name));
         let version = self.state().items().get(&item).map_or(0, |row| row.version);
@@ -422,22 +420,8 @@ impl<'s> Planner<'s> {
         Vec::from_iter([name].into_iter().chain(windows.iter().cloned())).join(", ")
     }
 
-    fn limit(&mut self, mut entry: toml::Table) -> Planned {
-        let [store, worker, host] = ["store", "worker", "host"].map(|key| {
-            entry
-                .remove(key)
-                .and_then(|value| value.try_into().ok())
-                .unwrap_or_default()
-        });
-        let (named, message) = (
-            Some(v1::LimitSubject {
-                store,
-                worker,
-                host,
-                job: 0,
-            }),
-            Some(read(entry)?),
-        );
+    fn limit(&mut self, entry: file::Limit) -> Planned {
+        let (named, message) = (Some(entry.subject), Some(entry.rule));
         let (subject, rule) = (
             limits::subject(self.state(), named.as_ref())?,
             limits::read_rule(message.as_ref(), self.zone)?,
@@ -525,10 +509,20 @@ impl<'s> Planner<'s> {
         }
         self.apply(Command::AddChannel(spec))?;
         let (row, secrets) = found(channels.open(self.state(), &name), "channel", &name)?;
-        let mut lines = differences(
-            before.as_ref().map(|(row, _)| export::channel(row)).as_ref(),
-            &export::channel(&row),
-        );
+        let mut old = before.as_ref().map(|(row, _)| export::channel(row));
+        let mut new = export::channel(&row);
+        // An export invents the names of these files, because the cluster keeps only their contents. Show the real names.
+        for (key, file) in [("url_file", &url_file), ("secret_file", &secret_file)] {
+            for settings in old.iter_mut().chain([&mut new]) {
+                if let Some(value) = settings.get_mut(key) {
+                    *value = match file.as_str() {
+                        "" => String::from("(a file)"),
+                        file => toml::Value::from(file).to_string(),
+                    };
+                }
+            }
+        }
+        let mut lines = differences(old.as_ref(), &new);
         let is_replaced = before
             .as_ref()
             .is_some_and(|(_, known)| *known != secrets && channels.compares_secrets());
@@ -556,6 +550,7 @@ impl<'s> Planner<'s> {
         let (vault, plan) = plan_file::parse(self.state(), &entry.text, self.zone)?;
         self.once("plan", &plan.name)?;
         self.once("the plan of vault", &convert::vault_name(self.state(), vault))?;
+        self.short_keep_ms.insert(vault, Some(plan.keep));
         let changes = sites::changes(self.state(), vault, &plan, &members(self.state(), vault, &plan));
         if !changes.is_empty() {
             let action = if self.state().recovery_plan(vault).is_some() {

@@ -5,23 +5,46 @@ use std::fmt::Write as _;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use toml::{Spanned, Table, Value};
+use toml::{Table, Value};
+use tresor_proto::v1;
 
 use crate::error::{RequestError, shown};
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+/// An error may quote the file, and must fit into a gRPC header.
+const ERROR_CHARS_MAX: usize = 600;
+
+#[derive(Default)]
 pub(super) struct File {
-    pub vault: Vec<Entry>,
-    pub policy: Vec<Entry>,
-    pub item: Vec<Entry>,
-    pub rule: Vec<Entry>,
-    pub limit: Vec<Entry>,
-    pub channel: Vec<Entry>,
-    pub plan: Vec<Entry>,
+    pub vault: Vec<Entry<Vault>>,
+    pub policy: Vec<Entry<v1::PolicySpec>>,
+    pub item: Vec<Entry<Item>>,
+    pub rule: Vec<Entry<v1::Rule>>,
+    pub limit: Vec<Entry<Limit>>,
+    pub channel: Vec<Entry<Channel>>,
+    pub plan: Vec<Entry<Plan>>,
 }
 
-pub(super) type Entry = Spanned<Table>;
+pub(super) struct Entry<T> {
+    /// Its offset in the file.
+    pub start: usize,
+    pub value: T,
+}
+
+impl<T> Entry<T> {
+    pub(super) fn new(start: usize, value: T) -> Self {
+        Self { start, value }
+    }
+}
+
+pub(super) struct Item {
+    pub spec: v1::ItemSpec,
+    pub drills: ItemDrills,
+}
+
+pub(super) struct Limit {
+    pub subject: v1::LimitSubject,
+    pub rule: v1::LimitRule,
+}
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -75,25 +98,24 @@ pub(super) struct Plan {
     pub text: String,
 }
 
-pub(super) fn parse(text: &str) -> Result<File, RequestError> {
-    toml::from_str(text).map_err(|error| at(line_at(text, error.span().unwrap_or_default().start), error.message()))
-}
-
-fn line_at(text: &str, offset: usize) -> usize {
+pub(super) fn line_at(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
-fn at(line: usize, why: &str) -> RequestError {
+pub(super) fn at(line: usize, why: &str) -> RequestError {
+    let why = String::from_iter(why.chars().take(ERROR_CHARS_MAX));
     RequestError::invalid(format!("line {line}"), why.trim().replace('\n', " "))
 }
 
 /// Points an error at the line of the setting that it names, or else at its entry's header.
-pub(super) fn located(text: &str, entry: &Entry, error: &RequestError) -> RequestError {
-    let header = line_at(text, entry.span().start);
-    let lines =
-        text.lines().enumerate().skip(header).take_while(|(_, line)| {
-            !line.starts_with("[[") || line.contains('.') || entry.get_ref().contains_key("text")
-        });
+pub(super) fn located(text: &str, start: usize, error: &RequestError) -> RequestError {
+    let header = line_at(text, start);
+    let is_plan = text[start..].starts_with("[[plan]]");
+    let lines = text
+        .lines()
+        .enumerate()
+        .skip(header)
+        .take_while(|(_, line)| !line.starts_with("[[") || line.contains('.') || is_plan);
     let lines = Vec::from_iter(lines.take(2000));
     let line_of = |key: &str| {
         let is_it = |line: &str| {

@@ -148,3 +148,9 @@ fn a_file_that_is_too_long_is_refused() {
     let text = format!("{EXAMPLE}{}", "#".repeat(BYTES_MAX));
     assert_eq!(parse(&state("b"), &text, "UTC").unwrap_err().field(), "toml");
 }
+
+#[test]
+fn dotted_keys_in_nested_tables_are_refused_before_they_overflow_the_stack() {
+    let deep = format!("{{{}a=", "a.".repeat(69)).repeat(70) + "1" + &"}".repeat(70);
+    assert_refused(&state("b"), &format!("[[network]]\na = {deep}"), 2, "16 levels");
+}

@@ -139,3 +139,9 @@ fn long_a_file_of_10_000_items_is_applied_quickly() {
     start_from_now_on(Some(&optimised()));
     crate::processes::providers::run_case("teams/config.py", "long_benchmark");
 }
+
+#[test]
+fn long_oversized_input_is_refused_quickly_and_in_little_memory() {
+    start_from_now_on(Some(&optimised()));
+    crate::processes::providers::run_case("teams/oversized.py", "long_refusals");
+}

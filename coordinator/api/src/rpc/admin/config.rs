@@ -1,5 +1,6 @@
 //! Exports the configuration, and previews a configuration file.
 
+use tokio::sync::Semaphore;
 use tresor_proto::v1;
 
 use crate::notify::secret::Secret;
@@ -12,6 +13,20 @@ use crate::state::State;
 use crate::state::channels::ChannelSpec;
 use crate::view::RequestError;
 use crate::view::config::{Channels, Planner, export};
+use crate::view::expiry::NewRetention;
+
+/// A preview copies the configuration, or reads all points of a policy. Any reader may ask for one, so the others wait.
+static PREVIEWS: Semaphore = Semaphore::const_new(2);
+
+/// Runs a costly preview. Its thread keeps the permit, because it goes on when the caller hangs up.
+pub(super) async fn run_preview<T: Send + 'static>(preview: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
+    let permit = PREVIEWS.acquire().await.expect("nobody closes the semaphore");
+    let previewed = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        preview()
+    });
+    previewed.await.map_err(|_| Refused::Bug("a preview panicked"))
+}
 
 struct Secrets {
     services: Services,
@@ -68,15 +83,21 @@ impl Services {
             services: self.clone(),
             is_admin: Access::With(Permission::ManageCluster).is_given_to(&caller.role),
         };
-        let planned = tokio::task::spawn_blocking(move || {
+        run_preview(move || {
             let (services, presence) = (&secrets.services, secrets.services.presence());
             let planner = services
                 .handle
                 .read(|state| Planner::new(state, &presence, &services.zone));
-            planner.plan(&message, &secrets)
-        });
-        Ok(planned
-            .await
-            .map_err(|_| Refused::Bug("a preview of the configuration panicked"))??)
+            let (mut changes, retentions) = planner.plan_with_retentions(&message, &secrets)?;
+            changes.points_expiring = Some(services.points_expiring(&retentions));
+            Ok(changes)
+        })
+        .await?
+    }
+
+    /// Frees the state after each item, because millions of points take seconds.
+    pub(super) fn points_expiring(&self, items: &[NewRetention]) -> u64 {
+        let count = |item: &NewRetention| self.handle.read(|state| item.points_expiring(state, self.now(state)));
+        items.iter().map(count).sum::<usize>() as u64
     }
 }

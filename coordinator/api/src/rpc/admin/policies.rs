@@ -3,6 +3,7 @@
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PolicyId;
 
+use super::config::run_preview;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
 use crate::rpc::page::Page;
@@ -14,7 +15,7 @@ use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
 use crate::view::scope::Holdings;
-use crate::view::{convert, drills, field_mask, fields, resolve};
+use crate::view::{convert, drills, expiry, field_mask, fields, resolve};
 
 /// A preview covers at most this many of an item's newest points, which gives a response of about a megabyte.
 const POINTS_MAX: usize = 5000;
@@ -181,7 +182,7 @@ impl Services {
     /// Previews an existing or a proposed policy.
     pub(crate) async fn preview_policy(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::PreviewPolicyRequest,
     ) -> Answer<v1::PreviewPolicyResponse> {
         let asked = message
@@ -217,12 +218,39 @@ impl Services {
             self.handle
                 .read(|state| Some(state.policy_drills(state.policy_named(&spec.name)?)?.schedule.clone()))
         });
+        // A limited caller must not learn about the points of others.
+        let points_expiring = if message.spec.is_some() && !caller.scope.is_limited() {
+            let replaced = if message.name.is_empty() {
+                &spec.name
+            } else {
+                &message.name
+            };
+            self.points_expiring_under(replaced, &spec).await?
+        } else {
+            None
+        };
         // Simulating forty years takes up to a tenth of a second.
         let previewed = tokio::task::spawn_blocking(move || preview(&spec, anchor, &points, now, message.runs)).await;
         let mut previewed = previewed.map_err(|_| Refused::Bug("a preview panicked"))??;
         previewed.words.extend(schedule.as_ref().map(drills::words));
         previewed.has_drills = schedule.is_some();
+        previewed.points_expiring = points_expiring;
+        if let Some(points @ 1..) = points_expiring {
+            previewed
+                .words
+                .push(format!("With this change, {}.", expiry::words(points)));
+        }
         Ok(previewed)
+    }
+
+    /// How many points will expire if the named policy gets this spec. `None` if there is no such policy.
+    async fn points_expiring_under(&self, name: &str, spec: &PolicySpec) -> Answer<Option<u64>> {
+        let affected = |state: &State| Some(expiry::of_policy(state, resolve::policy(state, name).ok()?, spec));
+        let Some(items) = self.handle.read(affected) else {
+            return Ok(None);
+        };
+        let services = self.clone();
+        run_preview(move || Some(services.points_expiring(&items))).await
     }
 }
 

@@ -6,7 +6,7 @@ use tresor_proto::v1::{self, config_request::Request};
 
 use super::{Planned, Planner};
 use crate::config::export::{self, is_ours};
-use crate::config::file::{Entry, File};
+use crate::config::file::{Entry, Item};
 use crate::error::found;
 use crate::lead::rules::fits;
 use crate::state::command::Command;
@@ -14,23 +14,15 @@ use crate::{convert, limits, resolve};
 
 impl Planner<'_> {
     /// ◆ A VM that one of the file's rules would protect stays. Else each run would end the backups of all new VMs.
-    pub(super) fn prune_items(&mut self, file: &File) -> Planned {
-        let text = |entry: &'_ Entry, key| {
-            entry
-                .get_ref()
-                .get(key)
-                .and_then(toml::Value::as_str)
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let placed = |entry, key| {
-            Some((
-                text(entry, key),
-                resolve::usual_vault(self.state(), &text(entry, "vault")).ok()?,
-            ))
-        };
-        let listed = BTreeSet::from_iter(file.item.iter().filter_map(|entry| placed(entry, "name")));
-        let patterns = Vec::from_iter(file.rule.iter().filter_map(|entry| placed(entry, "pattern")));
+    pub(super) fn prune_items(&mut self, items: &[Entry<Item>], rules: &[Entry<v1::Rule>]) -> Planned {
+        let placed = |text: &str, vault: &str| Some((text.to_owned(), resolve::usual_vault(self.state(), vault).ok()?));
+        let specs = items.iter().map(|entry| &entry.value.spec);
+        let listed = BTreeSet::from_iter(specs.filter_map(|spec| placed(&spec.name, &spec.vault)));
+        let patterns = Vec::from_iter(
+            rules
+                .iter()
+                .filter_map(|rule| placed(&rule.value.pattern, &rule.value.vault)),
+        );
         let mut kept = 0;
         for item in export::items(self.state()) {
             let spec = &found(self.state().items().get(&item), "item", item)?.spec;
@@ -74,7 +66,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn prune_others(&mut self) -> Planned {
-        let state = self.state();
+        let state = self.trial.state();
         let lacks = |kind, name: &str| !self.seen.contains(&(kind, name.to_owned()));
         let (mut gone, mut notes) = (Vec::new(), Vec::new());
         for (name, id) in state.vaults_by_name().filter(|(_, id)| is_ours(state, *id)) {
@@ -83,6 +75,7 @@ impl Planner<'_> {
                     .then(|| format!("vault {name} is not in the file; only `tresor vault remove` removes a vault")),
             );
             if let Some(plan) = state.recovery_plan(id).filter(|_| lacks("the plan of vault", name)) {
+                self.short_keep_ms.insert(id, None);
                 gone.push((
                     "plan",
                     plan.name.clone(),
@@ -139,7 +132,7 @@ impl Planner<'_> {
             .with_points
             .iter()
             .filter(|(item, _)| !state.items().contains(item));
-        let needed = BTreeSet::from_iter(dropped.map(|(_, policy)| *policy));
+        let needed = BTreeSet::from_iter(dropped.filter_map(|(_, item)| item.policy));
         for (name, policy) in state.policies_by_name().filter(|(name, _)| lacks("policy", name)) {
             let request = Request::RemovePolicy(v1::RemovePolicyRequest {
                 name: name.into(),

@@ -1,0 +1,64 @@
+//! Reads the secrets that a configuration file names, and says where each really came from.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use tresor_coordinator::view::config::{SecretFile, secret_files};
+
+use crate::config::read_text;
+use crate::error::CliError;
+
+#[derive(Default)]
+pub(crate) struct Secrets {
+    /// By the names that the configuration uses.
+    pub contents: BTreeMap<String, String>,
+    pub sources: Vec<SecretSource>,
+}
+
+pub(crate) struct SecretSource {
+    pub named: SecretFile,
+    /// Absolute, with all links resolved.
+    path: PathBuf,
+    /// The file is not below the configuration's directory.
+    pub is_outside: bool,
+}
+
+impl Secrets {
+    /// Names are relative to the configuration at `path`. The cluster says which missing files it needs.
+    pub(crate) fn read(text: &str, path: &Path) -> Result<Self, CliError> {
+        let resolved = |path: &Path| path.canonicalize().map_err(CliError::file("read", path));
+        let directory = path.with_file_name(".");
+        let mut secrets = Self::default();
+        for named in secret_files(text) {
+            let path = directory.join(&named.name);
+            if path.is_file() {
+                let path = resolved(&path)?;
+                let is_outside = !path.starts_with(resolved(&directory)?);
+                secrets
+                    .contents
+                    .insert(named.name.clone(), read_text(&path)?.trim().to_owned());
+                secrets.sources.push(SecretSource {
+                    named,
+                    path,
+                    is_outside,
+                });
+            }
+        }
+        Ok(secrets)
+    }
+}
+
+impl SecretSource {
+    pub(crate) fn note(&self) -> String {
+        let SecretFile { channel, setting, .. } = &self.named;
+        let place = if self.is_outside {
+            ", outside the configuration's directory"
+        } else {
+            ""
+        };
+        format!(
+            "channel {channel} reads its {setting} from {}{place}",
+            self.path.display()
+        )
+    }
+}

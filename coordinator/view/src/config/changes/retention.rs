@@ -1,0 +1,179 @@
+//! Orders the changes of policies, and finds the items whose retention changes.
+//!
+//! ◆ Expiry runs between any two requests, and a run may end after any of them. So each item must always have its old
+//! retention, its new one, or one that keeps more than either:
+//!
+//! 1. A policy that keeps all it kept before changes first.
+//! 2. Any other policy changes after the items. Else it would expire the points of items that are about to leave it.
+//! 3. If points move into such a policy, it first gets an interim retention. Else its old rules would expire them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tresor_proto::v1::{self, config_request::Request};
+use tresor_vocabulary::ids::{ItemId, MachineId, PolicyId, VaultId};
+
+use super::Planner;
+use crate::expiry::{self, NewRetention};
+use crate::policy::spec_message;
+use crate::schedule::Retention;
+use crate::state::State;
+use crate::state::approvals::keeps_less;
+use crate::state::command::PolicySpec;
+
+/// An item that has points, as it was before the file. The trial knows no points.
+pub(super) struct ItemWithPoints {
+    pub policy: Option<PolicyId>,
+    vault: VaultId,
+    machine: Option<MachineId>,
+    is_protected: bool,
+}
+
+pub(super) fn items_with_points(state: &State) -> BTreeMap<ItemId, ItemWithPoints> {
+    let items = state
+        .items()
+        .iter()
+        .filter(|(id, _)| state.points_of(**id).next().is_some());
+    BTreeMap::from_iter(items.map(|(id, item)| {
+        let before = ItemWithPoints {
+            policy: item.spec.policy,
+            vault: item.spec.vault,
+            machine: state.machines().get(id).and_then(|row| row.spec.at.id()),
+            is_protected: item.protected,
+        };
+        (*id, before)
+    }))
+}
+
+/// The zone defines the periods, and a faster schedule fills `last` sooner. So retentions compare only at the same pace.
+fn has_same_pace(one: &PolicySpec, other: &PolicySpec) -> bool {
+    (&one.schedule, &one.windows, &one.zone) == (&other.schedule, &other.windows, &other.zone)
+}
+
+/// Whether `one` keeps every point that `other` keeps.
+fn covers(one: &PolicySpec, other: &PolicySpec) -> bool {
+    one.retention.is_empty() || has_same_pace(one, other) && !keeps_less(&other.retention, &one.retention)
+}
+
+/// A retention that covers both policies. `None` keeps everything.
+fn covering(old: &PolicySpec, new: &PolicySpec) -> Option<Retention> {
+    let (one, other): (Retention, Retention) = (old.retention.parse().ok()?, new.retention.parse().ok()?);
+    has_same_pace(old, new).then(|| Retention {
+        last: one.last.max(other.last),
+        hourly: one.hourly.max(other.hourly),
+        daily: one.daily.max(other.daily),
+        weekly: one.weekly.max(other.weekly),
+        monthly: one.monthly.max(other.monthly),
+        yearly: one.yearly.max(other.yearly),
+    })
+}
+
+/// Gives the old policy a retention that also covers the new one. This weakens nothing, so it needs no approval.
+fn interim_change(old: &PolicySpec, new: &PolicySpec, version: u64) -> v1::ConfigChange {
+    let retention = covering(old, new).map(|retention| retention.to_string());
+    let kept = retention.as_deref().unwrap_or("every point");
+    let difference = format!("it keeps {kept} until the items have moved");
+    let request = Request::UpdatePolicy(v1::UpdatePolicyRequest {
+        name: old.name.clone(),
+        version,
+        spec: Some(v1::PolicySpec {
+            // Blank, but not empty: the built-in policy's name without any setting would bring its retention.
+            retention: retention.unwrap_or_else(|| String::from(" ")),
+            ..spec_message(old)
+        }),
+        ..Default::default()
+    });
+    v1::ConfigChange {
+        action: String::from("change"),
+        kind: String::from("policy"),
+        name: old.name.clone(),
+        differences: vec![difference],
+        requests: vec![v1::ConfigRequest { request: Some(request) }],
+    }
+}
+
+fn policy_update(change: &mut v1::ConfigChange) -> Option<&mut v1::UpdatePolicyRequest> {
+    match change.requests.first_mut()?.request.as_mut()? {
+        Request::UpdatePolicy(update) => Some(update),
+        _ => None,
+    }
+}
+
+impl Planner<'_> {
+    /// Moves each policy that may keep less behind all changes so far.
+    pub(super) fn shorten_retention_last(&mut self) {
+        let receiving = self.policies_receiving_points();
+        let (mut first, mut last) = (Vec::new(), Vec::new());
+        for mut change in std::mem::take(&mut self.result.changes) {
+            if let Some(update) = policy_update(&mut change)
+                && let Some(id) = self.state().policy_named(&update.name)
+                && let (Some(old), Some(new)) = (self.old_policies.get(&id), self.new_policy(id))
+                && !covers(new, old)
+            {
+                if receiving.contains(&id) && !covers(old, new) {
+                    // The interim change checks the version. Nobody knows yet which version it will leave.
+                    first.push(interim_change(old, new, std::mem::take(&mut update.version)));
+                }
+                last.push(change);
+            } else {
+                first.push(change);
+            }
+        }
+        first.append(&mut last);
+        self.result.changes = first;
+    }
+
+    /// The items whose points follow other rules after the file.
+    pub(super) fn new_retentions(&self) -> Vec<NewRetention> {
+        let (mut compiled, mut changed) = (BTreeMap::new(), Vec::new());
+        for (item, before) in &self.with_points {
+            let policy = self.final_policy(*item, before);
+            let old = before.policy.and_then(|id| self.old_policies.get(&id));
+            let new = policy.and_then(|id| self.new_policy(id));
+            let old_keep = self.state().recovery_plan(before.vault).map(|plan| plan.keep);
+            let short_keep_ms = self.short_keep_ms.get(&before.vault).copied().unwrap_or(old_keep);
+            if !expiry::retains_alike(old, new) || short_keep_ms != old_keep {
+                let policy = compiled.entry(policy).or_insert_with(|| new.and_then(expiry::compile));
+                changed.push(NewRetention {
+                    item: *item,
+                    policy: policy.clone(),
+                    short_keep_ms,
+                });
+            }
+        }
+        changed
+    }
+
+    fn new_policy(&self, id: PolicyId) -> Option<&PolicySpec> {
+        self.state().policies().get(&id).map(|row| &row.spec)
+    }
+
+    fn final_policy(&self, item: ItemId, before: &ItemWithPoints) -> Option<PolicyId> {
+        let state = self.state();
+        // The trial drops a pruned item. If its VM is protected under another name, that entry gets the points.
+        let renamed = || {
+            let mut rows = state
+                .items_of_machine(before.machine?)
+                .filter_map(|id| state.items().get(&id));
+            rows.find(|row| row.protected && row.spec.vault == before.vault)
+        };
+        let row = state.items().get(&item).or_else(renamed);
+        row.map_or(before.policy, |row| row.spec.policy)
+    }
+
+    fn policies_receiving_points(&self) -> BTreeSet<PolicyId> {
+        let mut policies = BTreeSet::new();
+        for (item, before) in &self.with_points {
+            policies.extend(self.final_policy(*item, before).filter(|id| before.policy != Some(*id)));
+        }
+        // A new rule may protect a former item again, with its points.
+        if self.with_points.values().any(|item| !item.is_protected) {
+            let rules = BTreeMap::from_iter(self.state().rules_in_order());
+            for sent in self.result.changes.iter().flat_map(|change| &change.requests) {
+                if let Some(Request::AddRule(v1::AddRuleRequest { rule: Some(rule), .. })) = &sent.request {
+                    policies.extend(rules.get(&*rule.name).map(|row| row.spec.policy));
+                }
+            }
+        }
+        policies
+    }
+}
