@@ -20,18 +20,19 @@ SHELL := bash
 PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 
-.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fmt bench bench-full bench-month bench-far bench-space bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
 	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or benches, docs, licences, deployment."
+	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
 
-build deb demo demo-failover test test-long bench bench-full bench-month bench-far bench-space bench-failover: this-clone
+build deb demo demo-failover test test-long fuzz bench bench-full bench-month bench-far bench-space bench-failover: this-clone
 this-clone: ## have cargo compile this clone again, if another one has used the target folder last
 	@scripts/this-clone.sh
 
@@ -71,6 +72,11 @@ test: ## run the gate, as CI does: format, lints and the deterministic tests
 test-long: ## run all other checks, as root: real servers and guests, real time, new seeds, upgrades, deployment, documentation
 	@scripts/install-deps.sh build
 	@scripts/test.sh long "$$ONLY"
+
+fuzz: ## run each fuzz target for FUZZ_SECONDS (60)
+	@scripts/install-deps.sh build fuzz
+	@scripts/fuzz.sh build
+	@scripts/fuzz.sh run "$${FUZZ_SECONDS:-60}" "$$ONLY"
 
 fmt: ## format all code
 	cargo fmt --all

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what Tresor needs on Debian or Ubuntu, and only what is missing: where nothing is, no network is used.
 #
-#   scripts/install-deps.sh [build] [deb] [test] [long] [machines] [demo] [bench]    (build when none is given)
+#   scripts/install-deps.sh [build] [deb] [test] [long] [machines] [demo] [bench] [fuzz]    (build when none is given)
 #
 # System packages by apt-get, with sudo when not root. cargo-nextest and cargo-deny, when missing, come as Python packages
 # with scripts/deploy-tools.sh, or are compiled where there is none for this machine.
@@ -223,6 +223,11 @@ deb() {
     flush
 }
 
+fuzz() {
+    path_from "$(clang -print-runtime-dir)/libclang_rt.fuzzer*.a" libclang-rt-dev
+    flush
+}
+
 demo() {
     # Whatever version is there: a demonstration changes no QEMU.
     command_from qemu-nbd qemu-utils
@@ -260,7 +265,7 @@ bench() {
 [ $# -gt 0 ] || set -- build
 for group in "$@"; do
     case $group in
-        build | deb | long | machines | demo | bench) "$group" ;;
+        build | deb | long | machines | demo | bench | fuzz) "$group" ;;
         test) test_ ;;
         *) sed -n '2,7p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
     esac

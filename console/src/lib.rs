@@ -22,6 +22,7 @@ mod draw;
 mod escape;
 mod file_reader;
 mod frame;
+mod fuzz_entry;
 mod guard;
 mod json;
 mod labels;
@@ -40,6 +41,8 @@ mod tls;
 
 pub use api::Upstream;
 pub use frame::Home;
+#[doc(hidden)]
+pub use fuzz_entry::parse_foreign;
 pub use server::{Console, serve};
 pub use session::Door;
 pub use tls::Certificate;

@@ -4,6 +4,7 @@
 //! What is sealed is sealed again around the bytes, so that they reach the parser behind the tag. A parser may refuse or accept, never panic, hang or take
 //! unbounded memory; what it accepts is written and read again where there is a writer.
 
+mod api;
 mod control;
 mod guest_files;
 mod keys;
@@ -52,6 +53,7 @@ pub fn all() -> impl Iterator<Item = &'static Parser> {
         .chain(guest_files::PARSERS)
         .chain(sweep::PARSERS)
         .chain(control::PARSERS)
+        .chain(api::PARSERS)
 }
 
 /// What workers read of stores and disks.

@@ -107,7 +107,7 @@ const POLICY: PolicyId = PolicyId([5; 16]);
 const MACHINES: [u8; 2] = [0x51, 0x52];
 const LIFE: [u8; 16] = [4; 16];
 /// 2026-11-20 12:00 UTC.
-const START: Time = Time(1_795_176_000_000);
+pub(super) const START: Time = Time(1_795_176_000_000);
 const NODE: PeerName = PeerName {
     cluster: CLUSTER,
     role: Role::Worker,
@@ -383,7 +383,7 @@ fn catalogue_sample(_: &mut Random) -> Vec<u8> {
 }
 
 /// The story's state with a store at site `b`, which a plan needs.
-static TWO_SITES: LazyLock<State> = LazyLock::new(|| {
+pub(super) static TWO_SITES: LazyLock<State> = LazyLock::new(|| {
     let mut story = Story::new();
     story.does(Command::AddStore {
         vault: VAULT,

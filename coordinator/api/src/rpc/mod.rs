@@ -22,6 +22,7 @@ mod caller;
 mod connection;
 pub mod context;
 mod forward;
+mod fuzz_entry;
 mod gate;
 mod host_probe;
 pub mod http;
@@ -38,6 +39,9 @@ mod refused;
 pub mod server;
 mod tickets;
 mod traces;
+
+#[doc(hidden)]
+pub use fuzz_entry::parse_foreign;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
