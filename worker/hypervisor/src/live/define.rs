@@ -142,7 +142,10 @@ impl VmRestore {
         folder: &Path,
         replaces: bool,
     ) -> Result<Self, WorkerError> {
-        let (before, domain, mut notes) = definition(reader, point).await?;
+        let (mut before, domain, mut notes) = definition(reader, point).await?;
+        if !target.same_identity {
+            super::origin::mark(&mut before, point.item);
+        }
         let machine = identity(&domain, target, fresh);
         if check_room(&config, machine, &target.name, replaces).await? {
             notes.extend(
