@@ -593,6 +593,10 @@ impl Player {
                     };
                     (Actor::Cluster, command)
                 }
+                3 if self.bench.index.is_multiple_of(4) => {
+                    let quota = crate::access::AccessChange::Quota(VAULT, Some(1 << 40));
+                    (PERSON, Command::Access(quota))
+                }
                 3 => (PERSON, self.limit()),
                 4 => (
                     PERSON,
