@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use tresor_storage::vault::names;
@@ -13,6 +14,8 @@ use tresor_vocabulary::{durable, key_file};
 const KEY_BYTES_MAX: usize = 16 << 10;
 /// How a cluster key and a recovery kit begin.
 const KEY_PREFIXES: [&str; 2] = ["tresor_cluster_key_", "TRESOR RECOVERY KIT"];
+/// How the file of `tresor cluster backup` begins, whatever its version.
+const CLUSTER_BACKUP_PREFIX: &[u8; 13] = b"tresor state ";
 
 /// What a protected path belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +26,7 @@ pub(super) enum Owner {
     HomeStores,
     Node,
     Keys,
+    ClusterBackup,
     Settings,
     FileSystem,
 }
@@ -34,6 +38,7 @@ impl Owner {
             Self::Home | Self::HomeStores => "belongs to a home of Tresor",
             Self::Node => "belongs to a coordinator or worker",
             Self::Keys => "belongs to the keys of a vault or cluster",
+            Self::ClusterBackup => "is the backup of a cluster",
             Self::Settings => "belongs to Tresor's programs, settings or credentials",
             Self::FileSystem => "holds a mounted file system",
         }
@@ -157,7 +162,7 @@ pub(super) fn recognise(directory: &Path) -> Vec<&'static Layout> {
     all.filter(|layout| layout.is_at(directory)).collect()
 }
 
-/// Recognises a file outside those directories: an object by its name, or a key by its contents.
+/// Recognises a file outside those directories: an object by its name, or a key or cluster backup by its contents.
 pub(super) fn file_owner(path: &Path) -> Option<Owner> {
     let path = path.canonicalize().ok()?;
     let length = path.metadata().ok().filter(|found| found.is_file())?.len();
@@ -166,10 +171,18 @@ pub(super) fn file_owner(path: &Path) -> Option<Owner> {
     if name.match_indices('/').any(|(at, _)| names::is_known(&name[at + 1..])) {
         return Some(Owner::Store);
     }
-    if !(1..=KEY_BYTES_MAX as u64).contains(&length) {
+    let mut start = [0; CLUSTER_BACKUP_PREFIX.len()];
+    if length < start.len() as u64 {
         return None;
     }
-    let bytes = durable::read(&File::open(&path).ok()?, KEY_BYTES_MAX).ok()??;
+    let file = File::open(&path).ok()?;
+    if file.read_exact_at(&mut start, 0).is_ok() && start == *CLUSTER_BACKUP_PREFIX {
+        return Some(Owner::ClusterBackup);
+    }
+    if length > KEY_BYTES_MAX as u64 {
+        return None;
+    }
+    let bytes = durable::read(&file, KEY_BYTES_MAX).ok()??;
     let text = std::str::from_utf8(&bytes).ok()?;
     let is_key = key_file::read(text).is_ok() || KEY_PREFIXES.iter().any(|prefix| text.starts_with(prefix));
     is_key.then_some(Owner::Keys)

@@ -57,7 +57,7 @@ impl Write {
     fn harms(self, owner: Owner) -> bool {
         match self {
             Self::Replace | Self::InPlace => true,
-            Self::NewSecret => !matches!(owner, Owner::Keys | Owner::Settings),
+            Self::NewSecret => !matches!(owner, Owner::Keys | Owner::ClusterBackup | Owner::Settings),
             Self::Store => owner != Owner::HomeStores,
             // Homes and nodes may share a directory, but a store deletes foreign files.
             Self::Home | Self::Node => owner == Owner::Store,

@@ -45,7 +45,12 @@ impl Host {
 #[test]
 fn every_file_of_a_released_store_coordinator_and_kit_is_protected() {
     for release in RELEASES {
-        for part in ["stored/store", "stored/coordinator", "stored/kit.txt"] {
+        for part in [
+            "stored/store",
+            "stored/coordinator",
+            "stored/cluster-backup",
+            "stored/kit.txt",
+        ] {
             for file in links::tree(&release.path(part)).filter(|path| !path.is_dir()) {
                 assert!(check(&file, Write::Replace).is_err(), "{}", file.display());
             }
