@@ -17,8 +17,8 @@ use tresor_vocabulary::ids::{ItemId, WorkerId};
 use super::inventory::PowerState;
 use super::placement::machine_of;
 use super::presence::Presence;
-use crate::state::State;
 use crate::state::locations::{Evidence, LocationChange, OtherCopy, StorageId, VmLocation};
+use crate::state::{FOUNDED_AGAIN, State};
 
 pub use tresor_proto::v1::vm_copy::Activity;
 
@@ -55,6 +55,8 @@ pub enum SourceProblem {
     MigratedAway(String),
     #[error("nothing shows whether {0} or another host has the VM's current disks")]
     Ambiguous(String),
+    #[error("the VM is off, and may have moved before the cluster was recovered")]
+    Unconfirmed,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -154,6 +156,11 @@ impl<'s> VmCopies<'s> {
         }
     }
 
+    /// Whether the reports so far speak against a worker's copy. Unlike backups, a recovery plan does not wait for missing workers.
+    pub(crate) fn rules_out(&self, worker: WorkerId) -> bool {
+        self.copy_on(worker).is_some() && !self.best_copy().is_ok_and(|copy| copy.worker == worker)
+    }
+
     /// Whether a backup may read a worker's copy now. A recorded location must already name that worker.
     pub fn confirm(&self, worker: WorkerId) -> Result<(), SourceProblem> {
         let copy = self.copy_on(worker).ok_or(SourceProblem::Unseen)?;
@@ -212,6 +219,21 @@ impl<'s> VmCopies<'s> {
     }
 
     fn source_copy(&self) -> Result<&HostCopy<'s>, SourceProblem> {
+        let copy = self.best_copy()?;
+        // ◆ The workers of a recovered cluster join one by one, and a missing one may have the VM's current disks.
+        let is_recovering = self.state.marks().expiry_stopped == Some(FOUNDED_AGAIN) && !self.presence.is_of_home();
+        let is_assumed = self
+            .location
+            .as_ref()
+            .is_none_or(|location| location.evidence == Evidence::Assumed);
+        match is_recovering && is_assumed && !copy.is_active() {
+            true => Err(SourceProblem::Unconfirmed),
+            false => Ok(copy),
+        }
+    }
+
+    /// The source among the copies that are reported so far.
+    fn best_copy(&self) -> Result<&HostCopy<'s>, SourceProblem> {
         let copy = self.candidate()?;
         match self.rival_of(copy) {
             Some(_) => Err(SourceProblem::Ambiguous(copy.name.to_owned())),

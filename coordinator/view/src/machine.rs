@@ -292,10 +292,19 @@ pub(crate) fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Opt
 }
 
 /// What an operator can do if backups read no copy of an item's VM.
-pub fn source_cure(item: &str) -> String {
-    format!(
-        "start the VM and the worker on its present host, or name the host with its current disks: tresor item locate {item} --worker WORKER"
-    )
+#[doc(hidden)]
+pub fn source_cure(presence: &Presence, item: &str, problem: &SourceProblem) -> String {
+    match problem {
+        SourceProblem::Unconfirmed => {
+            String::from("let the workers of all hosts join, then run: tresor cluster confirm-clock")
+        }
+        _ if presence.is_of_home() => format!(
+            "back the VM up on its new host. Only if this host has its current disks, run: tresor item locate {item}"
+        ),
+        _ => format!(
+            "start the VM and the worker on its present host, or name the host with its current disks: tresor item locate {item} --worker WORKER"
+        ),
+    }
 }
 
 /// The VMs that workers see, and protected VMs that none sees, sorted by name.

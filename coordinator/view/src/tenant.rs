@@ -121,7 +121,10 @@ impl Tenant<'_> {
         let point = resolve::point_within(self.state, self.scope, name, &TimeZone::UTC)?;
         *name = point.to_string();
         let checked = self.state.check_hold_owner(point, self.scope);
-        checked.map_err(|refusal| RequestError::denied(refusal.to_string()))
+        checked.map_err(|refusal| RequestError::Denied {
+            why: refusal.to_string(),
+            hint: String::from("ask an admin; the audit trail shows who placed the hold"),
+        })
     }
 
     fn job(&self, id: u64) -> Result<&Job, RequestError> {

@@ -163,10 +163,7 @@ impl<'s> SiteView<'s> {
             .into_iter()
             .find(|(host, power)| match awaits_fence(self.state, item, host) {
                 true => *power != PowerState::Off || location.is_none_or(|location| location.worker == *host),
-                false => self
-                    .state
-                    .worker_named(host)
-                    .is_some_and(|id| copies.problem_on(id).is_none()),
+                false => self.state.worker_named(host).is_some_and(|id| !copies.rules_out(id)),
             })
     }
 

@@ -8,6 +8,7 @@ use crate::inventory::{ReportedVm, SETTLED_MS};
 use crate::placement::choose;
 use crate::plans::Plans;
 use crate::state::command::{Command, MachineSpec, VmLocator};
+use crate::state::entry::Actor;
 use crate::state::observations::Observation;
 use crate::testing::{Acts as _, LIFE, MAIN, Story, item_spec};
 use crate::timing::Timing;
@@ -284,4 +285,14 @@ fn the_operators_word_ends_with_the_next_migration() {
     leader.reports("h1", Defined, OLD_DISKS);
     leader.reports("h1", Migrated, OLD_DISKS);
     assert_eq!(leader.backs_up("h1"), Err(SourceProblem::MigratedAway("h1".into())));
+}
+
+#[test]
+fn a_recovered_cluster_reads_a_stopped_copy_only_when_its_workers_are_back() {
+    let mut leader = Leader::new();
+    leader.story.does(Command::StopExpiry { step: FOUNDED_AGAIN });
+    leader.reports("h1", Defined, OLD_DISKS);
+    assert_eq!(leader.backs_up("h1"), Err(SourceProblem::Unconfirmed));
+    leader.story.acts(Actor::Founder, Command::ConfirmClock);
+    assert_eq!(leader.backs_up("h1"), Ok(()));
 }

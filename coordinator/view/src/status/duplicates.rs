@@ -1,15 +1,21 @@
 //! Warns of VMs that several hosts define, and of worker identities that several hosts use.
 
+use std::collections::BTreeSet;
+
+use tresor_vocabulary::ids::WorkerId;
+
 use super::ClusterView;
 use super::attention::{NAMED_MAX, listed};
 use crate::convert::worker_name;
 use crate::lead::registration;
 use crate::lead::sources::{Activity, SourceProblem, VmCopies};
 use crate::machine::source_cure;
+use crate::state::observations::OBSERVATIONS_FORM;
 
 pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let ClusterView { state, presence, .. } = seen;
     let (mut urgent, mut leftovers) = (Vec::new(), Vec::new());
+    let mut unchecked = BTreeSet::new();
     for (id, _) in state.machines().iter() {
         let item = state
             .items()
@@ -27,11 +33,14 @@ pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
             Err(problem) => {
                 urgent.push(format!(
                     "VM {name} is not backed up, because {problem}. To go on, {}",
-                    source_cure(name)
+                    source_cure(presence, name, &problem)
                 ));
                 continue;
             }
         };
+        if is_outdated(seen, source) {
+            unchecked.insert(worker_name(state, source));
+        }
         for (other, activity) in copies.other_copies() {
             if !presence.is_present(state, other, seen.now_ms) {
                 continue;
@@ -47,6 +56,12 @@ pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
         }
     }
     append_some(said, urgent, "VMs have no certain source: tresor item discover");
+    if !unchecked.is_empty() {
+        said.push(format!(
+            "These workers run an older version, and may back up the old disks of a VM that has just migrated: {}. Upgrade them",
+            listed(unchecked.iter().map(String::as_str))
+        ));
+    }
     if !leftovers.is_empty() {
         said.push(format!(
             "Backups ignore these second copies of VMs, whose disks may be outdated: {}. Undefine them, so that nobody starts them",
@@ -55,11 +70,17 @@ pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
     }
 }
 
+/// Whether a worker's backups read a VM without asking the leader. Workers of such a version report no host either.
+fn is_outdated(seen: ClusterView<'_>, worker: WorkerId) -> bool {
+    let records_hosts = seen.state.marks().form >= OBSERVATIONS_FORM && !seen.presence.is_of_home();
+    records_hosts && seen.state.worker_host(worker).is_none()
+}
+
 pub(super) fn workers(seen: ClusterView<'_>, said: &mut Vec<String>) {
-    let warnings = registration::duplicates(seen.presence, seen.now_ms).filter_map(|(worker, other)| {
+    let warnings = BTreeSet::from_iter(registration::duplicates(seen.presence, seen.now_ms)).into_iter().filter_map(|(worker, other)| {
         let row = seen.state.workers().get(&worker).filter(|row| !row.removed)?;
         Some(format!(
-            "Worker {} belongs to host {}, so a second process with its identity on host {other} is refused. That process logs how to join as a new worker",
+            "Worker {} belongs to host {}, so a second process with its identity on host {other} is refused. Check which of them is the clone; the refused process logs what to do",
             row.name, row.facts.host
         ))
     });

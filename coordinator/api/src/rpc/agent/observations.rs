@@ -64,9 +64,10 @@ impl AgentService {
                     self.observe(Observation::WorkerClone(worker, applicant.host)).await?;
                 }
                 Err(fenced(format!(
-                    "worker {name} belongs to host {host}, and this process has a copy of its identity. \
+                    "worker {name} belongs to host {host}, and only one host may use its identity. \
                      Delete the directory `identity` in this worker's data, and join with a new token. \
-                     If this host replaces {host}, first run `tresor worker remove {name}`, and join under that name"
+                     If this host has the disks of {name}'s items, first run `tresor worker remove {name}`, and join under that name. \
+                     If {host} was a clone, also check the points that it has made"
                 )))
             }
         }
@@ -178,7 +179,7 @@ impl AgentService {
                 Ok(()) => v1::ConfirmSourceResponse::default(),
                 Err(problem) => v1::ConfirmSourceResponse {
                     refusal: problem.to_string(),
-                    hint: machine::source_cure(&convert::item_name(state, item)),
+                    hint: machine::source_cure(&presence, &convert::item_name(state, item), &problem),
                 },
             }
         }))
