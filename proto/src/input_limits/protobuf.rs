@@ -1,6 +1,6 @@
 //! Estimates the memory of a protobuf request before decoding it.
 //!
-//! The build generates the shape of each message, and gives every service [`LimitedCodec`]. So a new call needs no code here.
+//! The build generates the shape of each message, and gives every service `LimitedCodec`. So a new call needs no code here.
 
 use std::marker::PhantomData;
 
