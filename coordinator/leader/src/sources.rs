@@ -84,6 +84,7 @@ impl HostCopy<'_> {
         VmLocation {
             storage: self.storage,
             has_old_migration: self.has_migrated(),
+            may_run: self.is_active(),
             ..VmLocation::new(self.name, evidence)
         }
     }
@@ -205,11 +206,16 @@ impl<'s> VmCopies<'s> {
         self.location.as_ref()?.outdated.get(copy.name).copied()
     }
 
+    /// Whether a copy has run at the same time as the VM, as far as the reports show.
+    fn ran_beside(&self, copy: &HostCopy<'_>) -> bool {
+        matches!(self.outdated(copy), Some(OtherCopy::Started | OtherCopy::Running))
+    }
+
     /// The running copy that may be the VM.
     fn newest_active(&self) -> Option<&HostCopy<'s>> {
         self.copies
             .iter()
-            .find(|copy| copy.is_active() && self.outdated(copy) != Some(OtherCopy::Running))
+            .find(|copy| copy.is_active() && !self.ran_beside(copy))
     }
 
     /// Whether the VM has migrated from the recorded host since that was recorded.
@@ -272,9 +278,8 @@ impl<'s> VmCopies<'s> {
         let may_be_current = |other: &HostCopy<'_>| match evidence {
             _ if copy.is_active() => false,
             Evidence::Assumed => !other.has_migrated(),
-            // A restart of libvirt erases the reason "migrated". A copy that has run elsewhere may then be the newer one.
-            Evidence::Ran => copy.activity == Activity::Defined && other.activity == Activity::Stopped,
-            Evidence::SameStorage => other.activity == Activity::Stopped,
+            // Nobody saw that copy while the VM ran, so it may have run later.
+            Evidence::Ran | Evidence::SameStorage => other.activity == Activity::Stopped,
             Evidence::Stated | Evidence::MigratedAway | Evidence::Disputed => false,
         };
         let mut others = self

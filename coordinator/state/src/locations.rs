@@ -39,6 +39,8 @@ pub enum Evidence {
 pub enum OtherCopy {
     Stopped,
     Running,
+    /// It has begun to run. That may be a migration which the VM's host had not seen yet.
+    Started,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,8 @@ pub struct VmLocation {
     pub evidence: Evidence,
     /// libvirt may still report a migration that is older than this evidence.
     pub has_old_migration: bool,
+    /// No report has shown that the VM has stopped there. If it disappears, it may have migrated with copied disks.
+    pub may_run: bool,
     /// The copies that are known to be outdated, by the names of their workers.
     pub outdated: BTreeMap<String, OtherCopy>,
 }
@@ -60,6 +64,7 @@ impl VmLocation {
             storage: None,
             evidence,
             has_old_migration: evidence == Evidence::Stated,
+            may_run: false,
             outdated: BTreeMap::new(),
         }
     }

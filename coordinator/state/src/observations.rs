@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, WorkerId};
+use tresor_vocabulary::provider::machine_id;
 
+use super::access::Scope;
 use super::entry::Time;
 use super::locations::LocationChange;
 use super::reply::{Refusal, Reply};
@@ -27,8 +29,10 @@ pub enum Observation {
     WorkerClone(WorkerId, HostIdentity),
     /// All points that a worker's detached processes read without an open job.
     DetachedReads(WorkerId, BTreeSet<PointId>),
-    /// The machines that a provider has created from a point of an item.
-    Restored(ItemId, Vec<MachineId>),
+    /// The machines that a provider has created from a point of an item, for a caller with this scope.
+    Restored(ItemId, Vec<MachineId>, Scope),
+    /// Restored machines that their provider no longer lists. Their ids may be used again.
+    RestoredGone(Vec<MachineId>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -49,6 +53,8 @@ pub(super) struct WorkerObservations {
 pub(super) struct RestoredVm {
     from: ItemId,
     at: Time,
+    /// The items of other owners whose lost machine had the same id.
+    displaced: Vec<ItemId>,
 }
 
 impl State {
@@ -75,6 +81,31 @@ impl State {
         Some(self.restored.get(&machine)?.from)
     }
 
+    /// Whether another tenant's restore has taken the id of an item's machine.
+    pub fn is_displaced(&self, item: ItemId) -> bool {
+        let mut restored = self
+            .provider_ids(item)
+            .filter_map(|machine| self.restored.get(&machine));
+        restored.any(|row| row.displaced.contains(&item))
+    }
+
+    /// The items outside a scope that have a provider's machine, alone or as one of their disks.
+    pub fn foreign_items_of(&self, machine: MachineId, scope: &Scope) -> Vec<ItemId> {
+        let foreign = self.items.iter().filter(|(_, item)| !scope.has_item(&item.spec));
+        foreign
+            .map(|(id, _)| *id)
+            .filter(|id| self.provider_ids(*id).any(|own| own == machine))
+            .collect()
+    }
+
+    /// The ids under which a provider lists an item's machine. A storage provider joins the ids of disks with commas.
+    fn provider_ids(&self, item: ItemId) -> impl Iterator<Item = MachineId> {
+        let locator = self.machines.get(&item).and_then(|row| row.spec.at.provider());
+        locator
+            .into_iter()
+            .flat_map(|(provider, ids)| ids.split(',').map(move |id| machine_id(&format!("{provider}:{id}"))))
+    }
+
     pub(super) fn record(&mut self, observation: &Observation) -> Result<Reply, Refusal> {
         match observation {
             Observation::Locations(changes) => return self.note_locations(changes),
@@ -98,10 +129,19 @@ impl State {
                     self.detached_reads.insert(*worker, points.clone());
                 }
             }
-            Observation::Restored(item, machines) => {
+            Observation::Restored(item, machines, scope) => {
                 check_batch("machines", machines)?;
                 for machine in machines {
-                    self.note_restored(*machine, *item);
+                    self.note_restored(*machine, *item, scope);
+                }
+            }
+            Observation::RestoredGone(machines) => {
+                check_batch("machines", machines)?;
+                for machine in machines {
+                    let source = self.restored.remove(machine).and_then(|row| self.items.get(&row.from));
+                    if let Some(vault) = source.map(|item| item.spec.vault) {
+                        self.catalogue_falls_behind(vault);
+                    }
                 }
             }
         }
@@ -117,9 +157,10 @@ impl State {
         Ok(self.worker_hosts.get(&worker).cloned().unwrap_or_default())
     }
 
-    fn note_restored(&mut self, machine: MachineId, from: ItemId) {
+    fn note_restored(&mut self, machine: MachineId, from: ItemId, scope: &Scope) {
         let at = self.clock.now;
-        self.restored.insert(machine, RestoredVm { from, at });
+        let displaced = self.foreign_items_of(machine, scope);
+        self.restored.insert(machine, RestoredVm { from, at, displaced });
         if self.restored.len() as u64 > ITEMS_MAX
             && let Some((_, oldest)) = self.restored.iter().map(|(id, row)| (row.at, *id)).min()
         {

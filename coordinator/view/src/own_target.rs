@@ -2,7 +2,9 @@
 
 use jiff::tz::TimeZone;
 use tresor_proto::v1;
-use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{ItemId, JobId};
+use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
 
 use super::error::{RequestError, found};
@@ -12,7 +14,7 @@ use crate::lead::placement::unreached;
 use crate::lead::presence::Presence;
 use crate::state::State;
 use crate::state::access::Scope;
-use crate::state::command::ItemSpec;
+use crate::state::command::{Failure, ItemSpec};
 
 /// Fills in an empty path, and refuses every target that `scope` does not allow.
 ///
@@ -36,6 +38,13 @@ pub fn settle(
     request.point = point.to_string();
     if scope.is_limited() {
         check_tenant(state, id, request)?;
+        // The machine of that item may be lost, and its next backup would read this one.
+        if !state.foreign_items_of(machine_id(&request.provider), scope).is_empty() {
+            return Err(RequestError::invalid(
+                "provider",
+                "names a machine that another item has; choose another name",
+            ));
+        }
     }
     if !request.provider.is_empty() {
         // A provider only creates machines.
@@ -56,6 +65,22 @@ pub fn settle(
             "is missing, and the item has no disk files of its own",
         ))
     }
+}
+
+/// ◆ Fails the backup of a machine whose id another tenant's restore has taken. A provider may choose ids, so [`settle`] cannot refuse all.
+pub fn displaced_machine(state: &State, job: JobId) -> Option<Failure> {
+    let items = state.jobs().get(&job)?.spec.work.items();
+    let item = items.iter().find(|item| state.is_displaced(**item))?;
+    Some(Failure {
+        kind: Kind::Invalid,
+        message: format!(
+            "the machine of item {} is lost, and another tenant's restored machine now has its id",
+            convert::item_name(state, *item)
+        ),
+        hint: String::from(
+            "restore the item under another name, and point the item at that machine with `tresor item protect --provider`",
+        ),
+    })
 }
 
 fn foreign() -> RequestError {

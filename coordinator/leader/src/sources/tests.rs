@@ -18,7 +18,7 @@ const ITEM: ItemId = ItemId([0x52; 16]);
 const OLD_DISKS: StorageId = StorageId([1; 16]);
 const NEW_DISKS: StorageId = StorageId([2; 16]);
 
-/// A leader with one protected VM, and the workers `h1` and `h2`.
+/// A leader with one protected VM, and the workers `h1` to `h3`.
 struct Leader {
     story: Story,
     presence: Presence,
@@ -30,6 +30,7 @@ impl Leader {
         let mut story = Story::new();
         story.adds_worker("h1");
         story.adds_worker("h2");
+        story.adds_worker("h3");
         story.does(Command::ProtectMachine {
             item: ITEM,
             spec: item_spec("web", MAIN, None),
@@ -240,6 +241,7 @@ fn after_an_upgrade_the_host_of_the_last_backup_counts() {
 #[test]
 fn an_unchanged_report_costs_no_log_entry() {
     let mut leader = Leader::migrated(OLD_DISKS);
+    leader.reports("h2", Stopped, OLD_DISKS);
     let applied = leader.story.state.marks().applied;
     leader.reports("h1", Migrated, OLD_DISKS);
     leader.reports("h2", Stopped, OLD_DISKS);
@@ -295,4 +297,62 @@ fn a_recovered_cluster_reads_a_stopped_copy_only_when_its_workers_are_back() {
     assert_eq!(leader.backs_up("h1"), Err(SourceProblem::Unconfirmed));
     leader.story.acts(Actor::Founder, Command::ConfirmClock);
     assert_eq!(leader.backs_up("h1"), Ok(()));
+}
+
+#[test]
+fn a_third_host_on_the_old_storage_does_not_take_over_from_a_migrated_vm() {
+    let mut leader = Leader::running();
+    leader.reports("h3", Stopped, OLD_DISKS);
+    leader.reports("h1", Active, OLD_DISKS);
+    leader.reports("h1", Migrated, OLD_DISKS);
+    assert_eq!(leader.backs_up("h3"), Err(SourceProblem::MigratedAway("h1".into())));
+    leader.reports("h2", Active, NEW_DISKS);
+    assert_eq!(leader.backs_up("h2"), Ok(()));
+}
+
+#[test]
+fn a_mere_definition_takes_over_only_from_a_vm_that_was_seen_to_stop() {
+    for (last_seen, expected) in [(Active, Err(SourceProblem::Elsewhere("h1".into()))), (Stopped, Ok(()))] {
+        let mut leader = Leader::running();
+        leader.reports("h3", Defined, OLD_DISKS);
+        leader.reports("h1", last_seen, OLD_DISKS);
+        leader.restart();
+        leader.reports("h3", Defined, OLD_DISKS);
+        leader.lists("h1", BTreeMap::new());
+        assert_eq!(leader.backs_up("h3"), expected);
+    }
+}
+
+#[test]
+fn a_copy_that_has_run_between_two_reports_disputes_the_stopped_vm() {
+    let mut leader = Leader::running();
+    leader.reports("h2", Stopped, NEW_DISKS);
+    leader.reports("h1", Active, OLD_DISKS);
+    leader.reports("h1", Stopped, OLD_DISKS);
+    assert_eq!(leader.backs_up("h1"), Ok(()), "that run was before the VM's");
+    leader.reports("h2", Defined, NEW_DISKS);
+    leader.reports("h2", Stopped, NEW_DISKS);
+    assert_eq!(leader.backs_up("h1"), Err(SourceProblem::Ambiguous("h1".into())));
+}
+
+#[test]
+fn one_late_report_of_the_old_host_does_not_make_the_migrated_vm_a_second_copy() {
+    for (late_reports, expected) in [(1, Ok(())), (2, Err(SourceProblem::MigratedAway("h1".into())))] {
+        let mut leader = Leader::running();
+        leader.reports("h2", Active, NEW_DISKS);
+        for _ in 0..late_reports {
+            leader.reports("h1", Active, OLD_DISKS);
+        }
+        leader.reports("h1", Migrated, OLD_DISKS);
+        assert_eq!(leader.backs_up("h2"), expected);
+    }
+}
+
+#[test]
+fn a_late_report_does_not_block_a_migration_that_undefines_its_source() {
+    let mut leader = Leader::running();
+    leader.reports("h2", Active, NEW_DISKS);
+    leader.reports("h1", Active, OLD_DISKS);
+    leader.lists("h1", BTreeMap::new());
+    assert_eq!(leader.backs_up("h2"), Ok(()));
 }

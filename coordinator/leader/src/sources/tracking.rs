@@ -20,11 +20,16 @@ impl<'s> VmCopies<'s> {
             },
             None => self.dispute().or_else(|| self.at_rest())?,
         };
-        // A second copy that has stopped may later be the target of a migration.
-        if let Some(copy) = self.copy_on(reporter).filter(|copy| !may_run(copy))
-            && let Some(known) = after.outdated.get_mut(copy.name)
-        {
-            *known = OtherCopy::Stopped;
+        match self.copy_on(reporter).filter(|copy| !may_run(copy)) {
+            // A second copy that has stopped may later be the target of a migration.
+            Some(copy) if copy.activity == Activity::Stopped => {
+                if let Some(known) = after.outdated.get_mut(copy.name) {
+                    *known = OtherCopy::Stopped;
+                }
+            }
+            // libvirt no longer says that this copy has run. If it says so again, that is a new run.
+            Some(copy) => drop(after.outdated.remove(copy.name)),
+            None => {}
         }
         self.change_to(after)
     }
@@ -59,16 +64,21 @@ impl<'s> VmCopies<'s> {
             None => true,
             // ◆ Another worker's report may be outdated. It counts only when the recorded host confirms the migration.
             Some(location) if reported.name == location.worker && reported.has_migrated() => {
-                return self.newest_active().filter(|_| location.evidence == Evidence::Ran);
+                let may_be_target =
+                    |copy: &&HostCopy<'_>| copy.is_active() && self.outdated(copy) != Some(OtherCopy::Running);
+                let target = self.newest_active().or_else(|| self.copies.iter().find(may_be_target));
+                return target.filter(|_| location.evidence == Evidence::Ran);
             }
             Some(location) if reported.name == location.worker => true,
             Some(location) if reported.has_storage(location.storage) => {
                 let newest = self.copies.iter().find(|copy| copy.is_active());
                 newest.is_some_and(|copy| copy.worker == reporter) || !self.may_still_run(location, now_ms)
             }
-            Some(location) => {
-                self.outdated(reported) != Some(OtherCopy::Running) && !self.may_still_run(location, now_ms)
-            }
+            Some(location) => match self.outdated(reported) {
+                Some(OtherCopy::Running) => false,
+                Some(OtherCopy::Started) => self.has_left(location) || self.is_undefined(location),
+                Some(OtherCopy::Stopped) | None => !self.may_still_run(location, now_ms),
+            },
         };
         (reported.is_active() && is_the_vm).then_some(reported)
     }
@@ -99,8 +109,10 @@ impl<'s> VmCopies<'s> {
             // The last report of a dead host says for ever that the VM runs there.
             let is_offline = !self.presence.is_present(self.state, copy.worker, now_ms);
             let other = match copy.activity {
-                Activity::Active if has_other_disks || is_offline => OtherCopy::Running,
-                Activity::Stopped if has_other_disks => OtherCopy::Stopped,
+                Activity::Active if is_offline || has_other_disks && self.ran_beside(copy) => OtherCopy::Running,
+                // The VM's host may have looked before a migration ended. Its next report decides.
+                Activity::Active if has_other_disks => OtherCopy::Started,
+                Activity::Stopped => OtherCopy::Stopped,
                 _ => continue,
             };
             if outdated.len() < OUTDATED_MAX {
@@ -138,6 +150,7 @@ impl<'s> VmCopies<'s> {
             // Somebody may have added or replaced a disk.
             location.storage = copy.storage.or(location.storage);
             location.has_old_migration = copy.has_migrated();
+            location.may_run &= may_run(copy);
         }
         Some(location)
     }
@@ -146,17 +159,26 @@ impl<'s> VmCopies<'s> {
     fn heir(&self, location: &VmLocation) -> Option<&HostCopy<'s>> {
         let others = self.copies.iter().filter(|copy| copy.name != location.worker);
         let mut on_same_storage = others.filter(|copy| copy.has_storage(location.storage) && !may_run(copy));
+        // ◆ A migration may have copied the disks to a host that has not reported. So a copy must have run since the VM was last seen.
+        let has_run_since = |copy: &HostCopy<'_>| {
+            copy.activity == Activity::Stopped
+                && self.outdated(copy).is_none()
+                && location.outdated.len() < OUTDATED_MAX
+        };
         if self.has_left(location) {
-            // ◆ The migration may have copied the disks. A host that merely defines the VM proves nothing.
-            return on_same_storage.find(|copy| copy.activity == Activity::Stopped);
+            return on_same_storage.find(|copy| has_run_since(copy));
         }
-        // ◆ The VM may still run on a host that has not reported, and not every storage has locks.
-        let worker = self.state.worker_named(&location.worker);
-        let is_gone =
-            self.located().is_none() && worker.is_none_or(|worker| self.presence.machines().has_reported(worker));
+
         on_same_storage
+            .filter(|copy| !location.may_run || has_run_since(copy))
             .min_by_key(|copy| copy.has_migrated())
-            .filter(|_| is_gone)
+            .filter(|_| self.is_undefined(location))
+    }
+
+    /// Whether the recorded host no longer has the VM. ◆ It may still run on a host that has not reported, and not every storage has locks.
+    fn is_undefined(&self, location: &VmLocation) -> bool {
+        let worker = self.state.worker_named(&location.worker);
+        self.located().is_none() && worker.is_none_or(|worker| self.presence.machines().has_reported(worker))
     }
 
     /// The worker of the item's last backup. After a failover, that backup says nothing about the present VM.

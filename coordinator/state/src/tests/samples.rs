@@ -667,6 +667,7 @@ impl Dice {
             90 => Command::Observe(crate::observations::Observation::Restored(
                 ItemId(self.bytes()),
                 self.some(|dice| MachineId(dice.bytes())),
+                Default::default(),
             )),
             91 => Command::LocateItem {
                 item: ItemId(self.bytes()),

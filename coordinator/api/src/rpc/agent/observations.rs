@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, WorkerId};
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
 use super::super::refused::{Answer, Refused};
@@ -129,15 +129,32 @@ impl AgentService {
             // A storage provider joins the ids of disks with commas, and lists each disk as a machine.
             let ids = BTreeSet::from_iter(created.split(',').chain([created]));
             let machines = ids.iter().map(|id| machine_id(&format!("{provider}:{id}")));
+            let access = match job.by {
+                Actor::Token(token) => state.token_access(token),
+                _ => None,
+            };
+            let scope = access.map(|access| access.scope.clone()).unwrap_or_default();
             Some(Observation::Restored(
                 state.points().get(&point)?.item,
                 machines.collect(),
+                scope,
             ))
         });
         match restored {
             Some(observation) => self.observe(observation).await,
             None => Ok(()),
         }
+    }
+
+    /// ◆ Forgets the sources of restored machines that have disappeared. Otherwise the next machine with that id would get their owner.
+    pub(super) async fn record_gone(&self, mut machines: Vec<MachineId>) -> Answer<()> {
+        self.services
+            .handle
+            .read(|state| machines.retain(|machine| state.restored_from(*machine).is_some()));
+        for batch in machines.chunks(BATCH_MAX) {
+            self.observe(Observation::RestoredGone(batch.to_vec())).await?;
+        }
+        Ok(())
     }
 
     /// ◆ The location is in the log before the answer allows the backup. So no point is newer than its VM's recorded location.

@@ -66,6 +66,18 @@ impl AgentService {
         self.services.known().note_providers(worker, reported.collect());
         if let Some(message) = &request.listing {
             let machines = listing(message);
+            let before = self
+                .services
+                .known()
+                .machines()
+                .listings
+                .get(&message.provider)
+                .cloned();
+            // Two workers' listings may arrive out of order, or show different machines.
+            if let Some((_, before)) = before.filter(|(lister, _)| *lister == worker && message.error.is_empty()) {
+                let gone = before.keys().filter(|machine| !machines.contains_key(machine));
+                self.record_gone(gone.copied().collect()).await?;
+            }
             self.services
                 .known()
                 .note_listing(worker, &message.provider, machines, cleaned(&message.error));

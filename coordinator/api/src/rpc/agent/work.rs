@@ -17,11 +17,14 @@ use crate::lead::presence::ReportedLease;
 use crate::lead::registration::Applicant;
 use crate::lead::relays;
 use crate::node::NodeError;
+use crate::state::State;
 use crate::state::command::{Command, Work};
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::state::rows::{Vault, Worker};
 use crate::view::convert;
+use crate::view::own_target::displaced_machine;
+use crate::view::scope::over_quota;
 
 /// Maximum duration of a long poll for work. It is below the idle timeouts that proxies and firewalls may have.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -190,7 +193,8 @@ impl AgentService {
         match leased {
             Ok(applied) => match applied.reply {
                 Reply::Leased { epoch, .. } => {
-                    match services.handle.read(|state| crate::view::scope::over_quota(state, job)) {
+                    let refusal = |state: &State| over_quota(state, job).or_else(|| displaced_machine(state, job));
+                    match services.handle.read(refusal) {
                         // The backup fails and does not wait, so that notifications and alerts tell of it.
                         Some(failure) => {
                             let command = Command::Fail {

@@ -59,7 +59,7 @@ impl Player {
                 item,
                 worker: String::from("w1"),
             },
-            4 if uuid.0[0] == 2 => Command::Observe(Observation::Restored(item, vec![uuid])),
+            4 if uuid.0[0] == 2 => Command::Observe(Observation::Restored(item, vec![uuid], Default::default())),
             3 | 4 => Command::SetMachine {
                 item,
                 version: 0,

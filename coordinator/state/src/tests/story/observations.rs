@@ -83,7 +83,8 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
         Observation::WorkerHost(worker, host("fleet")),
         Observation::WorkerClone(worker, host("clone")),
         Observation::DetachedReads(worker, [point_id(7500)].into()),
-        Observation::Restored(VM, vec![MachineId([76; 16])]),
+        Observation::Restored(VM, vec![MachineId([76; 16]), MachineId([78; 16])], Scope::default()),
+        Observation::RestoredGone(vec![MachineId([78; 16])]),
     ] {
         bench.by(Actor::Cluster, Command::Observe(observation));
     }

@@ -6,6 +6,9 @@ use super::*;
 use crate::lead::pass::expired_in;
 use crate::lead::plans::Plans;
 use crate::state::UNDO_MS;
+use crate::state::access::Scope;
+use crate::state::machines::{MachineSpec, VmLocator};
+use crate::state::observations::Observation;
 
 #[tokio::test]
 async fn a_clone_is_refused_and_the_first_process_keeps_its_registration() {
@@ -93,4 +96,69 @@ async fn the_log_knows_the_source_of_each_image_that_a_provider_has_restored() {
         .node
         .read(|state| state.restored_from(machine_id("ceph:vms/copy-b")));
     assert_eq!(source, Some(crate::testing::item_id("web", MAIN)));
+}
+
+#[tokio::test]
+async fn a_tenants_restore_onto_a_foreign_id_fails_that_items_backups_until_the_machine_is_gone() {
+    let mut story = Story::with_vault().await;
+    let (source, lost) = (story.node.protects("hr-web", MAIN, None), ItemId([9; 16]));
+    story.node.does(Command::ProtectMachine {
+        item: lost,
+        spec: crate::testing::item_spec("shop-db", MAIN, None),
+        machine: MachineSpec::new(VmLocator::Provider(String::from("ceph:vms/a,vms/b"))),
+        also: false,
+    });
+    let hr = Scope {
+        labels: [(String::from("team"), String::from("hr"))].into(),
+        ..Scope::default()
+    };
+    let restored = machine_id("ceph:vms/b");
+    story.node.acts(
+        Actor::Cluster,
+        Command::Observe(Observation::Restored(source, vec![restored], hr)),
+    );
+    let lists = async |story: &Story, ids: &[&str], error: &str| {
+        let machines = ids.iter().map(|id| v1::ProvidedMachine {
+            id: (*id).to_owned(),
+            seen: Some(v1::SeenMachine {
+                name: String::from("copy"),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        let request = v1::ReportProvidersRequest {
+            life: LIFE.to_vec().into(),
+            providers: [(String::from("ceph"), String::new())].into(),
+            listing: Some(v1::ProviderListing {
+                provider: String::from("ceph"),
+                machines: machines.collect(),
+                error: error.to_owned(),
+            }),
+        };
+        AgentService::report_providers(&story.service, story.w1, request)
+            .await
+            .unwrap();
+        story
+            .node
+            .read(|state| (state.restored_from(restored), state.is_displaced(lost)))
+    };
+    assert_eq!(
+        lists(&story, &[], "").await,
+        (Some(source), true),
+        "a listing from before the restore"
+    );
+    assert_eq!(lists(&story, &["vms/b"], "").await, (Some(source), true));
+
+    let job = story.enqueue(Work::Backup(BackupJob {
+        item: lost,
+        keep_until: None,
+    }));
+    assert!(story.next(story.w1).await.unwrap().is_none());
+    let failure = story
+        .node
+        .read(|state| state.jobs().get(&job).unwrap().attempts[0].failure.clone());
+    assert!(failure.unwrap().message.contains("another tenant's restored machine"));
+
+    assert_eq!(lists(&story, &[], "timeout").await, (Some(source), true));
+    assert_eq!(lists(&story, &[], "").await, (None, false));
 }
