@@ -100,7 +100,32 @@ fn locator(machine: &v1::Machine) -> &str {
 
 /// Encodes a VM's UUID and name as a query string. So the form is complete even if no worker sees the VM when it is submitted.
 fn value(machine: &v1::Machine) -> String {
-    url("", &[("uuid", locator(machine)), ("name", &machine.name)])
+    let mut fields = vec![("uuid", locator(machine)), ("name", &machine.name)];
+    if !machine.restored_from.is_empty() {
+        fields.push(("restored_on", &machine.worker));
+    }
+    url("", &fields)
+}
+
+/// The item for a VM that [`value`] has encoded.
+fn item_for(value: &str) -> v1::ItemSpec {
+    let fields = Fields::parse(value.trim_start_matches('?').as_bytes());
+    let (locator, name) = (fields.get("uuid"), fields.get("name"));
+    let mut machine = v1::MachineSpec::default();
+    if locator.contains(':') {
+        locator.clone_into(&mut machine.provider);
+    }
+    // ◆ A UUID is the consent to give a restored VM to another owner. A ticked box is not.
+    match fields.all("restored_on").next() {
+        None => locator.clone_into(&mut machine.uuid),
+        Some(host) if machine.provider.is_empty() => (machine.name, machine.host) = (name.to_owned(), host.to_owned()),
+        Some(_) => {}
+    }
+    v1::ItemSpec {
+        name: name.to_owned(),
+        machine: Some(machine),
+        ..v1::ItemSpec::default()
+    }
 }
 
 fn ticked(ask: &RequestContext, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
@@ -109,20 +134,14 @@ fn ticked(ask: &RequestContext, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
     found.into_iter().filter(is_meant).collect()
 }
 
-/// UUIDs and names of the VMs to protect.
-async fn wanted(ask: &RequestContext) -> Result<Vec<(String, String)>, PageError> {
+/// The items for the selected VMs.
+async fn wanted(ask: &RequestContext) -> Result<Vec<v1::ItemSpec>, PageError> {
     if !ask.fields.is("all", "1") {
-        let ticked = ask.fields.all("machine");
-        let ticked = ticked.map(|value| Fields::parse(value.trim_start_matches('?').as_bytes()));
-        let named = ticked.map(|machine| (machine.get("uuid").to_owned(), machine.get("name").to_owned()));
-        return Ok(named.collect());
+        return Ok(ask.fields.all("machine").map(item_for).collect());
     }
     let found = machines(ask).await?;
     check_seen(ask, found.iter().map(|machine| machine.uuid.as_str()))?;
-    Ok(found
-        .into_iter()
-        .map(|machine| (locator(&machine).to_owned(), machine.name))
-        .collect())
+    Ok(found.iter().map(|machine| item_for(&value(machine))).collect())
 }
 
 fn disks(ask: &RequestContext) -> Result<Vec<v1::ItemSpec>, PageError> {
@@ -145,6 +164,9 @@ fn row(machine: &v1::Machine, ask: &RequestContext) -> Row {
     );
     if !machine.worker.is_empty() {
         about = format!("on {}, {about}", machine.worker);
+    }
+    if !machine.restored_from.is_empty() {
+        about = format!("{about}, restored from {}", machine.restored_from);
     }
     Row {
         is_on: ask.fields.is("machine", &value(machine)),
@@ -249,20 +271,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
 }
 
 pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
-    let of_machine = |(uuid, name): (String, String)| v1::ItemSpec {
-        machine: Some(v1::MachineSpec {
-            provider: if uuid.contains(':') {
-                uuid.clone()
-            } else {
-                String::new()
-            },
-            uuid,
-            ..v1::MachineSpec::default()
-        }),
-        name,
-        ..v1::ItemSpec::default()
-    };
-    let mut specs: Vec<v1::ItemSpec> = wanted(&ask).await?.into_iter().map(of_machine).collect();
+    let mut specs = wanted(&ask).await?;
     specs.extend(disks(&ask)?);
     if specs.is_empty() {
         let hint = "select a VM, or enter a disk";
@@ -276,7 +285,10 @@ pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
             ..spec
         };
         // VMs on different hosts may share a name.
-        let machine = spec.machine.as_ref().map_or("", |machine| machine.uuid.as_str());
+        let machine = spec
+            .machine
+            .as_ref()
+            .map_or(String::new(), |vm| [&*vm.uuid, &vm.host, &vm.provider].concat());
         Change {
             name: spec.name.clone(),
             url: item_url(&spec),

@@ -141,8 +141,12 @@ pub fn spec_for(
         .and_then(|(_, seen)| restored_from(state, machine, seen))
         .and_then(spec_of);
     let has_other_owner = |other: &ItemSpec| {
-        let mut labels = other.labels.iter();
-        other.vault != item.vault || labels.any(|(key, value)| item.labels.get(key).is_some_and(|own| own != value))
+        let keeps_labels = other
+            .labels
+            .iter()
+            .all(|(key, value)| item.labels.get(key) == Some(value));
+        // No tenant by label sees an item without labels.
+        other.vault != item.vault || !(keeps_labels || item.labels.is_empty())
     };
     let is_bound = state
         .items_of_machine(machine)

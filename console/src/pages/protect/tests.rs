@@ -105,3 +105,28 @@ fn names_stay_text() {
         drawn(async { show(cluster(&[name]).ask(fields.trim_start_matches('?'))).await })
     });
 }
+
+#[test]
+fn a_restored_vm_is_named_without_its_uuid_so_that_the_cluster_checks_its_owner() {
+    let new = v1::Machine {
+        uuid: String::from("51"),
+        name: String::from("web-copy"),
+        worker: String::from("h1"),
+        ..v1::Machine::default()
+    };
+    let restored = v1::Machine {
+        restored_from: String::from("hr-web"),
+        ..new.clone()
+    };
+    let provided = v1::Machine {
+        provider: String::from("pve:105"),
+        ..restored.clone()
+    };
+    let named = |machine| {
+        let spec = super::item_for(&super::value(machine)).machine.unwrap();
+        [spec.uuid, spec.name, spec.host, spec.provider]
+    };
+    assert_eq!(named(&new), ["51", "", "", ""]);
+    assert_eq!(named(&restored), ["", "web-copy", "h1", ""]);
+    assert_eq!(named(&provided), ["", "", "", "pve:105"]);
+}
