@@ -138,9 +138,17 @@ impl Bundle {
 /// Writes a file that only its owner can read.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
+    use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 
     let failed = CliError::file("write", path);
+    // Truncating would destroy the data behind the file's other hard links.
+    if let Some(old) = path
+        .canonicalize()
+        .ok()
+        .filter(|old| old.metadata().is_ok_and(|old| old.is_file() && old.nlink() > 1))
+    {
+        fs::remove_file(old).map_err(failed)?;
+    }
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create(true)
@@ -154,6 +162,18 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bundle_leaves_the_other_links_of_an_old_file_alone() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let (key, bundle) = (folder.path().join("key"), folder.path().join("bundle"));
+        fs::write(&key, "key")
+            .and_then(|()| fs::hard_link(&key, &bundle))
+            .expect("two links");
+        write(&bundle, b"bundle").expect("a bundle");
+        let contents = [key, bundle].map(|path| fs::read_to_string(path).expect("a file"));
+        assert_eq!(contents, ["key", "bundle"]);
+    }
 
     #[test]
     fn every_text_of_a_bundle_is_cleaned_whatever_way_it_goes_in() {

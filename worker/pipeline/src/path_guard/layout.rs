@@ -162,6 +162,11 @@ pub(super) fn recognise(directory: &Path) -> Vec<&'static Layout> {
     all.filter(|layout| layout.is_at(directory)).collect()
 }
 
+/// Whether a directory without a header has another purpose. A home has `keys`, so two more directories make it look like a store.
+pub(super) fn only_resembles_store(directory: &Path) -> bool {
+    !directory.join(names::HEADER).exists() && [&HOME, &NODE, &LOGIN].iter().any(|layout| layout.is_at(directory))
+}
+
 /// Recognises a file outside those directories: an object by its name, or a key or cluster backup by its contents.
 pub(super) fn file_owner(path: &Path) -> Option<Owner> {
     let path = path.canonicalize().ok()?;

@@ -161,7 +161,7 @@ impl PathGuard {
             return self.check_file(path, write);
         };
         // A directory that already serves this purpose keeps working, wherever it is.
-        if layout.is_at(path) {
+        if layout.is_at(path) && !(write == Write::Store && layout::only_resembles_store(path)) {
             return Ok(());
         }
         for (entry, _) in layout.entries(path) {
@@ -232,8 +232,8 @@ impl PathGuard {
     fn data_below(&mut self, directory: &Path) -> Option<ProtectedPath> {
         links::tree(&directory.canonicalize().ok()?).find_map(|entry| {
             // Stray objects are the remains of an interrupted seed, which may continue.
-            let key = || layout::file_owner(&entry).filter(|owner| *owner == Owner::Keys);
-            let owner = self.owners(&entry).pop().or_else(key)?;
+            let by_contents = || layout::file_owner(&entry).filter(|owner| *owner != Owner::Store);
+            let owner = self.owners(&entry).pop().or_else(by_contents)?;
             Some(ProtectedPath::new(&entry, owner))
         })
     }

@@ -177,3 +177,18 @@ fn the_settings_of_this_process_are_protected_behind_their_links() {
     assert_eq!(host.owner("h/keys/new", Write::NewSecret), None);
     assert_eq!(host.owner("h/web.raw", Write::InPlace), None);
 }
+
+#[test]
+fn a_new_store_covers_neither_a_home_that_resembles_a_store_nor_a_cluster_backup() {
+    let host = Host::with(&[
+        "h/worker/identity/node.crt",
+        "h/keys/main",
+        "h/packs/a",
+        "h/points/a",
+        "s/cluster/prod",
+    ]);
+    assert!(host.owner("h", Write::Store).is_some());
+    assert_eq!(host.owner("s", Write::Store), None);
+    std::fs::write(host.path("s/cluster/prod"), "tresor state 1\n").unwrap();
+    assert_eq!(host.owner("s", Write::Store), Some(Owner::ClusterBackup));
+}
