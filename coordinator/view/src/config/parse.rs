@@ -103,6 +103,14 @@ fn for_each_entry(
     if kinds.len() != outline.inline.len() {
         return Err(at(1, "an array of entries may have only tables"));
     }
+    let inline_rules = kinds.values().filter(|kind| **kind == Kind::Rule).count();
+    let rule_sections = outline.sections.iter().filter(|(name, _)| name == "rule").count();
+    if inline_rules + rule_sections > RULES_MAX {
+        return Err(RequestError::invalid(
+            "toml",
+            format!("may have at most {RULES_MAX} rules"),
+        ));
+    }
     for (kind, piece) in kinds.into_values().zip(&outline.inline) {
         let table = toml::de::ValueDeserializer::parse(&piece.text(text)).and_then(Table::deserialize);
         let table = table.map_err(|error| syntax_error(piece, error))?;
@@ -127,12 +135,7 @@ fn add(file: &mut File, kind: Kind, Entry { start, value }: Entry<Table>) -> Par
         Kind::Vault => file.vault.push(Entry::new(start, read(value)?)),
         Kind::Policy => file.policy.push(Entry::new(start, read(value)?)),
         Kind::Item => file.item.push(Entry::new(start, item(value)?)),
-        Kind::Rule if file.rule.len() == RULES_MAX => {
-            return Err(RequestError::invalid(
-                "",
-                format!("a file may have at most {RULES_MAX} rules"),
-            ));
-        }
+
         Kind::Rule => file.rule.push(Entry::new(start, rule(value)?)),
         Kind::Limit => file.limit.push(Entry::new(start, limit(value)?)),
         Kind::Channel => file.channel.push(Entry::new(start, read(value)?)),
@@ -200,6 +203,13 @@ mod tests {
             for_each_entry(text, |_| true, collect).unwrap();
             assert!(found == toml::from_str(text).unwrap(), "{text}");
         }
+    }
+
+    #[test]
+    fn too_many_rules_are_refused_before_any_entry_is_built() {
+        let text = format!("[[item]]\n{}", "[[rule]]\n".repeat(RULES_MAX + 1));
+        let error = for_each_entry(&text, |_| true, |_, _| panic!("an entry was built")).unwrap_err();
+        assert!(error.to_string().contains("at most 1000 rules"), "{error}");
     }
 
     #[test]
