@@ -48,6 +48,8 @@ use crate::slots::watch::follow;
 const POLL: Duration = Duration::from_secs(20);
 /// Minimum interval between empty polls, so that immediate empty replies do not cause a busy loop.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// The longest pause after another process held this identity. The cluster answers, and a moved worker should return soon.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often idle vaults are closed.
 const UPKEEP: Duration = Duration::from_secs(30);
 /// Maximum number of attempt logs in flight. Further logs are dropped.
@@ -390,7 +392,10 @@ impl Agent {
                 }
             }
             Err(error) => {
-                let wait = self.registering.pause();
+                let mut wait = self.registering.pause();
+                if error.kind() == Kind::Fenced {
+                    wait = wait.min(REFUSED_PAUSE_MAX);
+                }
                 self.due.register = now + wait;
                 tracing::warn!(%error, wait_ms = wait.as_millis(), "could not register with the cluster yet");
             }
