@@ -71,15 +71,11 @@ pub fn settle(
 pub fn displaced_machine(state: &State, job: JobId) -> Option<Failure> {
     let items = state.jobs().get(&job)?.spec.work.items();
     let item = items.iter().find(|item| state.is_displaced(**item))?;
+    let name = convert::item_name(state, *item);
     Some(Failure {
         kind: Kind::Invalid,
-        message: format!(
-            "the machine of item {} is lost, and another tenant's restored machine now has its id",
-            convert::item_name(state, *item)
-        ),
-        hint: String::from(
-            "restore the item under another name, and point the item at that machine with `tresor item protect --provider`",
-        ),
+        message: format!("the machine of item {name} is lost, and another tenant's restored machine now has its id"),
+        hint: format!("restore the item as a new machine, and protect that; then run: tresor item unprotect {name}"),
     })
 }
 
