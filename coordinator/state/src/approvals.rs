@@ -1,6 +1,11 @@
-//! Enforces the two-person rule where the log applies commands. `guarded` says which ones it covers.
+//! The two-person rule. The log refuses a guarded command, and records a request. After an approval, the same command passes once.
+//! `guarded` says which commands the rule covers.
+//!
+//! Nothing runs later by itself. A caller is a token, or `None` for the user of a home.
 
-pub use tresor_coordinator_base::approvals::*;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{PointId, TokenId};
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -10,6 +15,181 @@ use super::entry::{Actor, Entry, Time};
 use super::reply::{Refusal, Reply};
 use super::rows::TokenUse;
 use super::texts::{check_count, shortened};
+
+const DAY: i64 = 24 * 3600 * 1000;
+
+pub const DEFAULT_DELAY: i64 = 7 * DAY;
+
+/// How long a revocation suspends the delay, and how long a request waits without one.
+const MONTH: i64 = 30 * DAY;
+
+/// The most open requests of one person, so that nobody can block the others.
+const REQUESTS_MAX: u64 = 100;
+
+pub const PEOPLE_MAX: usize = 20;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovalRule {
+    /// The tokens that approve. Each stands for one person.
+    pub people: BTreeSet<TokenId>,
+    /// Milliseconds after which a request counts as approved.
+    pub delay: Option<i64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ApprovalChange {
+    Require(Option<ApprovalRule>),
+    Approve(u64),
+    Reject(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    pub by: Option<TokenId>,
+    /// ◆ A hash of the command's ids and values. A name might mean something else by the time of the repetition.
+    pub fingerprint: [u8; 32],
+    pub what: String,
+    /// The start of the delay.
+    pub since: Time,
+    pub approvals: BTreeMap<TokenId, Time>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Approvals {
+    pub rule: ApprovalRule,
+    /// By the entry that made them.
+    pub requests: BTreeMap<u64, Request>,
+    /// The person behind each token that was made under the rule.
+    pub makers: BTreeMap<TokenId, TokenId>,
+    pub suspended_until: Time,
+}
+
+impl Approvals {
+    /// ◆ A token counts as its maker. Else a person would approve the requests of their own script.
+    pub fn person(&self, token: Option<TokenId>) -> Option<TokenId> {
+        let known = [token?].into_iter().chain(self.makers.get(&token?).copied());
+        known
+            .into_iter()
+            .find(|person| self.rule.people.contains(person) || !holds(Rule::Maker))
+    }
+
+    /// From when the command passes, for a day. ◆ A token of unknown origin needs two people, since one of them may own it.
+    pub fn passes_from(&self, request: &Request) -> Option<Time> {
+        let needed = if self.person(request.by).is_some() { 1 } else { 2 };
+        let approved = request
+            .approvals
+            .values()
+            .max()
+            .filter(|_| request.approvals.len() >= needed);
+        approved
+            .copied()
+            .or_else(|| Some(request.since.plus(self.rule.delay?).max(self.suspended_until)))
+    }
+
+    pub fn open(&self, now: Time) -> impl Iterator<Item = (&u64, &Request)> {
+        let end = |request: &Request| {
+            self.passes_from(request)
+                .map_or(request.since.plus(MONTH), |from| from.plus(DAY))
+        };
+        self.requests.iter().filter(move |(_, request)| now < end(request))
+    }
+
+    /// Returns the approved request that equals `new`. Otherwise it records `new` as `index`, unless it waits already.
+    pub fn pass(&mut self, index: u64, new: Request) -> Result<u64, Refusal> {
+        let now = new.since;
+        self.requests = self.open(now).map(|(id, request)| (*id, request.clone())).collect();
+        let same = self
+            .requests
+            .iter()
+            .find(|(_, known)| (known.by, known.fingerprint) == (new.by, new.fingerprint));
+        let id = same.map_or(index, |(id, _)| *id);
+        if id == index {
+            let own = self
+                .requests
+                .values()
+                .filter(|known| self.person(known.by) == self.person(new.by));
+            Refusal::check_room("requests for approval", own.count(), REQUESTS_MAX)?;
+            self.requests.insert(id, new);
+        }
+        let request = &self.requests[&id];
+        let delay = match self.passes_from(request) {
+            Some(from) if from <= now => return Ok(id),
+            from => from.map(|from| format!("the delay ends at {:.0}", from.timestamp())),
+        };
+        let who = if self.person(request.by).is_some() {
+            "a second person runs"
+        } else {
+            "two people run"
+        };
+        let people = (!self.rule.people.is_empty()).then(|| format!("{who} `tresor approval approve {id}`"));
+        let ways = Vec::from_iter(people.into_iter().chain(delay)).join(", or ");
+        Err(Refusal::denied(format!(
+            "request {id} needs an approval. Repeat the command within a day after {ways}"
+        )))
+    }
+
+    pub fn approve(&mut self, id: u64, by: Option<TokenId>, now: Time) -> Result<(), Refusal> {
+        let (_, request) = self
+            .open(now)
+            .find(|(known, _)| **known == id)
+            .ok_or_else(|| Refusal::missing("request", id))?;
+        let by = by.filter(|by| self.rule.people.contains(by));
+        let by = by.ok_or_else(|| Refusal::denied("only the people that `tresor approval list` names may approve"))?;
+        if self.person(request.by) == Some(by) {
+            return Err(Refusal::denied(
+                "you cannot approve your own request, or that of a token that you made",
+            ));
+        }
+        self.requests
+            .entry(id)
+            .and_modify(|request| _ = request.approvals.insert(by, now));
+        Ok(())
+    }
+
+    /// ◆ Revoking another admin works at once, so it suspends the delay. Else an intruder would revoke all who can reject.
+    pub fn note_revoked(&mut self, token: TokenId, is_admin: bool, by: Option<TokenId>, now: Time) {
+        self.requests.retain(|_, request| request.by != Some(token));
+        self.requests
+            .values_mut()
+            .for_each(|request| _ = request.approvals.remove(&token));
+        if is_admin && by != Some(token) {
+            self.note_lockout(now);
+        }
+    }
+
+    /// Suspends the delay, because some admins can no longer reject.
+    pub fn note_lockout(&mut self, now: Time) {
+        if holds(Rule::Revocation) {
+            self.suspended_until = now.plus(MONTH);
+        }
+    }
+
+    /// ◆ Restarts all delays. Else a false time would approve every request at once.
+    pub fn note_clock_step(&mut self, before: Time, now: Time) {
+        for request in self.requests.values_mut().filter(|_| holds(Rule::DelayClock)) {
+            request.since = now;
+            request.approvals.clear();
+        }
+        self.suspended_until = now.plus(self.suspended_until.since(before).min(MONTH));
+    }
+}
+
+/// Whether a retention keeps less than another. An empty one keeps everything, and an unknown spelling counts as less.
+pub fn keeps_less(before: &str, after: &str) -> bool {
+    fn rules(text: &str) -> Option<BTreeMap<&str, u32>> {
+        text.split(',')
+            .map(|rule| {
+                rule.trim()
+                    .split_once(' ')
+                    .and_then(|(name, count)| Some((name, count.parse().ok()?)))
+            })
+            .collect()
+    }
+    let is_less = |(before, after): (BTreeMap<_, _>, BTreeMap<_, _>)| {
+        before.iter().any(|(rule, count)| after.get(rule) < Some(count))
+    };
+    !after.is_empty() && before != after && rules(before).zip(rules(after)).is_none_or(is_less)
+}
 
 fn token_of(actor: &Actor) -> Option<TokenId> {
     if let Actor::Token(token) = actor {

@@ -23,7 +23,9 @@ use super::observations::{OBSERVATIONS_FORM, Observation};
 use super::sign_ins::VISITS_FORM;
 use super::site::{SITES_FORM, SiteChange, StepSlot};
 
-pub use tresor_coordinator_base::specs::*;
+pub use super::specs::{
+    AdoptedPoint, BootstrapSpec, DiskSpec, ItemSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec,
+};
 
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};

@@ -59,6 +59,7 @@ mod cluster;
 pub mod conditions;
 mod dates;
 mod deleted;
+mod differences;
 pub mod drills;
 mod extract;
 pub mod groups;
@@ -93,9 +94,11 @@ mod site_points;
 mod site_runs;
 mod sites;
 mod slots;
+mod specs;
 mod store_membership;
 mod store_roles;
 mod store_sweeps;
+pub mod stores;
 mod subject;
 mod sweep_runs;
 pub mod sweeps;
@@ -150,7 +153,7 @@ pub use subject::Subject;
 pub use texts::BATCH_MAX;
 use tresor_coordinator_base::admission;
 pub use tresor_coordinator_base::texts;
-pub use tresor_coordinator_base::{error, reply, stores, table};
+pub use tresor_coordinator_base::{error, reply, table};
 pub use tresor_coordinator_site as site;
 
 /// The log version until an entry raises it.

@@ -2,8 +2,8 @@
 //!
 //! New variants come last, as in [`super::command`].
 
+pub use super::rows::{Failure, VaultClaim};
 use serde::{Deserialize, Serialize};
-pub use tresor_coordinator_base::rows::{Failure, VaultClaim};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;

@@ -11,7 +11,7 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::level::Level;
 
-pub use tresor_coordinator_base::rows::VerifyRecord;
+pub use super::rows::VerifyRecord;
 
 use super::State;
 use super::command::{VerifyOutcome, Work};

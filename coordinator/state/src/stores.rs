@@ -15,9 +15,8 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
 
-use super::Time;
-use super::rows::JobFailure;
-use super::rows::VerifyRecord;
+use super::entry::Time;
+use super::rows::{JobFailure, VerifyRecord};
 
 /// The first log version with replication.
 pub const STORES_FORM: u16 = 7;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MemberId, PointId, PolicyId, TokenId, VaultId};
 
-use crate::Time;
-use crate::admission::ApiTokenSpec;
+use super::admission::ApiTokenSpec;
+use super::entry::Time;
 
 /// The parameters for bootstrapping a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

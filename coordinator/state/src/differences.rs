@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::LimitRates;
-use crate::machines::MachineSpec;
-use crate::specs::{ItemSpec, PolicySpec};
+use super::command::{ItemSpec, PolicySpec};
+use super::limits::LimitRates;
+use super::machines::MachineSpec;
 
-pub type Settings = Vec<(&'static str, String)>;
+pub(crate) type Settings = Vec<(&'static str, String)>;
 
 /// Each setting that differs, as `; name: old -> new`.
-pub fn differences(before: Settings, after: Settings) -> String {
+pub(crate) fn differences(before: Settings, after: Settings) -> String {
     let shown = |value: &str| {
         if value.is_empty() {
             "(none)".into()
@@ -29,11 +29,11 @@ fn seconds(ms: i64) -> String {
     format!("{} s", ms / 1000)
 }
 
-pub fn pairs(labels: &BTreeMap<String, String>) -> String {
+pub(crate) fn pairs(labels: &BTreeMap<String, String>) -> String {
     Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}"))).join(",")
 }
 
-pub fn of_policy(spec: &PolicySpec) -> Settings {
+pub(crate) fn of_policy(spec: &PolicySpec) -> Settings {
     vec![
         ("name", spec.name.clone()),
         ("schedule", spec.schedule.clone()),
@@ -46,7 +46,7 @@ pub fn of_policy(spec: &PolicySpec) -> Settings {
     ]
 }
 
-pub fn of_item(spec: &ItemSpec, policy: &str, machine: Option<&MachineSpec>) -> Settings {
+pub(crate) fn of_item(spec: &ItemSpec, policy: &str, machine: Option<&MachineSpec>) -> Settings {
     let disks = spec
         .disks
         .iter()
@@ -75,7 +75,7 @@ pub fn of_item(spec: &ItemSpec, policy: &str, machine: Option<&MachineSpec>) -> 
     ]
 }
 
-pub fn of_limit(rates: LimitRates) -> Settings {
+pub(crate) fn of_limit(rates: LimitRates) -> Settings {
     let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
     vec![
         ("upload", number(rates.upload)),
