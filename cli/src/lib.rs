@@ -16,10 +16,4 @@ mod run;
 mod support;
 mod verb;
 
-use tresor_cli_base::{
-    app, args, cluster, config, confirm, embedded, error, exit, hint, metrics, otlp, screen, signals,
-};
-
 pub use run::run;
-
-use tresor_vocabulary::human;

@@ -6,15 +6,14 @@ use tracing_subscriber::filter::{FilterExt as _, FilterFn, filter_fn};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry};
+use tresor_cli_base::args::LogFormat;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::otlp::{Endpoint, SpanExport};
+use tresor_cli_base::screen::Screen;
 use tresor_coordinator::rpc;
 use tresor_proto::trace::{self, Traceparent};
 use tresor_vocabulary::ids::random_bytes;
 use tresor_worker::agent::{self, JobLogs};
-
-use crate::args::LogFormat;
-use crate::error::CliError;
-use crate::otlp::{Endpoint, SpanExport};
-use crate::screen::Screen;
 
 /// A plain log level applies to these crates. Library logs need an explicit filter.
 const OURS: [&str; 5] = [

@@ -9,15 +9,15 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use serde::Serialize;
 use tracing::{Instrument as _, Span};
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{Cli, Verb, WorkerVerb};
+use tresor_cli_base::config::{self, FileConfig};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::exit::{Code, Failure};
+use tresor_cli_base::hint::hint;
+use tresor_cli_base::screen::{Answer, Screen};
 
-use crate::app::App;
-use crate::args::{Cli, Verb, WorkerVerb};
-use crate::config::{self, FileConfig};
-use crate::error::CliError;
-use crate::exit::{Code, Failure};
-use crate::hint::hint;
 use crate::logging::{self, Logging};
-use crate::screen::{Answer, Screen};
 use crate::verb;
 
 /// Threads for I/O, hashing and compression. Each keeps its buffers, so this bounds memory. Far fewer saturate all cores and a disk.

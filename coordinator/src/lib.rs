@@ -19,11 +19,6 @@ pub mod process;
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod simulation;
 
-use tresor_coordinator_node::peers;
-use tresor_coordinator_notify as notify;
-#[cfg(test)]
-use tresor_coordinator_state::testing;
-
 pub use tresor_coordinator_api::rpc;
 pub use tresor_coordinator_leader as lead;
 pub use tresor_coordinator_node::clocks;

@@ -41,12 +41,6 @@
 pub mod agent;
 pub mod metrics;
 
-use tresor_worker_host::blocking;
-use tresor_worker_peers::helpers;
-use tresor_worker_peers::relay;
-use tresor_worker_pipeline::damage;
-use tresor_worker_pipeline::files;
-
 pub use tresor_worker_disk::sink;
 pub use tresor_worker_disk::source;
 pub use tresor_worker_disk::unfinished;

@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 use tokio_util::sync::CancellationToken;
 use tresor_storage::throttle::Throttle;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::human;
 use tresor_worker::home::{self, HeldVault, Home, KnownPoint, OpenVault, Points, VaultSelector};
 
 use crate::args::GlobalArgs;
@@ -15,7 +16,6 @@ use crate::config::address::Target;
 use crate::config::{Origin, Settings, StoreTables};
 use crate::embedded::{Access, NodeHandle};
 use crate::error::{CliError, ResultContext as _};
-use crate::human;
 use crate::resolve::resolve_point;
 use crate::screen::Screen;
 use crate::signals::{self, Signals};

@@ -26,5 +26,3 @@ pub mod resolve;
 pub mod screen;
 pub mod signals;
 pub mod unlock;
-
-use tresor_vocabulary::human;

@@ -10,10 +10,10 @@ use serde::Serialize;
 use tokio::task::JoinHandle;
 use tracing_subscriber::fmt::MakeWriter;
 use tresor_storage::verify::{self, Phase};
+use tresor_vocabulary::human;
 use tresor_worker::progress::Progress;
 
 use crate::exit::Code;
-use crate::human;
 
 const REFRESH: Duration = Duration::from_millis(200);
 const BYTES: &str =

@@ -5,19 +5,18 @@ use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ApplyArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::config::FILE_BYTES_MAX;
 use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{self, config_request::Request};
-use tresor_vocabulary::durable;
+use tresor_vocabulary::{durable, human};
 
-use crate::app::App;
-use crate::args::ApplyArgs;
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
 use crate::job::wait_done;
-use crate::screen::Answer;
 use crate::secret_files::Secrets;
 
 /// Concurrent requests share a write of the Raft log.

@@ -1,14 +1,14 @@
 //! `tresor approval …`.
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ApprovalVerb;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::args::ApprovalVerb;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
 use crate::output::some;
-use crate::screen::Answer;
 
 pub async fn run(app: &App, verb: ApprovalVerb) -> Result<Answer, CliError> {
     let (cluster, approve) = (

@@ -2,9 +2,8 @@
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
-
-use crate::args::Cli;
-use crate::screen::Answer;
+use tresor_cli_base::args::Cli;
+use tresor_cli_base::screen::Answer;
 
 pub fn run(shell: Shell) -> Answer {
     let mut script = Vec::new();

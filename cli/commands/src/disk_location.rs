@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use tresor_cli_base::args::FormatArgs;
+use tresor_cli_base::error::CliError;
 use tresor_proto::v1::{AdminDisk, ItemSpec};
 use tresor_worker::source::DiskFormat;
 
 use super::disks::{NamedDisk, parse_disks};
-use crate::args::FormatArgs;
-use crate::error::CliError;
 
 /// Disks, and the one host that has them.
 #[derive(Debug, Clone, PartialEq, Eq)]

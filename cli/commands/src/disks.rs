@@ -3,10 +3,9 @@
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use tresor_cli_base::error::CliError;
 use tresor_storage::vault::naming::{check_disk_name, check_item_name};
 use tresor_worker::source::{SourceError, is_nbd, parse_address};
-
-use crate::error::CliError;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedDisk {

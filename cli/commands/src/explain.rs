@@ -1,14 +1,14 @@
 //! `tresor explain`.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ExplainArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::ExplainRequest;
+use tresor_vocabulary::human;
 
-use crate::app::App;
-use crate::args::ExplainArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
 use crate::point::named_point;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct ExplainOutput {

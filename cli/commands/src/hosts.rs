@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::v1::ListWorkersRequest;
 use tresor_worker::home::host_name;
 
 use super::disk_location::{HostScoped, check_absolute};
 use super::disks::NamedDisk;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
 
 /// The worker that runs on this host.
 pub async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
@@ -39,10 +39,10 @@ pub async fn unknown(cluster: &Cluster, host: &str) -> Option<String> {
     let is_unknown = !workers.is_empty() && workers.iter().all(|worker| worker.name != host && worker.host != host);
     let names = Vec::from_iter(workers.iter().take(8).map(|worker| worker.name.as_str())).join(", ");
     let more = if workers.len() > 8 { " and more" } else { "" };
-    is_unknown.then(|| crate::human::plain(&format!("there is no worker {host}; there are {names}{more}")))
+    is_unknown.then(|| tresor_vocabulary::human::plain(&format!("there is no worker {host}; there are {names}{more}")))
 }
 
-pub async fn warn_unknown(app: &crate::app::App, cluster: &Cluster, host: &str) {
+pub async fn warn_unknown(app: &tresor_cli_base::app::App, cluster: &Cluster, host: &str) {
     if let Some(why) = unknown(cluster, host).await {
         app.screen.say(&format!("warning: {why}"));
     }

@@ -30,7 +30,3 @@ pub mod restore;
 mod secret_files;
 pub mod serve;
 pub mod sign_in;
-
-use tresor_cli_base::{app, args, cluster, config, confirm, embedded, error, exit, metrics, resolve, screen, signals};
-
-use tresor_vocabulary::human;

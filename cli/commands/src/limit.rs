@@ -2,15 +2,15 @@
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{LimitRemoveArgs, LimitSetArgs, LimitVerb, OwnLimitArgs};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, LimitRule, LimitSubject, ListLimitsRequest, RemoveLimitRequest, SetLimitRequest};
 use tresor_storage::throttle::Rates;
+use tresor_vocabulary::human::{self, Table};
 
 use super::output::some;
-use crate::app::App;
-use crate::args::{LimitRemoveArgs, LimitSetArgs, LimitVerb, OwnLimitArgs};
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 
 #[derive(Debug, Serialize)]
 struct RuleOutput {

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use clap::CommandFactory as _;
-
-use crate::args::Cli;
-use crate::error::CliError;
-use crate::screen::Answer;
+use tresor_cli_base::args::Cli;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 
 pub fn run(folder: &Path) -> Result<Answer, CliError> {
     let failed = CliError::file("write manual pages into", folder);

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{NotifyAddArgs, NotifyVerb};
+use tresor_cli_base::config::read_text;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, AddChannelRequest, ListChannelsRequest};
+use tresor_vocabulary::human::{self, Table};
 use zeroize::Zeroizing;
 
 use super::output::some;
-use crate::app::App;
-use crate::args::{NotifyAddArgs, NotifyVerb};
-use crate::config::read_text;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::Answer;
 
 /// Longest secret on standard input, in bytes.
 const SECRET_MAX: u64 = 4096;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
 use tresor_proto::v1::ServedDisk;
 use tresor_worker::served::Served;
-
-use crate::app::App;
 
 pub use tresor_coordinator::view::fields::some;
 

@@ -2,20 +2,19 @@
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ProviderCheckArgs, ProviderVerb};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::{Answer, Screen};
 use tresor_proto::v1::{self, ListProvidersRequest};
+use tresor_vocabulary::human::{self, Table};
 use tresor_worker::home::host_name;
 use tresor_worker::provider::check::{self, Operator};
 use tresor_worker::provider::protocol::{ListedMachine, ProviderError};
 use tresor_worker::provider::session::Session;
 use tresor_worker::provider::{config, rbd};
-
-use crate::app::App;
-use crate::args::{ProviderCheckArgs, ProviderVerb};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::{Answer, Screen};
 
 pub async fn run(app: &App, verb: ProviderVerb) -> Result<Answer, CliError> {
     match verb {

@@ -2,9 +2,8 @@
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory as _};
-
-use crate::args::Cli;
-use crate::screen::Answer;
+use tresor_cli_base::args::Cli;
+use tresor_cli_base::screen::Answer;
 
 const HEAD: &str = include_str!("reference_head.md");
 

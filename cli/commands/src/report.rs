@@ -3,25 +3,24 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{
+    AuditReportArgs, CapacityArgs, ProtectionArgs, RecoveryReportArgs, ReportArgs, ReportFormat, ReportItemArgs,
+    ReportVerb,
+};
+use tresor_cli_base::cluster::{Cluster, ClusterError, WalkControl};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::metrics;
+use tresor_cli_base::screen::Answer;
 use tresor_console::report::page::Page;
 use tresor_console::report::window::{Window, end_of_second, read};
 use tresor_console::report::{Head, audit, capacity, csv, html, protection, recovery, text};
 use tresor_proto::v1::{
     self, ListAuditRequest, ListItemsRequest, ListJobsRequest, ListPointsRequest, ListVaultsRequest, VerifyAuditRequest,
 };
+use tresor_vocabulary::human;
 use tresor_worker::home::{self, KnownPoint, VaultSelector};
-
-use crate::app::App;
-use crate::args::{
-    AuditReportArgs, CapacityArgs, ProtectionArgs, RecoveryReportArgs, ReportArgs, ReportFormat, ReportItemArgs,
-    ReportVerb,
-};
-use crate::cluster::{Cluster, ClusterError, WalkControl};
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::metrics;
-use crate::screen::Answer;
 
 /// Default row limit of a table in interactive output.
 const ROWS_FOR_PEOPLE: usize = 50;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use tresor_cli_base::config::read_text;
+use tresor_cli_base::error::CliError;
 use tresor_coordinator::view::config::{SecretFile, secret_files};
-
-use crate::config::read_text;
-use crate::error::CliError;
 
 #[derive(Default)]
 pub(crate) struct Secrets {

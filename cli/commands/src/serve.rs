@@ -5,8 +5,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::sleep;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ServeArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::embedded::NodeDirectory;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{Job, StartServeRequest};
 use tresor_storage::manifest::Manifest;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::JobId;
 use tresor_worker::served::InProcessExport;
 
@@ -14,13 +21,6 @@ use super::hosts::this_host;
 use super::job::{done, has_ended, put_off_text};
 use super::output::{ServedOutput, some};
 use super::point::named_point;
-use crate::app::App;
-use crate::args::ServeArgs;
-use crate::cluster::Cluster;
-use crate::embedded::NodeDirectory;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 /// Poll interval while waiting for a worker's export.
 const LOOK: Duration = Duration::from_millis(500);

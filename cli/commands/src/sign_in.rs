@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::SignInVerb;
+use tresor_cli_base::config::read_text;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
-
-use crate::app::App;
-use crate::args::SignInVerb;
-use crate::config::read_text;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
+use tresor_vocabulary::human::{self, Table};
 
 /// It has no nested object, because scripts split the list of tokens at its braces.
 pub fn scope_json(scope: &v1::Scope) -> Value {

@@ -3,6 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError, SavedLogin};
+use tresor_cli_base::config::read_small;
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::v1::{
     ListCoordinatorsRequest, ListItemsRequest, ListPoliciesRequest, ListVaultsRequest, ListWorkersRequest,
 };
@@ -11,10 +15,6 @@ use tresor_worker::home::Home;
 
 use super::names::Pseudonymizer;
 use super::write;
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError, SavedLogin};
-use crate::config::read_small;
-use crate::error::{CliError, ResultContext as _};
 
 /// The file in the home with the key for pseudonyms.
 const NAMES_KEY: &str = "support-names.key";

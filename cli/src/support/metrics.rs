@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{METRICS_PORT, SupportBundleArgs};
 
 use super::Bundle;
-use crate::app::App;
-use crate::args::{METRICS_PORT, SupportBundleArgs};
 
 /// Largest page of metrics: a coordinator with series for 10,000 items has some 20 MB.
 const METRICS_MAX: u64 = 24 << 20;

@@ -13,12 +13,11 @@ use std::fs;
 use std::path::Path;
 
 use serde::Serialize;
+use tresor_cli_base::error::CliError;
 
 use archive::Archive;
 use names::Pseudonymizer;
 use redactor::SecretRedactor;
-
-use crate::error::CliError;
 
 /// Maximum file size. A longer file keeps its end, which is the newest part of a log.
 const FILE_BYTES_MAX: usize = 16 << 20;

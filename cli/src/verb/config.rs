@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-
-use crate::app::App;
-use crate::cluster::SavedLogin;
-use crate::config::address::list;
-use crate::config::{SettingRow, StoreTable};
-use crate::error::CliError;
-use crate::human::Table;
-use crate::screen::Answer;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::SavedLogin;
+use tresor_cli_base::config::address::list;
+use tresor_cli_base::config::{SettingRow, StoreTable};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+use tresor_vocabulary::human::Table;
 
 #[derive(Serialize)]
 struct LoginOutput {

@@ -13,6 +13,11 @@ mod support;
 mod vault;
 mod worker;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, VaultVerb, Verb};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_cli_commands::{
     apply, approval, audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job,
     limit, login, machine, man, notify, output, point, policy, provider, recovery, reference, report, restore, serve,
@@ -20,12 +25,6 @@ use tresor_cli_commands::{
 };
 
 use std::time::Instant;
-
-use crate::app::App;
-use crate::args::{ConfigVerb, ItemVerb, NodeVerb, VaultVerb, Verb};
-use crate::error::CliError;
-use crate::exit::Code;
-use crate::screen::Answer;
 
 pub(crate) use job::{has_ended, wait, wait_done, wait_new};
 pub(crate) use vault::first_vault;
@@ -35,8 +34,8 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     if !app.more_stores().is_empty() && !matches!(verb, Verb::Vault(VaultVerb::Create(_))) {
         return Err(CliError::usage("only `tresor vault create` takes several stores"));
     }
-    let only_reads = verb.needs().without == crate::args::needs::NodeFallback::Reads
-        || matches!(verb, Verb::Point(crate::args::PointVerb::Diff(_)));
+    let only_reads = verb.needs().without == tresor_cli_base::args::needs::NodeFallback::Reads
+        || matches!(verb, Verb::Point(tresor_cli_base::args::PointVerb::Diff(_)));
     if app.stores.as_of.is_some()
         && !(only_reads && app.store().is_some() || matches!(verb, Verb::Vault(VaultVerb::Seed(_))))
     {
@@ -97,11 +96,9 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         Verb::Restore(args) => Box::pin(restore::run(app, &args)).await,
         Verb::Serve(args) => Box::pin(serve::run(app, &args)).await,
-        Verb::Recovery(crate::args::RecoveryVerb::Failover(args) | crate::args::RecoveryVerb::Failback(args))
-            if app.store().is_some() =>
-        {
-            Box::pin(vault::standby::fail_over(app, args)).await
-        }
+        Verb::Recovery(
+            tresor_cli_base::args::RecoveryVerb::Failover(args) | tresor_cli_base::args::RecoveryVerb::Failback(args),
+        ) if app.store().is_some() => Box::pin(vault::standby::fail_over(app, args)).await,
         Verb::Recovery(verb) => Box::pin(recovery::run(app, verb)).await,
         Verb::Status { check } => Box::pin(status::run(app, check)).await,
         Verb::Vault(verb) => Box::pin(vault::run(app, verb)).await,

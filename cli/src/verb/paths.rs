@@ -4,11 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{AuditVerb, ClusterVerb, CoordinatorVerb, FilesVerb, KeyVerb, VaultVerb, Verb, WorkerVerb};
+use tresor_cli_base::error::CliError;
 use tresor_worker::path_guard::{self, Write};
-
-use crate::app::App;
-use crate::args::{AuditVerb, ClusterVerb, CoordinatorVerb, FilesVerb, KeyVerb, VaultVerb, Verb, WorkerVerb};
-use crate::error::CliError;
 
 /// The settings of the packaged services.
 const SERVICE_FILES: [&str; 5] = [
@@ -68,7 +67,7 @@ fn protect_inputs(app: &App, verb: &Verb) {
     }
 }
 
-/// The local path that a verb writes to. Reports and metrics are checked in [`crate::metrics::replace`].
+/// The local path that a verb writes to. Reports and metrics are checked in [`tresor_cli_base::metrics::replace`].
 fn output(verb: &Verb) -> Option<(&Path, Write)> {
     let (path, write) = match verb {
         Verb::Serve(args) => return Some((Path::new(args.listen.as_ref()?), Write::Replace)),

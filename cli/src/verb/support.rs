@@ -15,20 +15,20 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::process::Command;
 use tokio::time::timeout;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::SupportBundleArgs;
+use tresor_cli_base::cluster::{Cluster, WalkControl};
+use tresor_cli_base::config::FileConfig;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
     ExplainRequest, ListCoordinatorsRequest, ListItemsRequest, ListJobsRequest, ListLimitsRequest, ListPoliciesRequest,
     ListVaultsRequest, ListWorkersRequest, VerifyAuditRequest,
 };
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::hex;
 use tresor_worker::home::Home;
 
-use crate::app::App;
-use crate::args::SupportBundleArgs;
-use crate::cluster::{Cluster, WalkControl};
-use crate::config::FileConfig;
-use crate::error::CliError;
-use crate::human;
-use crate::screen::Answer;
 use crate::support::known::known_names;
 use crate::support::metrics::metrics;
 use crate::support::redactor::{SecretRedactor, is_telling};

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_state::State;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::presence::Presence;
-use crate::state::State;
 
 /// The features that a node supports, or must support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,12 +1,12 @@
-//! Decides which worker certificates to record in the log, and which may still be renewed. See [`crate::state::certificates`]. Pure.
+//! Decides which worker certificates to record in the log, and which may still be renewed. See [`tresor_coordinator_state::certificates`]. Pure.
 
+use tresor_coordinator_state::certificates::NODE_LIFETIME;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::{BATCH_MAX, State};
 use tresor_vocabulary::ids::WorkerId;
 
 use super::presence::Presence;
-use crate::state::certificates::NODE_LIFETIME;
-use crate::state::command::Command;
-use crate::state::entry::Time;
-use crate::state::{BATCH_MAX, State};
 
 /// Latest expiry of a certificate issued now, in seconds from now: its lifetime plus a day for clock skew.
 /// A worker renews after twenty days, so its second certificate always expires later.

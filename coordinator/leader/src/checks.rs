@@ -4,17 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, StoreTask, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::VaultState;
+use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 
 use super::placement::reaches_store;
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, StoreTask, Work};
-use crate::state::entry::Time;
-use crate::state::rows::VaultState;
-use crate::state::work::{StoreJob, VerifyJob};
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;

@@ -5,6 +5,12 @@
 //!
 //! Safety does not depend on any timeout here.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Job, JobState, VaultState};
+use tresor_coordinator_state::stores::{ReplicaState, Store, Stores};
+use tresor_coordinator_state::work::StoreJob;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
@@ -13,12 +19,6 @@ use tresor_vocabulary::level::Level;
 use super::capabilities::{self, Capabilities};
 use super::pass::DUE_MAX;
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Work};
-use crate::state::entry::Time;
-use crate::state::rows::{Job, JobState, VaultState};
-use crate::state::stores::{ReplicaState, Store, Stores};
-use crate::state::work::StoreJob;
 
 const MINUTE: i64 = 60 * 1000;
 const HOUR: i64 = 60 * MINUTE;

@@ -1,12 +1,12 @@
 //! Detached jobs: decides what happens to a process whose worker holds no lease for it.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::work::InstantRestoreJob;
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
 
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::rows::JobState;
-use crate::state::work::InstantRestoreJob;
 
 /// The status of a detached process's job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, Work};
+use tresor_coordinator_state::drills::DrillRecord;
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::rows::{Item, JobState, VaultState, Worker};
+use tresor_coordinator_state::work::DrillJob;
 use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
 
 use super::placement::{VAULT_JOBS_MAX, lacks_label, unfit_apart, unreached_store};
 use super::plans::{Plan, Plans};
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, Work};
-use crate::state::drills::DrillRecord;
-use crate::state::entry::{Actor, Time};
-use crate::state::rows::{Item, JobState, VaultState, Worker};
-use crate::state::work::DrillJob;
 
 const HOUR: i64 = 3600 * 1000;
 /// Items examined per pass. 100,000 items take under two minutes.

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::{BATCH_MAX, State};
 use tresor_vocabulary::ids::{ItemId, JobId, WorkerId};
-
-use crate::state::command::Command;
-use crate::state::{BATCH_MAX, State};
 
 /// Jobs that may end in the second between two calls. The leader runs two passes in that time, each of [`super::pass::DUE_MAX`] jobs.
 const SOON: usize = 2 * super::pass::DUE_MAX;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tresor_coordinator_state::machines::{MachineSpec, VmLocator};
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
 use crate::sources::VmCopy;
-use crate::state::machines::{MachineSpec, VmLocator};
 
 /// How long a new leader waits before it treats an unreported VM as gone, in milliseconds: twice the workers' report interval.
 pub const SETTLED_MS: u64 = 60_000;

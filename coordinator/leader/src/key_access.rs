@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::entry::Time;
 use tresor_vocabulary::ids::{MemberId, VaultId};
 use tresor_vocabulary::key_manager::SecretId;
 
-use crate::state::entry::Time;
 use crate::timing::Timing;
 
 /// The time between two unwraps of the leader, in milliseconds. All other times are multiples of it.

@@ -72,11 +72,6 @@ pub mod sweeps;
 pub mod timing;
 pub mod unfinished;
 
-use tresor_coordinator_schedule as schedule;
-use tresor_coordinator_state as state;
-#[cfg(test)]
-use tresor_coordinator_state::testing;
-
 pub use placement::{VAULT_JOBS_MAX, choose};
 pub use presence::Presence;
 pub use slots::SlotBalancer;

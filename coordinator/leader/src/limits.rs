@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use tresor_coordinator_schedule::window::OpenHours;
+use tresor_coordinator_schedule::{CalendarError, Windows};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::limits::{LimitRates, LimitRule, LimitSubject};
+use tresor_coordinator_state::rows::Worker;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_vocabulary::zone;
-
-use crate::schedule::window::OpenHours;
-use crate::schedule::{CalendarError, Windows};
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
-use crate::state::rows::Worker;
 
 #[derive(Debug, Clone)]
 struct Compiled {

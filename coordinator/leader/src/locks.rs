@@ -1,14 +1,14 @@
 //! Schedules the rounds of locked stores, and a purge after each garbage collection in other versioned stores. Pure.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::locks::LockTask;
+use tresor_coordinator_state::work::LocksJob;
 use tresor_vocabulary::ids::{JobId, VaultId};
 
 use super::capabilities::Capabilities;
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, Work};
-use crate::state::entry::Time;
-use crate::state::locks::LockTask;
-use crate::state::work::LocksJob;
 
 /// The open round of a store.
 pub fn open_round(state: &State, vault: VaultId, store: u16) -> Option<JobId> {

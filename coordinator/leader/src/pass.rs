@@ -2,6 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_schedule::retention::Verdict;
+use tresor_coordinator_schedule::{CalendarInstant, PointView, Retention, plan};
+use tresor_coordinator_state::command::{Command, JobSpec, VmLocator, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::groups::TOGETHER_MAX;
+use tresor_coordinator_state::rows::{Item, Policy, VaultState};
+use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
+use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId, WorkerId};
 use tresor_vocabulary::rule::{Rule, holds};
@@ -10,14 +18,6 @@ use super::plans::Plans;
 use super::presence::Presence;
 use super::retries;
 use super::sources::VmCopies;
-use crate::schedule::retention::Verdict;
-use crate::schedule::{CalendarInstant, PointView, Retention, plan};
-use crate::state::command::{Command, JobSpec, VmLocator, Work};
-use crate::state::entry::Time;
-use crate::state::groups::TOGETHER_MAX;
-use crate::state::rows::{Item, Policy, VaultState};
-use crate::state::work::{BackupJob, GroupBackupJob};
-use crate::state::{State, UNDO_MS};
 
 /// Maximum jobs queued per pass, so that the log is not flooded. The rest wait for the next pass, a second later.
 pub const DUE_MAX: usize = 2000;
@@ -368,7 +368,7 @@ impl Expired {
 
 /// Lifts the released bounds, once half of one is used. Usually another feature has raised the log by then.
 pub fn lift_bounds(state: &State) -> Option<Command> {
-    let to = crate::state::bounds::BOUNDS_FORM;
+    let to = tresor_coordinator_state::bounds::BOUNDS_FORM;
     let is_large =
         state.points().len() as u64 > state.points_max() / 2 || state.workers().len() as u64 > state.workers_max() / 2;
     (is_large && state.marks().form < to).then_some(Command::RaiseVersion { to })

@@ -8,6 +8,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use tresor_coordinator_schedule::{CompiledCalendar, retry_at};
+use tresor_coordinator_state::command::{ItemSpec, StoreRequirement, StoreTask, Urgency, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::queue::{JobClass, JobLocation};
+use tresor_coordinator_state::rows::{Job, JobState, VaultState, Worker};
+use tresor_coordinator_state::stores::Stores;
+use tresor_coordinator_state::work::StoreJob;
+use tresor_coordinator_state::{DETACHED_MAX, State};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId, WorkerId};
 
@@ -16,14 +24,6 @@ use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
-use crate::schedule::{CompiledCalendar, retry_at};
-use crate::state::command::{ItemSpec, StoreRequirement, StoreTask, Urgency, Work};
-use crate::state::entry::Time;
-use crate::state::queue::{JobClass, JobLocation};
-use crate::state::rows::{Job, JobState, VaultState, Worker};
-use crate::state::stores::Stores;
-use crate::state::work::StoreJob;
-use crate::state::{DETACHED_MAX, State};
 
 /// Maximum concurrent jobs in one vault, unless its stores have concurrency limits. It protects a store of unknown capacity.
 pub const VAULT_JOBS_MAX: u64 = 256;

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_schedule::window::OpenHours;
+use tresor_coordinator_schedule::{
+    Calendar, CalendarError, CompiledCalendar, Retention, RetentionError, Schedule, Windows,
+};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::PolicySpec;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::Policy;
 use tresor_vocabulary::ids::PolicyId;
 use tresor_vocabulary::zone;
 
 use super::limits::LimitPlans;
-use crate::schedule::window::OpenHours;
-use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Retention, RetentionError, Schedule, Windows};
-use crate::state::State;
-use crate::state::command::PolicySpec;
-use crate::state::entry::Time;
-use crate::state::rows::Policy;
 
 /// Why a policy is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

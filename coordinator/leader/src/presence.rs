@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message as _;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::limits::LimitSubject;
+use tresor_coordinator_state::rows::{Vault, VaultState};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, MachineId, MemberId, PointId, VaultId, WorkerId};
 
@@ -20,9 +23,6 @@ use super::providers::Providers;
 use super::shares::{ReportedShare, ShareGrant, SharedLimit, Shares};
 use super::timing::Timing;
 use super::unfinished::Unfinished;
-use crate::state::State;
-use crate::state::limits::LimitSubject;
-use crate::state::rows::{Vault, VaultState};
 
 /// Lease duration after a grant or renewal, in milliseconds. It outlasts an election (5 s) and a few lost heartbeats.
 pub const LEASE_MS: u64 = 30_000;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::State;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::provider::parse_mark;
-
-use crate::state::State;
 
 /// The metadata key by which a rule names a provider.
 pub const PROVIDER_KEY: &str = "tresor:provider";

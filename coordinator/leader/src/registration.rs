@@ -12,11 +12,11 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::observations::HostIdentity;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::observations::HostIdentity;
 
 /// How long a refused host is remembered, in milliseconds. A refused process tries again much sooner.
 const REMEMBERED_MS: u64 = 120_000;

@@ -1,12 +1,12 @@
 //! Chooses workers that relay objects. A copy job needs a relay if no worker reaches both stores.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::rows::{Job, Worker};
 use tresor_vocabulary::ids::WorkerId;
 
 use super::placement::reaches_store;
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::rows::{Job, Worker};
 
 /// Maximum relays offered per store. The job tries the next one if a relay does not respond.
 const RELAYS_MAX: usize = 3;

@@ -1,16 +1,15 @@
 //! Decides when a failed attempt is tried again.
 
+use tresor_coordinator_schedule as schedule;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{StoreTask, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::Job;
+use tresor_coordinator_state::site::SiteTask;
+use tresor_coordinator_state::work::StoreJob;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::rule::{Rule, holds};
-
-use crate::schedule;
-use crate::state::State;
-use crate::state::command::{StoreTask, Work};
-use crate::state::entry::Time;
-use crate::state::rows::Job;
-use crate::state::site::SiteTask;
-use crate::state::work::StoreJob;
 
 /// Cap on the counted attempts of a detached job. It is below the number at which transient failures become final.
 const APART_ATTEMPTS: u32 = 3;

@@ -9,16 +9,16 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::command::{Command, ItemSpec, RuleSpec};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::Worker;
+use tresor_coordinator_state::rules::Rule;
+use tresor_coordinator_state::{ITEMS_MAX, State};
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
 use super::inventory::ReportedVm;
 use super::presence::Presence;
 use super::providers::PROVIDER_KEY;
-use crate::state::command::{Command, ItemSpec, RuleSpec};
-use crate::state::entry::Time;
-use crate::state::rows::Worker;
-use crate::state::rules::Rule;
-use crate::state::{ITEMS_MAX, State};
 
 /// Maximum VMs protected per pass, so that the log is not flooded. The rest follow a second later.
 pub(crate) const PROTECTED_MAX: usize = 100;

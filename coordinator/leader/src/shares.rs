@@ -26,9 +26,8 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::limits::LimitSubject;
 use tresor_vocabulary::ids::WorkerId;
-
-use crate::state::limits::LimitSubject;
 
 /// The whole limit, in millionths.
 pub const WHOLE: u32 = 1_000_000;

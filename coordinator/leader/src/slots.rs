@@ -16,14 +16,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Slot, VaultState, Worker};
+use tresor_coordinator_state::{SLOTS, State};
 use tresor_vocabulary::ids::{SessionId, WorkerId};
 
 use super::placement::reaches_store;
 use super::presence::Presence;
-use crate::state::command::Command;
-use crate::state::entry::Time;
-use crate::state::rows::{Slot, VaultState, Worker};
-use crate::state::{SLOTS, State};
 
 /// Maximum slots per rebalancing batch: a sixteenth of the index. They are rebuilt before the next batch, and most sessions use others.
 pub(crate) const BATCH_SLOTS: usize = 256;

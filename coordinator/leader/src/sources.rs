@@ -12,13 +12,13 @@
 
 mod tracking;
 
+use tresor_coordinator_state::locations::{Evidence, LocationChange, OtherCopy, StorageId, VmLocation};
+use tresor_coordinator_state::{FOUNDED_AGAIN, State};
 use tresor_vocabulary::ids::{ItemId, WorkerId};
 
 use super::inventory::PowerState;
 use super::placement::machine_of;
 use super::presence::Presence;
-use crate::state::locations::{Evidence, LocationChange, OtherCopy, StorageId, VmLocation};
-use crate::state::{FOUNDED_AGAIN, State};
 
 pub use tresor_proto::v1::vm_copy::Activity;
 

@@ -12,6 +12,12 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, SweepKind, SweepPart, SweepSpec, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{JobFailure, VaultState};
+use tresor_coordinator_state::sweeps::{Sweep, SweepRun};
+use tresor_coordinator_state::work::SweepJob;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
@@ -19,12 +25,6 @@ use super::capabilities::{self, Capabilities};
 use super::pass::DUE_MAX;
 use super::placement::reaches_store;
 use super::presence::Presence;
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, SweepKind, SweepPart, SweepSpec, Work};
-use crate::state::entry::Time;
-use crate::state::rows::{JobFailure, VaultState};
-use crate::state::sweeps::{Sweep, SweepRun};
-use crate::state::work::SweepJob;
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;

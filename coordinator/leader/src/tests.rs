@@ -1,5 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{
+    AdoptedPoint, BootstrapSpec, Command, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
+    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
+};
+use tresor_coordinator_state::entry::{Actor, Entry, Time};
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::table::looks;
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, PolicyId, SessionId, VaultId, WorkerId};
 
@@ -8,15 +17,6 @@ use super::pass::{Cursor, EXPIRY_POINTS, catalogues_due, due_backups, expired_le
 use super::placement::{Unfit, WaitReason, choose, explain};
 use super::plans::Plans;
 use super::presence::{LEASE_MS, Presence, SILENT_MS};
-use crate::state::State;
-use crate::state::command::{
-    AdoptedPoint, BootstrapSpec, Command, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
-    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
-};
-use crate::state::entry::{Actor, Entry, Time};
-use crate::state::reply::Reply;
-use crate::state::table::looks;
-use crate::state::work::BackupJob;
 
 mod hosts;
 mod intruder;
@@ -288,7 +288,7 @@ fn after_a_week_without_a_leader_an_item_is_backed_up_once() {
     world.complete(
         job,
         epoch,
-        Outcome::Backup(crate::state::command::CommittedPoint {
+        Outcome::Backup(tresor_coordinator_state::command::CommittedPoint {
             point: PointId([200; 16]),
             time: world.now,
             manifest: [0; 32],
@@ -499,7 +499,7 @@ fn retention_hides_what_it_does_not_keep_and_gives_it_up_a_week_later() {
             .count()
     };
     assert_eq!(visible(&world), 2);
-    world.now = world.now.plus(crate::state::UNDO_MS - 1);
+    world.now = world.now.plus(tresor_coordinator_state::UNDO_MS - 1);
     assert_eq!(expired_points(&world.state, &world.plans, &mut cursor, world.now), []);
     world.now = world.now.plus(1);
     let commands = expired_points(&world.state, &world.plans, &mut cursor, world.now);
@@ -566,7 +566,7 @@ fn what_was_removed_is_given_up_a_week_after_a_clock_that_nobody_has_looked_at_w
     let mut cursor = Cursor::default();
     let commands = expired_points(&world.state, &world.plans, &mut cursor, world.now);
     assert_eq!(world.all(commands), 1);
-    let week = crate::state::UNDO_MS;
+    let week = tresor_coordinator_state::UNDO_MS;
     world.now = world.now.plus(52 * week);
     for confirms in [Command::BelieveClock, Command::ConfirmClock] {
         world.done(Command::StopExpiry { step: 52 * week });

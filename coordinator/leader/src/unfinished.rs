@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
-
-use crate::state::State;
-use crate::state::entry::Time;
 
 /// Maximum disks kept per worker. A path may have 4 KiB.
 pub const DISKS_MAX: usize = 64;

@@ -3,11 +3,11 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use crate::state::State;
-use crate::state::entry::Time;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
 
 pub trait Clock: Send + Sync {
-    /// Milliseconds since some moment before the first call. [`Presence`](crate::lead::presence::Presence) uses this time base.
+    /// Milliseconds since some moment before the first call. [`Presence`](tresor_coordinator_leader::presence::Presence) uses this time base.
     fn monotonic_ms(&self) -> u64;
 
     /// The wall clock, for display and for token expiry. Log entries get their timestamps from the node instead.

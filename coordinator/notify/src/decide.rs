@@ -6,25 +6,25 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_raft::store::ENTRY_BYTES_MAX;
+use tresor_coordinator_schedule::{Calendar, CalendarError, CompiledCalendar, Schedule};
+use tresor_coordinator_state::channels::{
+    Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, MessageEntry, NOTES_MAX, NotificationBatch,
+    NotifiedKind, ReportKey, ReportRecord, SENTENCE_MAX,
+};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Item, JobFailure, JobState, Vault};
+use tresor_coordinator_state::work::Notice;
+use tresor_coordinator_state::{BATCH_MAX, State};
+use tresor_coordinator_view::compliance::{ComplianceEvaluator, ItemState, count};
+use tresor_coordinator_view::convert::item_of;
+use tresor_coordinator_view::verdict::{self, verdict};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::outages::{self, Outages};
 use super::text::{DRILLS_FAILED, OUTAGES, RESTORES_FAILED, VERIFIES_FAILED, WARNINGS};
-use crate::lead::plans::Plans;
-use crate::schedule::{Calendar, CalendarError, CompiledCalendar, Schedule};
-use crate::state::channels::{
-    Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, MessageEntry, NOTES_MAX, NotificationBatch,
-    NotifiedKind, ReportKey, ReportRecord, SENTENCE_MAX,
-};
-use crate::state::entry::Time;
-use crate::state::rows::{Item, JobFailure, JobState, Vault};
-use crate::state::work::Notice;
-use crate::state::{BATCH_MAX, State};
-use crate::store::ENTRY_BYTES_MAX;
-use crate::view::compliance::{ComplianceEvaluator, ItemState, count};
-use crate::view::convert::item_of;
-use crate::view::verdict::{self, verdict};
 
 /// How long the first event waits for others to be grouped with it, in milliseconds.
 pub(crate) const GROUP_MS: i64 = 60 * 1000;
@@ -530,7 +530,7 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
     let spec = &channel.spec;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut by_state = tresor_proto::v1::ItemCounts::default();
-    let mut warnings = crate::view::intruder::warnings(state, now)
+    let mut warnings = tresor_coordinator_view::intruder::warnings(state, now)
         .into_iter()
         .filter(|found| found.vault.is_none_or(|vault| is_for(spec, vault)));
     let mut wrong = Vec::from_iter(

@@ -18,17 +18,6 @@ pub mod send;
 pub mod task;
 pub mod text;
 
-use tresor_coordinator_leader as lead;
-use tresor_coordinator_node::clocks;
-use tresor_coordinator_node::node;
-use tresor_coordinator_raft::store;
-use tresor_coordinator_schedule as schedule;
-use tresor_coordinator_security as security;
-use tresor_coordinator_state as state;
-#[cfg(test)]
-use tresor_coordinator_state::testing;
-use tresor_coordinator_view as view;
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests;

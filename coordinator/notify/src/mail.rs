@@ -233,9 +233,9 @@ mod tests {
                 ..Default::default()
             },
             id: String::from("1"),
-            message: crate::state::channels::Message {
-                cause: crate::state::channels::Cause::Digest,
-                at: crate::state::entry::Time(0),
+            message: tresor_coordinator_state::channels::Message {
+                cause: tresor_coordinator_state::channels::Cause::Digest,
+                at: tresor_coordinator_state::entry::Time(0),
                 notes: Vec::new(),
                 more: 0,
                 counts: Vec::new(),

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::{MessageEntry, NotifiedKind, ReportKey};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_view::{convert, verdict};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::MemberId;
 
 use super::decide::sentence;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::presence::Presence;
-use crate::state::State;
-use crate::state::channels::{MessageEntry, NotifiedKind, ReportKey};
-use crate::state::entry::Time;
-use crate::view::{convert, verdict};
 
 #[derive(Debug, Clone, Default)]
 pub struct Outages(pub(super) BTreeMap<ReportKey, MessageEntry>);
@@ -55,8 +55,8 @@ impl Outages {
         // An older coordinator could not apply the entry.
         let is_upgraded = presence.behind(Capabilities::ALL).next().is_none();
         for (id, _) in state.machines().iter().filter(|_| is_upgraded) {
-            let missing =
-                crate::view::keys::missing_in_point(state, *id).and_then(|missing| missing.strip_prefix(human::TPM));
+            let missing = tresor_coordinator_view::keys::missing_in_point(state, *id)
+                .and_then(|missing| missing.strip_prefix(human::TPM));
             if let Some((cure, item)) = missing.and_then(|cure| Some((cure, state.items().get(id)?))) {
                 let why = "its newest point lacks the secret of its TPM, so no other host can read the TPM's state";
                 let found = note(NotifiedKind::Item, &item.spec.name, why, cure.trim_start_matches(": "));
@@ -69,14 +69,14 @@ impl Outages {
                 );
             }
         }
-        for found in crate::view::intruder::warnings(state, now)
+        for found in tresor_coordinator_view::intruder::warnings(state, now)
             .into_iter()
             .filter(|found| found.is_urgent)
         {
             add(found.key, shortened(found.note));
         }
         for (id, vault) in state.vaults().iter() {
-            if let Some(warning) = crate::view::keys::warnings(state, presence, *id).first() {
+            if let Some(warning) = tresor_coordinator_view::keys::warnings(state, presence, *id).first() {
                 let found = note(NotifiedKind::Vault, &vault.spec.name, &warning.why, &warning.cure);
                 add(
                     ReportKey::Key(*id),

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_security::{ClusterKey, Purpose, WrapError};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
-
-use crate::security::{ClusterKey, Purpose, WrapError};
 
 /// The settings that only the sender needs. Most are secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]

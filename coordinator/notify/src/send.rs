@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect::Policy;
+use tresor_coordinator_state::channels::{ChannelSpec, Message, Target};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::hex;
 
@@ -11,7 +12,6 @@ use super::mail;
 use super::secret::Secret;
 use super::text::{self, MessageHeader, TEST, TEST_TITLE};
 use crate::decide::sentence;
-use crate::state::channels::{ChannelSpec, Message, Target};
 
 pub(crate) const CONNECT_TIME: Duration = Duration::from_secs(10);
 pub(crate) const WHOLE_TIME: Duration = Duration::from_secs(30);

@@ -7,6 +7,16 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::clocks::Clock;
+use tresor_coordinator_node::node::{Handle, NodeError};
+use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::{Channel, OutboxMessage, SendOutcome};
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::conditions::CONDITIONS_FORM;
+use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_vocabulary::ids::hex;
 
 use super::decide::{Digests, due};
@@ -14,16 +24,6 @@ use super::outages::Outages;
 use super::secret::Secret;
 use super::send::{self, DeliveryError, OutgoingMessage};
 use super::text::{self, MessageHeader};
-use crate::clocks::Clock;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::node::{Handle, NodeError};
-use crate::security::ClusterKey;
-use crate::state::State;
-use crate::state::channels::{Channel, OutboxMessage, SendOutcome};
-use crate::state::command::Command;
-use crate::state::conditions::CONDITIONS_FORM;
-use crate::state::entry::{Actor, Time};
 
 const EVERY: Duration = Duration::from_secs(5);
 /// A scan holds the state lock, so it may use at most 1/`SHARE` of the time.

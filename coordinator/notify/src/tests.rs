@@ -6,15 +6,17 @@ use super::decide::{Digests, GROUP_MS, QUIET_MS, REPEAT_MS, due};
 use super::outages::Outages;
 use super::send::signature;
 use super::text::{self, MessageHeader};
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::state::channels::{
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::channels::{
     Cause, ChannelSpec, DigestSpec, Message, NotificationBatch, ReportKey, SendOutcome, Target,
 };
-use crate::state::command::{Command, Failure, Fault, JobSpec, PolicySpec, RestoreTarget, StoreFinding, Work};
-use crate::state::entry::Time;
-use crate::state::work::{RestoreJob, VerifyJob};
-use crate::testing::{Acts, LIFE, MAIN, START, Story, at};
+use tresor_coordinator_state::command::{
+    Command, Failure, Fault, JobSpec, PolicySpec, RestoreTarget, StoreFinding, Work,
+};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, START, Story, at};
+use tresor_coordinator_state::work::{RestoreJob, VerifyJob};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, VaultId};
 
@@ -284,7 +286,7 @@ fn a_store_that_is_away_is_one_message_and_not_one_for_each_item() {
 #[test]
 fn what_is_told_fits_into_an_entry_however_many_channels_hear_it() {
     let mut story = story();
-    for n in 0..crate::state::channels::CHANNELS_MAX - 1 {
+    for n in 0..tresor_coordinator_state::channels::CHANNELS_MAX - 1 {
         story.does(Command::AddChannel(channel(&format!("ops-{n}"))));
     }
     let why = "€".repeat(400);
@@ -309,14 +311,17 @@ fn what_is_told_fits_into_an_entry_however_many_channels_hear_it() {
         assert_eq!(message.notes.len() as u64 + message.more, 60 + restores);
         assert!(!message.notes.is_empty());
     }
-    let entry = crate::state::entry::Entry {
+    let entry = tresor_coordinator_state::entry::Entry {
         now: story.now,
-        actor: crate::state::entry::Actor::Cluster,
+        actor: tresor_coordinator_state::entry::Actor::Cluster,
         key: None,
         command: Command::Tell(telling),
     };
     let bytes = entry.encode().len();
-    assert!((100_000..crate::store::ENTRY_BYTES_MAX).contains(&bytes), "{bytes}");
+    assert!(
+        (100_000..tresor_coordinator_raft::store::ENTRY_BYTES_MAX).contains(&bytes),
+        "{bytes}"
+    );
 }
 
 #[test]
@@ -367,7 +372,7 @@ fn a_restore_whose_point_is_gone_is_told_of_its_vault() {
         points: points.clone(),
         by_retention: false,
     });
-    story.advance(crate::state::UNDO_MS + 1);
+    story.advance(tresor_coordinator_state::UNDO_MS + 1);
     queues(&mut story, MAIN, restore(points[0]));
     story.does(Command::GiveUpPoints { points });
     let told = looks_later(&mut story);
@@ -526,7 +531,7 @@ fn damage_is_told_when_it_is_found_and_when_there_is_more_of_it() {
         points: points.clone(),
         by_retention: false,
     });
-    story.advance(crate::state::UNDO_MS + 1);
+    story.advance(tresor_coordinator_state::UNDO_MS + 1);
     story.does(Command::GiveUpPoints { points });
     assert_eq!(story.state.points_in(MAIN).harmed, 1);
     // Meanwhile the item is late, which is another matter.
@@ -575,8 +580,12 @@ fn one_decision_counts_once_whoever_made_it() {
     story.advance(GROUP_MS);
     let (mine, yours) = (decided(&story).unwrap(), decided(&story).unwrap());
     story.does(Command::Tell(mine));
-    let reply = story.applies(crate::state::entry::Actor::Cluster, None, Command::Tell(yours));
-    assert!(matches!(reply, crate::state::reply::Reply::Refused(_)));
+    let reply = story.applies(
+        tresor_coordinator_state::entry::Actor::Cluster,
+        None,
+        Command::Tell(yours),
+    );
+    assert!(matches!(reply, tresor_coordinator_state::reply::Reply::Refused(_)));
     assert_eq!(story.state.outbox().len(), 1);
     let number = *story.state.outbox().first().unwrap().0;
     story.does(Command::NoteSent {

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Serialize;
+use tresor_coordinator_state::channels::{Cause, MESSAGES_MAX, Message, MessageEntry, NotifiedKind};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_view::verdict::{DAMAGED, NOT_SAFE};
 use tresor_vocabulary::shell;
 use tresor_vocabulary::zone::in_zone;
-
-use crate::state::channels::{Cause, MESSAGES_MAX, Message, MessageEntry, NotifiedKind};
-use crate::state::entry::Time;
-use crate::view::verdict::{DAMAGED, NOT_SAFE};
 
 /// The version of the webhook body. Raise it when a field changes its meaning.
 pub(crate) const BODY_VERSION: u32 = 1;

@@ -11,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
+use tresor_coordinator_state::certificates::NODE_LIFETIME;
 use tresor_proto::tls::{
     CaCertificate, CertificateError, Fingerprint, Identity, IdentityError, KeyError, PeerCertificate, PeerName,
     PrivateKey, Validity,
@@ -19,7 +20,6 @@ use tresor_vocabulary::ids::hex;
 use zeroize::Zeroizing;
 
 use super::wrapping::{ClusterKey, Purpose, WrapError};
-use crate::state::certificates::NODE_LIFETIME;
 
 /// The CA certificate's lifetime: longer than hardware lasts, shorter than its algorithm is trusted.
 /// An older cluster creates a new CA and joins its nodes again.

@@ -18,8 +18,6 @@ pub mod role;
 pub mod token;
 pub mod wrapping;
 
-use tresor_coordinator_state as state;
-
 pub use authority::Authority;
 pub use authority::AuthorityError;
 pub use role::{CallerRole, Permission, Role, allows};

@@ -6,10 +6,9 @@ use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::Value;
+use tresor_coordinator_state::access::{Grant, Provider};
 use tresor_proto::input_limits;
 use tresor_proto::token::pkce_challenge;
-
-use crate::state::access::{Grant, Provider};
 
 /// How far the provider's clock may differ, in seconds.
 const LEEWAY: i64 = 60;
@@ -157,7 +156,7 @@ mod tests {
     use tresor_vocabulary::ids::VaultId;
 
     use super::*;
-    use crate::state::access::Scope;
+    use tresor_coordinator_state::access::Scope;
 
     #[test]
     fn expired_foreign_and_altered_tokens_are_refused() {

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::Time;
 use tresor_coordinator_base::reply::Refusal;
+use tresor_proto::site::SiteTask;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 
-use crate::{Action, HostResult, Plan, Progress, Record, Run, RunKind, RunOptions, SiteResult, SiteTask, StoreView};
+use crate::{Action, HostResult, Plan, Progress, Record, Run, RunKind, RunOptions, SiteResult, StoreView};
 
 const VERSIONS_KEPT: usize = 10;
 

@@ -1,19 +1,19 @@
 //! Bootstraps a cluster: creates its CA, its key, its first coordinator and its first administrator's token.
 
 use jiff::Timestamp;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_raft::store::rocks::Rocks;
+use tresor_coordinator_raft::store::{Membership, Row, Stamp, Store, StoreError};
+use tresor_coordinator_security::{Authority, AuthorityError, ClusterKey, Purpose, TokenHash, WrapError};
+use tresor_coordinator_state::command::{ApiTokenSpec, Command, MemberSpec};
+use tresor_coordinator_state::entry::{Actor, Entry};
+use tresor_coordinator_state::reply::Refusal;
+use tresor_coordinator_state::{State, command};
 use tresor_proto::tls::{ConnectError, Fingerprint, Identity, IdentityError, PeerName, Role};
 use tresor_proto::token::{ApiToken, TokenError};
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 
 use super::folder::{Folder, FolderError};
-use crate::node::NodeError;
-use crate::security::{Authority, AuthorityError, ClusterKey, Purpose, TokenHash, WrapError};
-use crate::state::State;
-use crate::state::command::{self, ApiTokenSpec, Command, MemberSpec};
-use crate::state::entry::{Actor, Entry};
-use crate::state::reply::Refusal;
-use crate::store::rocks::Rocks;
-use crate::store::{Membership, Row, Stamp, Store, StoreError};
 
 /// The settings for bootstrapping a cluster.
 #[derive(Debug, Clone)]

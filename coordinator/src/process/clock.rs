@@ -1,26 +1,26 @@
 //! Clock checks in standalone mode. Each command decides whether to trust a large clock step, and which points need new dates.
 //!
-//! The current clock dates new points ([`crate::node::clock`]). But expiry, keep-until dates and the seven-day undelete period do not
+//! The current clock dates new points ([`tresor_coordinator_node::node::clock`]). But expiry, keep-until dates and the seven-day undelete period do not
 //! follow a clock that only one command has seen. After a large step nothing expires. A later command confirms the step if it runs
 //! some hours later, within a week, and its clock agrees. A long-running node confirms it after a day without another large step.
 //! The hours matter, because a host that boots with a wrong clock may run several commands before the clock is set.
 //! So a wrong clock deletes nothing, and no operator has to confirm a long idle period.
 //!
 //! Expiry depends on dates. So before a step is confirmed, the catalogue job compares doubtful dates with the manifests
-//! ([`State::undated`](crate::state::State::undated)).
+//! ([`State::undated`](tresor_coordinator_state::State::undated)).
 
 use std::time::{Duration, Instant};
 
+use tresor_coordinator_leader::pass;
+use tresor_coordinator_node::node::clock::{ABSENCE_MS, STEADY, STEP_MS};
+use tresor_coordinator_node::node::{Handle, NodeError};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::rows::Vault;
 use tresor_vocabulary::ids::{JobId, VaultId};
 
 use super::embedded::lead;
-use crate::lead::pass;
-use crate::node::clock::{ABSENCE_MS, STEADY, STEP_MS};
-use crate::node::{Handle, NodeError};
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::entry::{Actor, Time};
-use crate::state::rows::Vault;
 
 /// Timeout for comparing dates with manifests. A store may be offline, and the next command tries again.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -179,9 +179,9 @@ pub async fn keep(handle: &Handle, user: u32) {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::node::testing::TestNode;
-    use crate::state::command::Outcome;
-    use crate::testing::{Acts as _, MAIN, START};
+    use tresor_coordinator_node::node::testing::TestNode;
+    use tresor_coordinator_state::command::Outcome;
+    use tresor_coordinator_state::testing::{Acts as _, MAIN, START};
     use tresor_vocabulary::counts::Counts;
 
     const DAY: i64 = 24 * 3600 * 1000;

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tresor_coordinator_leader::pass;
+use tresor_coordinator_node::node::{Handle, NodeError};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, Work, WorkerSpec};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::rows::{JobState, Vault, VaultState};
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
-
-use crate::lead::pass;
-use crate::node::{Handle, NodeError};
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, Work, WorkerSpec};
-use crate::state::entry::Actor;
-use crate::state::reply::Reply;
-use crate::state::rows::{JobState, Vault, VaultState};
 
 /// Timeout for a sole member to become leader and apply its log.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -5,9 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use tresor_coordinator_security::{ClusterKey, WrapError};
 use tresor_proto::tls::{Identity, IdentityError};
-
-use crate::security::{ClusterKey, WrapError};
 
 /// Why a coordinator's directory cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,9 @@
 //! Joins a cluster as a coordinator.
 
 use jiff::Timestamp;
+use tresor_coordinator_raft::store::rocks::Rocks;
+use tresor_coordinator_raft::store::{Membership, Stamp, Store};
+use tresor_coordinator_security::ClusterKey;
 use tresor_proto::tls::{self, CaCertificate, Connector, Identity, IdentityError, PrivateKey, Role};
 use tresor_proto::token::JoinToken;
 use tresor_proto::v1;
@@ -9,9 +12,6 @@ use tresor_vocabulary::ids::{MemberId, random_bytes};
 
 use super::bootstrap_cluster::MakeError;
 use super::folder::Folder;
-use crate::security::ClusterKey;
-use crate::store::rocks::Rocks;
-use crate::store::{Membership, Stamp, Store};
 
 /// Timeout for joining. A membership change has to wait for a majority.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);

@@ -1,17 +1,17 @@
-//! Recovers a cluster from the salvaged state of a lost one. [`crate::state::RecoverySpec`] says what is kept.
+//! Recovers a cluster from the salvaged state of a lost one. [`tresor_coordinator_state::RecoverySpec`] says what is kept.
 //!
 //! The CA and all certificates are new, so the lost cluster's nodes must join again. The cluster key stays, as it unwraps the vault keys.
 
 use jiff::Timestamp;
+use tresor_coordinator_security::{Authority, Purpose};
+use tresor_coordinator_state as state;
+use tresor_coordinator_state::command::MemberSpec;
 use tresor_proto::tls::{Fingerprint, PeerName, Role};
 use tresor_proto::token::ApiToken;
 
 use super::bootstrap_cluster::{MakeError, first_administrator, write};
 use super::folder::Folder;
 use super::salvage::SalvagedState;
-use crate::security::{Authority, Purpose};
-use crate::state;
-use crate::state::command::MemberSpec;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 
 /// The settings for recovering a cluster.

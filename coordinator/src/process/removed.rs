@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
+use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_state::State;
 use tresor_proto::tls::{Connector, NothingRevoked, PeerName, Refusal, Role, SharedIdentity, Trust, refusal};
 use tresor_vocabulary::ids::MemberId;
-
-use crate::node::Handle;
-use crate::state::State;
 
 /// How long to wait without a leader before asking others, and between two rounds. This is the time of several
 /// elections, so a healthy cluster is never asked.

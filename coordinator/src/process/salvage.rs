@@ -5,20 +5,20 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tresor_coordinator_raft::store::rocks::Rocks;
+use tresor_coordinator_raft::store::{EntryKind, Stamp, Store, StoreError};
+use tresor_coordinator_security::{ClusterKey, Purpose, WrapError};
+use tresor_coordinator_state::archive::ArchiveError;
+use tresor_coordinator_state::entry::{Entry, Time};
+use tresor_coordinator_state::error::{EntryError, LoadError};
+use tresor_coordinator_state::key_slots::SlotSecret;
+use tresor_coordinator_state::{State, archive};
+use tresor_coordinator_view::catalogue::{self, CatalogueError};
 use tresor_vocabulary::ids::{MemberId, VaultId, hex};
 use tresor_vocabulary::key_manager::secret_id;
 use zeroize::Zeroizing;
 
 use super::folder::{Folder, FolderError};
-use crate::security::{ClusterKey, Purpose, WrapError};
-use crate::state::State;
-use crate::state::archive::{self, ArchiveError};
-use crate::state::entry::{Entry, Time};
-use crate::state::error::{EntryError, LoadError};
-use crate::state::key_slots::SlotSecret;
-use crate::store::rocks::Rocks;
-use crate::store::{EntryKind, Stamp, Store, StoreError};
-use crate::view::catalogue::{self, CatalogueError};
 
 /// Bytes per read of the log.
 const READ_BYTES: usize = 4 << 20;
@@ -321,11 +321,11 @@ pub fn key_of_vault(cluster_key: &Path, vault: VaultId) -> Result<Zeroizing<[u8;
 mod tests {
     use super::super::{Founding, RecoverySettings, found, refound};
     use super::*;
-    use crate::state::command::Command;
-    use crate::state::entry::Actor;
-    use crate::store::memory::Memory;
-    use crate::store::tables::Durability;
-    use crate::store::{Entry as LogEntry, Membership, Position};
+    use tresor_coordinator_raft::store::memory::Memory;
+    use tresor_coordinator_raft::store::tables::Durability;
+    use tresor_coordinator_raft::store::{Entry as LogEntry, Membership, Position};
+    use tresor_coordinator_state::command::Command;
+    use tresor_coordinator_state::entry::Actor;
 
     struct Lost {
         _root: tempfile::TempDir,
@@ -467,8 +467,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn another_clusters_key_is_known_before_anything_is_made() {
-        use crate::state::archive::Archive;
-        use crate::testing::{MAIN, Story};
+        use tresor_coordinator_state::archive::Archive;
+        use tresor_coordinator_state::testing::{MAIN, Story};
 
         let root = tempfile::tempdir().unwrap();
         let (right, wrong) = (ClusterKey::random().unwrap(), ClusterKey::random().unwrap());

@@ -7,6 +7,21 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tresor_coordinator_api::rpc::agent::LocalVaultKeys;
+use tresor_coordinator_api::rpc::context::Services;
+use tresor_coordinator_api::rpc::key_loans::KeyLoans;
+use tresor_coordinator_api::rpc::metrics::Metrics;
+use tresor_coordinator_api::rpc::peer::PeerService;
+use tresor_coordinator_api::rpc::server::{self, Listeners, ServeError, ServerParts};
+use tresor_coordinator_leader::timing::Timing;
+use tresor_coordinator_node::clocks::{Clock, SystemClock};
+use tresor_coordinator_node::node::driver::Upkeep;
+use tresor_coordinator_node::node::{Driver, Handle, task};
+use tresor_coordinator_notify::task::Notifier;
+use tresor_coordinator_raft::raft::{Config, CoreError};
+use tresor_coordinator_raft::store::rocks::Rocks;
+use tresor_coordinator_raft::store::{Stamp, Store, StoreError};
+use tresor_coordinator_security::{Authority, ClusterKey};
 use tresor_proto::tls::SharedIdentity;
 use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
@@ -15,21 +30,6 @@ use tresor_vocabulary::key_manager::KeyManagers;
 
 use super::folder::{Folder, FolderError};
 use super::removed::{connector, heard_of_removal};
-use crate::clocks::{Clock, SystemClock};
-use crate::lead::timing::Timing;
-use crate::node::driver::Upkeep;
-use crate::node::{Driver, Handle, task};
-use crate::notify::task::Notifier;
-use crate::raft::{Config, CoreError};
-use crate::rpc::agent::LocalVaultKeys;
-use crate::rpc::context::Services;
-use crate::rpc::key_loans::KeyLoans;
-use crate::rpc::metrics::Metrics;
-use crate::rpc::peer::PeerService;
-use crate::rpc::server::{self, Listeners, ServeError, ServerParts};
-use crate::security::{Authority, ClusterKey};
-use crate::store::rocks::Rocks;
-use crate::store::{Stamp, Store, StoreError};
 
 /// How often to check the certificate. A host that was off for long may get the right time some seconds after this
 /// process started, and only then does its certificate show as expired.
@@ -258,7 +258,7 @@ pub async fn serve(
 }
 
 /// Returns a dialer that accepts only the expected member at an address.
-fn dial(identity: &SharedIdentity) -> crate::peers::Dial {
+fn dial(identity: &SharedIdentity) -> tresor_coordinator_node::peers::Dial {
     let identity = identity.clone();
     Arc::new(move |member: MemberId, address: &str| {
         connector(&identity, member, address).map(|connector| connector.channel())

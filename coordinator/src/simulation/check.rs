@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::rows::{JobState, Slot};
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, SessionId, WorkerId};
 
 use super::member::{SLOTS, Seen, SlotView};
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::rows::{JobState, Slot};
-use crate::state::work::BackupJob;
 use tresor_testkit::random::Random;
 
 /// What the outside knows: workers' own deeds, and everything that was acknowledged.

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_node::node::error::NodeError;
+use tresor_coordinator_node::node::handle::Membership;
+use tresor_coordinator_state::command::{
+    BootstrapSpec, Command, DiskSpec, ItemSpec, JobSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec, Work,
+};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::reply;
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::ids::{ItemId, MemberId, PointId, PolicyId, VaultId};
 
 use super::check::Ledger;
 use super::member::{Around, CLUSTER, Call, MemberEvent, Reply, START};
 use super::network::{Event, Place};
-use crate::node::error::NodeError;
-use crate::node::handle::Membership;
-use crate::state::command::{
-    BootstrapSpec, Command, DiskSpec, ItemSpec, JobSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec, Work,
-};
-use crate::state::entry::{Actor, Time};
-use crate::state::reply;
-use crate::state::work::BackupJob;
 
 pub(super) const VAULT: VaultId = VaultId([1; 16]);
 const POLICY: PolicyId = PolicyId([2; 16]);

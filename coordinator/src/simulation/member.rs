@@ -2,25 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::{BeatAnswer, ReportedLease};
+use tresor_coordinator_leader::{placement, retries};
+use tresor_coordinator_node::node::driver::{
+    ClockReading, Driver, DriverOutput, DriverRequest, DriverResponse, SenderInfo, TICK_MS,
+};
+use tresor_coordinator_node::node::error::NodeError;
+use tresor_coordinator_node::node::handle::Membership as Change;
+use tresor_coordinator_raft::raft::{Config, SnapshotId};
+use tresor_coordinator_raft::store::faulty::{Faults, Faulty};
+use tresor_coordinator_raft::store::memory::{Loss, Memory, MemoryView};
+use tresor_coordinator_raft::store::{Membership, Outgoing, SnapshotEnd, SnapshotPiece, Stamp, Store};
+use tresor_coordinator_state::command::{Command, Failure};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, LOG_VERSION, Time};
+use tresor_coordinator_state::rows::{Job, Slot};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, SessionId, WorkerId};
 
 use super::mutation::disk_lie;
 use super::network::{Event, Network, Place};
-use crate::lead::placement;
-use crate::lead::plans::Plans;
-use crate::lead::presence::{BeatAnswer, ReportedLease};
-use crate::lead::retries;
-use crate::node::driver::{ClockReading, Driver, DriverOutput, DriverRequest, DriverResponse, SenderInfo, TICK_MS};
-use crate::node::error::NodeError;
-use crate::node::handle::Membership as Change;
-use crate::raft::{Config, SnapshotId};
-use crate::state::command::{Command, Failure};
-use crate::state::entry::{Actor, IdempotencyKey, LOG_VERSION, Time};
-use crate::state::rows::{Job, Slot};
-use crate::store::faulty::{Faults, Faulty};
-use crate::store::memory::{Loss, Memory, MemoryView};
-use crate::store::{Membership, Outgoing, SnapshotEnd, SnapshotPiece, Stamp, Store};
 use tresor_testkit::random::Random;
 
 pub(super) const CLUSTER: [u8; 16] = [7; 16];
@@ -65,10 +66,15 @@ pub(super) enum Call {
 /// What a coordinator answers.
 #[derive(Debug, Clone)]
 pub(super) enum Reply {
-    Changed { reply: crate::state::reply::Reply },
+    Changed {
+        reply: tresor_coordinator_state::reply::Reply,
+    },
     Done,
     Seen(Seen),
-    Lease { id: JobId, job: Box<Job> },
+    Lease {
+        id: JobId,
+        job: Box<Job>,
+    },
     NoLease,
     Map(Box<SlotView>),
     Beat(BeatAnswer),
@@ -484,7 +490,7 @@ impl Member {
             }),
             Ok(DriverResponse::Done) => Reply::Done,
             Ok(DriverResponse::Applied(applied)) => match (waits.for_lease, applied.reply) {
-                (Some(job), crate::state::reply::Reply::Leased { .. }) => Reply::Lease {
+                (Some(job), tresor_coordinator_state::reply::Reply::Leased { .. }) => Reply::Lease {
                     id: job,
                     job: Box::new(state.jobs().get(&job).unwrap().clone()),
                 },

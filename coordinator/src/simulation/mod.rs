@@ -1,6 +1,6 @@
 //! A cluster in one process: coordinators, workers and a client, with virtual time, network and disks, driven by a seed.
 //!
-//! What runs is what runs in production: the state, the scheduler, Raft and the store's rules, under [`crate::node::Driver`]; only clocks, sockets and
+//! What runs is what runs in production: the state, the scheduler, Raft and the store's rules, under [`tresor_coordinator_node::node::Driver`]; only clocks, sockets and
 //! disks are not real. Leaders, workers and links fail at random; then all is healed, and what must hold is checked ([`check`]). A failing seed says how
 //! to replay it, and a run repeats exactly.
 //!

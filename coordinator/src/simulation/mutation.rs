@@ -2,9 +2,8 @@
 
 use std::cell::Cell;
 
+use tresor_coordinator_raft::store::faulty::SilentFault;
 use tresor_vocabulary::rule::{Rule, without};
-
-use crate::store::faulty::SilentFault;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutation {

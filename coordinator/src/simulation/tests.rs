@@ -1,8 +1,8 @@
+use tresor_coordinator_raft::store::faulty::SilentFault;
 use tresor_vocabulary::rule::Rule;
 
 use super::mutation::{Mutation, with_mutation};
 use super::world::{Report, World};
-use crate::store::faulty::SilentFault;
 use tresor_testkit::random::for_seeds;
 
 /// Fixed seeds of the long tier, and those of them that the gate runs.

@@ -2,6 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::presence::{BEAT_MS, JobProgress, LEASE_MS, ReportedLease};
+use tresor_coordinator_node::node::error::NodeError;
+use tresor_coordinator_state::command::{
+    Command, CommittedPoint, Completion, Outcome, VaultClaim, Work, WorkerCapabilities,
+};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::reply;
+use tresor_coordinator_state::rows::Job;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -10,12 +18,6 @@ use tresor_vocabulary::ids::{Epoch, JobId, MemberId, PointId, SessionId, WorkerI
 use super::check::Ledger;
 use super::member::{Around, Call, MemberEvent, Reply, SLOTS, SlotView};
 use super::network::{Event, Place};
-use crate::lead::presence::{BEAT_MS, JobProgress, LEASE_MS, ReportedLease};
-use crate::node::error::NodeError;
-use crate::state::command::{Command, CommittedPoint, Completion, Outcome, VaultClaim, Work, WorkerCapabilities};
-use crate::state::entry::{Actor, Time};
-use crate::state::reply;
-use crate::state::rows::Job;
 
 /// How long an answer is waited for, milliseconds.
 const PATIENCE: u64 = 2000;
@@ -267,7 +269,7 @@ impl Worker {
         let change = |actor, key, command| Call::Change { actor, key, command };
         match self.id {
             None => {
-                let spec = crate::state::command::WorkerSpec {
+                let spec = tresor_coordinator_state::command::WorkerSpec {
                     name: format!("w{}", self.number),
                     token: None,
                 };

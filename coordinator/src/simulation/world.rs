@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_node::node::handle::Membership as Change;
+use tresor_coordinator_raft::store::Membership;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::JobState;
 use tresor_vocabulary::ids::MemberId;
 
 use super::check::Ledger;
@@ -9,10 +13,6 @@ use super::client::{Client, ClientEvent};
 use super::member::{Around, Member, MemberEvent};
 use super::network::{Event, Network, Place};
 use super::worker::{Worker, WorkerEvent};
-use crate::node::handle::Membership as Change;
-use crate::state::entry::Time;
-use crate::state::rows::JobState;
-use crate::store::Membership;
 use tresor_testkit::random::Random;
 
 /// How long things go wrong, milliseconds: a few leases.

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::admission::ApiTokenSpec;
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::table::Table;
+use tresor_coordinator_base::texts::{check_count, check_label, check_labels};
 use tresor_vocabulary::ids::{TokenId, VaultId};
 
 use super::State;
-use super::admission::ApiTokenSpec;
 use super::audit::vault_name;
 use super::command::ItemSpec;
 use super::differences::pairs;
-use super::reply::{Refusal, Reply};
-use super::table::Table;
-use super::texts::{check_count, check_label, check_labels};
 
 pub const GROUPS_MAX: u64 = 2000;
 

@@ -1,10 +1,11 @@
 //! Checks that an entry's actor exists and may issue its command. Role permissions are checked before an entry is proposed.
 //! These checks run in log order, whoever proposed the entry: every request of a node or token after its removal is refused.
 
+use tresor_coordinator_base::reply::Refusal;
+
 use super::State;
 use super::command::Command;
 use super::entry::{Actor, Entry};
-use super::reply::Refusal;
 use super::rows::TokenUse;
 
 impl State {

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_batch, cleaned};
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{AdoptedPoint, ItemSpec};
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
 use super::rows::{Item, Point};
-use super::texts::{check_batch, cleaned};
 use super::{ITEMS_MAX, State};
 
 /// Builds an item for adopted points. It has no backups and no expiry until a user configures it.

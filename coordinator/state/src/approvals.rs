@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_count, shortened};
 use tresor_vocabulary::ids::{PointId, TokenId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::command::Command;
 use super::entry::{Actor, Entry, Time};
-use super::reply::{Refusal, Reply};
 use super::rows::TokenUse;
-use super::texts::{check_count, shortened};
 
 const DAY: i64 = 24 * 3600 * 1000;
 

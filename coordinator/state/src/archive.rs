@@ -12,9 +12,9 @@
 //! Names, paths and policies are readable, so whoever stores the stream should encrypt it.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::table::RowChange;
 
 use super::entry::Time;
-use super::table::RowChange;
 use super::{State, TABLES};
 
 /// The stream's first bytes. The CRLF reveals a line-ending conversion.

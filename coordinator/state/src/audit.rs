@@ -5,15 +5,15 @@
 //! The trail is bounded: it starts at the oldest retained entry, whose `previous` hash is the anchor.
 //! Members of two versions must write the same texts, or their chains diverge. So a text may change only with a new log version.
 
+use tresor_coordinator_base::reply::Reply;
+use tresor_coordinator_base::texts::shortened;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
 use super::command::{Command, ItemSpec, StoreChange, StoreFinding, SweepKind, Work};
 use super::differences::{differences, of_item, of_limit, of_policy};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
-use super::reply::Reply;
 use super::rows::AuditRecord;
-use super::texts::shortened;
 use super::{AUDIT_MAX, State, is_outside};
 
 /// The BLAKE3 key derivation context for entry hashes.

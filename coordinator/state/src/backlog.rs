@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
@@ -22,9 +24,7 @@ use super::command::Work;
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
-use super::reply::{Refusal, Reply};
 use super::stores::{PackName, ReplicaState, Store};
-use super::texts::check_batch;
 
 /// The objects that one process uploaded for a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

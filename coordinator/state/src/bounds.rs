@@ -2,9 +2,9 @@
 //!
 //! ◆ All members must refuse the same entries. So the released bounds hold until every member knows the larger ones.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_vocabulary::ids::VaultId;
 
-use super::reply::Refusal;
 use super::{NODES_MAX, POINTS_MAX, State, VAULT_POINTS_MAX, WORKERS_MAX};
 
 /// The first log version with [`POINTS_MAX`] and [`WORKERS_MAX`].

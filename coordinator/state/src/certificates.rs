@@ -9,11 +9,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::State;
-use super::reply::{Refusal, Reply};
-use super::texts::check_batch;
 
 /// How long a node's certificate is valid. So a stolen disk is useful for at most a month, even if nobody asks the log. A node that
 /// was off during a holiday comes back by itself. With renewal at a third left, a cluster of a thousand nodes has 50 renewals a day.

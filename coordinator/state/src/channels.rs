@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::table::RowKey;
+use tresor_coordinator_base::texts::{
+    LONG_LINE_MAX, check_batch, check_blob, check_count, check_label, check_line, check_long_line, check_name,
+};
 use tresor_vocabulary::ids::{ItemId, MemberId, VaultId, WorkerId};
 
 use super::State;
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
-use super::table::RowKey;
-use super::texts::{
-    LONG_LINE_MAX, check_batch, check_blob, check_count, check_label, check_line, check_long_line, check_name,
-};
 
 /// The most channels per cluster. Each costs a metric series, and one concurrent request of the leader.
 pub const CHANNELS_MAX: usize = 50;

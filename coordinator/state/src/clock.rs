@@ -12,10 +12,11 @@
 //! **Ordering never uses the clock.** Leases, sessions and jobs are numbered by log index. Rows with times from the wrong clock
 //! are set back if something waits for them. Points keep their times here, and are corrected from their manifests ([`super::dates`]).
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+
 use super::audit::{BELIEVED, CONFIRMED, NOTED, REFOUNDED, STOPPED, TURNED};
 use super::command::Command;
 use super::entry::{Actor, Time};
-use super::reply::{Refusal, Reply};
 use super::rows::{AuditRecord, JobState};
 use super::{FOUNDED_AGAIN, State, UNDO_MS};
 

@@ -1,9 +1,10 @@
 //! Bootstraps the cluster and raises its log version.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_blob, check_label};
+
 use super::command::BootstrapSpec;
-use super::reply::{Refusal, Reply};
 use super::rows::Cluster;
-use super::texts::{check_blob, check_label};
 use super::{FIRST_FORM, State};
 
 impl State {

@@ -3,6 +3,7 @@
 //! New variants and tables come last, and old ones never change their meaning. So logs and rows of older programs stay readable.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_site::{SITES_FORM, SiteChange, StepSlot};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{
     Epoch, ItemId, JobId, MachineId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId,
@@ -21,13 +22,11 @@ use super::limits::{LimitRule, LimitSubject};
 use super::machines::PROVIDERS_FORM;
 use super::observations::{OBSERVATIONS_FORM, Observation};
 use super::sign_ins::VISITS_FORM;
-use super::site::{SITES_FORM, SiteChange, StepSlot};
 
 pub use super::specs::{
     AdoptedPoint, BootstrapSpec, DiskSpec, ItemSpec, MemberSpec, PolicySpec, VaultOrigin, VaultSpec,
 };
 
-pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 pub use super::backlog::{CopyProgress, ObjectPlacement, PackRun, PartUpload};
 pub use super::conditions::{Fault, Lifecycle, StoreFinding};
 pub use super::drills::{DrillChecks, DrillReport, DrillSchedule};
@@ -42,6 +41,7 @@ pub use super::sweeps::{
     SweepPartResult, SweepSpec,
 };
 pub use super::work::{JobSpec, MachineTarget, MemberBackupCounts, RestoreTarget, StoreRequirement, Urgency, Work};
+pub use tresor_coordinator_base::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 
 /// A request to change the state.
 ///

@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::shortened;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
 use super::stores::FIRST_STORE;
-use super::texts::shortened;
 
 /// Why the cluster cannot use a store, as its claims show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

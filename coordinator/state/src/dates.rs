@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::{Epoch, ItemId, PointId, VaultId};
 
 use super::State;
@@ -17,9 +19,7 @@ use super::clock::{WRITTEN, settles};
 use super::command::Command;
 use super::entry::Time;
 use super::indexes::Change;
-use super::reply::{Refusal, Reply};
 use super::rows::{JobState, VaultState};
-use super::texts::check_batch;
 use crate::work::BackupJob;
 
 /// The audit action that records a comparison of a vault's dates.

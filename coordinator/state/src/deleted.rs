@@ -3,11 +3,11 @@
 //! ◆ The log forgets such a point only when no store has its manifest. Otherwise a store would expose a point whose data it has deleted,
 //! and the next resync would bring the point back.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 use super::State;
-use super::reply::{Refusal, Reply};
-use super::texts::check_batch;
 
 impl State {
     /// Whether a store may have the manifest of a point that is given up.

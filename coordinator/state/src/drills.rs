@@ -1,6 +1,8 @@
 //! Drills: their schedules, the settings of items, and the evidence that each item can be recovered.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line};
 use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, hex};
 
@@ -9,9 +11,7 @@ use super::audit::{AuditDescription, point_name};
 use super::command::Work;
 use super::entry::{Actor, Time};
 use super::policies::check_windows;
-use super::reply::{Refusal, Reply};
 use super::rows::Job;
-use super::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line};
 use super::work::DrillJob;
 
 pub const CHECKS_MAX: usize = 16;

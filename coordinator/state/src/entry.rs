@@ -1,11 +1,11 @@
 //! One entry of the log: the caller, the time, the idempotency key and the command.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::error::EntryError;
 
 pub use tresor_coordinator_base::{Actor, Time};
 
 use super::command::Command;
-use super::error::EntryError;
 
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).

@@ -1,10 +1,10 @@
 //! Single rows in their stored form, for a catalogue.
 
+use tresor_coordinator_base::table::RowChange;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::State;
 use super::limits::LimitSubject;
-use super::table::RowChange;
 
 /// Selects one row of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

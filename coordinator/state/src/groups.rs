@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{cleaned, cleaned_lines};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, SessionId, VaultId};
 
@@ -13,9 +15,7 @@ use super::State;
 use super::command::{CommittedPoint, Failure, JobSpec, MemberBackupCounts, PolicySpec, Work};
 use super::entry::Time;
 use super::machines::QuiesceMode;
-use super::reply::{Refusal, Reply};
 use super::rows::Item;
-use super::texts::{cleaned, cleaned_lines};
 use crate::work::GroupBackupJob;
 
 /// The most VMs per job. All of them are quiesced while their backups start.

@@ -1,6 +1,7 @@
 //! Says which commands need an approval under the two-person rule. Pure.
 
 use serde::Serialize;
+use tresor_coordinator_site::SiteChange;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -12,7 +13,6 @@ use super::entry::{Actor, Entry, Time};
 use super::key_slots::{CHECK, KeyChange};
 use super::locks::LockTask;
 use super::rows::VaultState;
-use super::site::SiteChange;
 
 /// The ids and values of a guarded command, and those that its audit text lacks. Both omit what differs in each repetition.
 pub(super) type Guarded = (Vec<u8>, String);

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, WorkerId};
 
 use super::command::Work;
-use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState};
-use super::texts::{check_batch, check_label};
 use super::{ENDED_JOBS_MAX, State};
 use crate::work::GroupBackupJob;
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_path};
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::command::{ItemSpec, MachineSpec};
 use super::indexes::Change;
 use super::machines::Machine;
-use super::reply::{Refusal, Reply};
 use super::rows::Item;
-use super::texts::{check_label, check_labels, check_line, check_path};
 use super::{ITEMS_MAX, State};
 
 const DISKS_MAX: usize = 128;

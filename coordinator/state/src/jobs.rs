@@ -1,5 +1,7 @@
 //! Jobs: queues, cancels and retries them, and remembers ended ones for a while. `leases` has their attempts.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_site::SiteTask;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId};
@@ -10,11 +12,9 @@ use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
 use super::limits::LimitSubject;
 use super::queue::needs;
-use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, VaultState};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
 
-use crate::site::SiteTask;
 use crate::work::SiteJob;
 
 const ROUTINE_JOBS_MAX: usize = 2000;

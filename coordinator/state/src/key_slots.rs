@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_blob, check_count};
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
 use tresor_vocabulary::key_manager::SecretId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -13,8 +15,6 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::audit::vault_name;
 use super::command::{JobSpec, VaultOrigin, VaultSpec, Work};
 use super::entry::{Actor, Time};
-use super::reply::{Refusal, Reply};
-use super::texts::{check_blob, check_count};
 use super::work::KeysJob;
 use super::{State, Table};
 

@@ -4,6 +4,7 @@
 //! A worker's report names both. It is accepted only while the job's newest attempt has that epoch and the session is open.
 //! So of all workers that believe they hold a job's lease, at most one can complete it, and only once.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
@@ -12,7 +13,6 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::command::{CommittedPoint, Completion, Failure, Outcome, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
-use super::reply::{Refusal, Reply};
 use super::rows::{Attempt, Job, JobFailure, JobState, Point, Session};
 use super::slots::check_bits;
 use super::stores::Stores;

@@ -7,14 +7,14 @@
 //! the store's pending points, so its lease clears their records. ◆ Otherwise a killed attempt's record would stay after a later one copied
 //! the point. A user could then remove a lost store, and give up points that this one has.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, VaultId};
 
 use super::State;
 use super::backlog::CopyProgress;
 use super::command::Command;
 use super::entry::Actor;
-use super::reply::{Refusal, Reply};
-use super::texts::check_batch;
 
 /// The log version that introduced these records.
 pub(super) const LEFT_OUT_FORM: u16 = 11;

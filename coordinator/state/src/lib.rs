@@ -151,7 +151,6 @@ pub use reply::Reply;
 pub use slots::SLOTS;
 pub use subject::Subject;
 pub use texts::BATCH_MAX;
-use tresor_coordinator_base::admission;
 pub use tresor_coordinator_base::texts;
 pub use tresor_coordinator_base::{error, reply, table};
 pub use tresor_coordinator_site as site;

@@ -2,12 +2,12 @@
 //! This module checks only their subjects and their number.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::table::RowKey;
+use tresor_coordinator_base::texts::{LONG_LINE_MAX, check_count, check_label, check_line, check_long_line};
 use tresor_vocabulary::ids::{JobId, WorkerId};
 
 use super::State;
-use super::reply::{Refusal, Reply};
-use super::table::RowKey;
-use super::texts::{LONG_LINE_MAX, check_count, check_label, check_line, check_long_line};
 
 /// The most limits per cluster. Every coordinator evaluates all of them each second.
 pub const LIMITS_MAX: usize = 1000;

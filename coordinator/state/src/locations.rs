@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_vocabulary::ids::ItemId;
 
 use super::State;
 use super::machines::VmLocator;
 use super::observations::OBSERVATIONS_FORM;
-use super::reply::{Refusal, Reply};
-use super::texts::{check_batch, check_label};
 
 /// Identifies the storage of a VM's disks. Two hosts report the same id only if they share those disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,13 +1,13 @@
 //! The object locks of stores and of single points. The log knows seven dates of a store, and nothing of single objects.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::lock::{LockPolicy, SHARES};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
 use super::sweeps::ListRow;
 
 /// The first log version with locks, approvals and the ransomware signal.

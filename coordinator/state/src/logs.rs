@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::error::LoadError;
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::table::{RowChange, RowKey as _, encode_row, read_row};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
 use super::State;
 use super::entry::Actor;
-use super::error::LoadError;
-use super::reply::{Refusal, Reply};
-use super::table::{RowChange, RowKey as _, encode_row, read_row};
 
 /// The table number of job logs. No in-memory table has it.
 pub(crate) const LOGS_TABLE: u8 = 19;

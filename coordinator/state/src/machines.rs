@@ -3,15 +3,15 @@
 //! VM settings have their own table, so the format of item rows is unchanged. A VM is found by its UUID, wherever it runs.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_count, check_label, check_path};
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
 use tresor_vocabulary::provider;
 
 use super::command::{ItemSpec, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change;
-use super::reply::{Refusal, Reply};
 use super::rows::JobState;
-use super::texts::{check_count, check_label, check_path};
 use super::work::GroupBackupJob;
 use super::{ITEMS_MAX, State, is_outside};
 

@@ -1,13 +1,15 @@
 //! Coordinators and workers: they join with a token, register, are drained, and are removed for good.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{
+    LONG_LINE_MAX, check_count, check_label, check_labels, check_line, check_long_line,
+};
 use tresor_vocabulary::ids::{MemberId, WorkerId};
 
 use super::command::{MemberSpec, WorkerCapabilities, WorkerSpec};
 use super::entry::Time;
 use super::limits::LimitSubject;
-use super::reply::{Refusal, Reply};
 use super::rows::{Member, Worker};
-use super::texts::{LONG_LINE_MAX, check_count, check_label, check_labels, check_line, check_long_line};
 use super::{NODES_MAX, State};
 
 /// The name of [`NODES_MAX`] in refusals.

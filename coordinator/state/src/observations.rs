@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{BATCH_MAX, check_batch, check_count, check_line};
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
 use super::access::Scope;
 use super::entry::Time;
 use super::locations::LocationChange;
-use super::reply::{Refusal, Reply};
-use super::texts::{BATCH_MAX, check_batch, check_count, check_line};
 use super::{ITEMS_MAX, State};
 
 /// The first log version with observations, and with the owners of holds.

@@ -74,7 +74,7 @@ pub enum Outcome {
         copied: CopyProgress,
     },
     /// The result of a recovery task, and the outcome of its claim.
-    Site(Box<crate::site::SiteResult>, Option<Box<Outcome>>),
+    Site(Box<tresor_coordinator_site::SiteResult>, Option<Box<Outcome>>),
     /// The key slots after a key job.
     Slots(crate::key_slots::SlotListing),
     Locks(Counts, crate::locks::LockResult),
@@ -94,7 +94,7 @@ impl Outcome {
             Self::Placed { .. } | Self::Inherited { .. } | Self::Copied { .. } => 7,
             Self::Slots(_) => crate::key_slots::KEYS_FORM,
             Self::Locks(..) | Self::Measured(..) => crate::locks::LOCKS_FORM,
-            Self::Site(..) => crate::site::SITES_FORM,
+            Self::Site(..) => tresor_coordinator_site::SITES_FORM,
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -9,9 +11,7 @@ use super::access::Scope;
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
 use super::observations::OBSERVATIONS_FORM;
-use super::reply::{Refusal, Reply};
 use super::rows::Point;
-use super::texts::{check_batch, check_label};
 use super::{GIVEN_UP_MAX, State};
 
 /// The undelete period, milliseconds: seven days, so that a weekend passes before a mistake is final.

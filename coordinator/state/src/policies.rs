@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line, check_name};
 use tresor_vocabulary::ids::{ItemId, PolicyId};
 
 use super::command::PolicySpec;
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
 use super::rows::Policy;
-use super::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line, check_name};
 use super::{State, VAULTS_MAX};
 
 /// The most windows per policy: one for each hour of a week.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_base::table::Table;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
 
 use super::State;
@@ -12,7 +13,6 @@ use super::indexes::Change::{self, Comes, Goes};
 use super::indexes::{count, put_under};
 use super::machines::Machine;
 use super::rows::{Item, Job, JobState};
-use super::table::Table;
 
 /// Where a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,6 +15,8 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_blob, check_label, shortened};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId, PointId, PolicyId, VaultId};
 
@@ -25,9 +27,7 @@ use super::indexes::Change::Goes;
 use super::indexes::SecondaryIndexes;
 use super::limits::LimitSubject;
 use super::logs::Logs;
-use super::reply::{Refusal, Reply};
 use super::rows::{Cluster, JobState, Point, VaultState};
-use super::texts::{check_blob, check_label, shortened};
 use super::{FIRST_FORM, State};
 
 /// How far the new log starts above the newest known index: some days of a large cluster. Jobs, workers and coordinators

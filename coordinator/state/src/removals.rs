@@ -6,10 +6,10 @@
 //!
 //! The log itself checks less ([`State::check_loss`]), because members of two versions must agree on each entry.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 use super::State;
-use super::reply::Refusal;
 use super::stores::{Store, Stores};
 
 impl State {

@@ -5,9 +5,10 @@
 //!
 //! A key is scoped to one command kind. Some requests need two commands, such as creating an item and backing it up, and each is applied once.
 
+use tresor_coordinator_base::reply::Reply;
+
 use super::command::Command;
 use super::entry::IdempotencyKey;
-use super::reply::Reply;
 use super::rows::CachedReply;
 use super::{ANSWERS_MAX, ANSWERS_MS, State, Subject};
 

@@ -1,18 +1,18 @@
 //! The rows of the state.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::admission::WorkerCapabilities;
+use tresor_coordinator_base::reply::Reply;
+use tresor_coordinator_base::texts::shortened;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 
-use super::admission::WorkerCapabilities;
 use super::command::{ItemSpec, JobSpec, PolicySpec, StoreTask, VaultOrigin, VaultSpec, Work};
 use super::entry::{Actor, IdempotencyKey, Time};
-use super::reply::Reply;
 use super::subject::Subject;
-use super::texts::shortened;
 use super::work::StoreJob;
 
 /// A cluster's permanent identity.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_name};
 use tresor_vocabulary::ids::{PolicyId, VaultId};
 
 use super::State;
-use super::reply::{Refusal, Reply};
-use super::texts::{check_label, check_labels, check_line, check_name};
 
 /// Limit per cluster, because each new VM is compared with every rule.
 pub(crate) const RULES_MAX: usize = 1000;

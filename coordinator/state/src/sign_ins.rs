@@ -4,13 +4,13 @@
 //! on expiry, or with its token. Its row stays for a week, so that a page that keeps polling is not mistaken for a brute-force attack.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_line;
 use tresor_vocabulary::ids::TokenId;
 
 use super::State;
 use super::entry::{Actor, Time};
-use super::reply::{Refusal, Reply};
 use super::rows::TokenUse;
-use super::texts::check_line;
 
 /// The first log version with sign-ins.
 pub(super) const VISITS_FORM: u16 = 9;

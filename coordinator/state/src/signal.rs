@@ -3,14 +3,14 @@
 //! Stored bytes alone cannot tell encryption from new media or an upgrade. Scrambled bytes can: they look random, and replace data.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_site::FAILOVER_HOLD;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::audit::{AuditDescription, point_name};
 use super::entry::{Actor, Time};
-use super::reply::{Refusal, Reply};
-use super::site::FAILOVER_HOLD;
 
 pub use tresor_vocabulary::human::CLEAN_HOLD;
 

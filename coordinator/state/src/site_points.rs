@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_site::{BRANCH_HOLD, FAILOVER_HOLD, Fork, PointTag, Record, Site};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::AdoptedPoint;
 use super::entry::Time;
-use super::reply::{Refusal, Reply};
-use super::site::{BRANCH_HOLD, FAILOVER_HOLD, Fork, PointTag, Record, Site};
 use super::{GIVEN_UP_MAX, State};
 
 impl State {

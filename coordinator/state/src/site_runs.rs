@@ -1,16 +1,16 @@
 //! Starts, advances and ends the runs of a recovery plan.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_site::{
+    Action, FAILOVER_HOLD, PeriodicJob, Progress, Run, RunKind, RunOptions, Site, SiteChange, SiteTask, StepEvent,
+    StepSlot,
+};
 use tresor_vocabulary::ids::{JobId, VaultId};
 
 use super::State;
 use super::command::JobSpec;
 use super::entry::Actor;
-use super::reply::{Refusal, Reply};
 use super::rows::JobState;
-use super::site::{
-    Action, FAILOVER_HOLD, PeriodicJob, Progress, Run, RunKind, RunOptions, Site, SiteChange, SiteTask, StepEvent,
-    StepSlot,
-};
 
 impl State {
     pub fn is_open(&self, job: JobId) -> bool {

@@ -1,7 +1,10 @@
-//! Recovery plans, and the changes between primary and standby. [`crate::site`] has the rows.
+//! Recovery plans, and the changes between primary and standby. [`tresor_coordinator_site`] has the rows.
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{check_count, check_name, shortened};
+use tresor_coordinator_site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange};
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -10,10 +13,7 @@ use super::audit::{AuditDescription, vault_name};
 use super::command::{GroupQuiesce, MachineSpec, PolicySpec, VaultSpec};
 use super::entry::Actor;
 use super::machines::Machine;
-use super::reply::{Refusal, Reply};
 use super::rows::VaultState;
-use super::site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange};
-use super::texts::{check_count, check_name, shortened};
 
 type Settings = (
     BTreeMap<String, String>,

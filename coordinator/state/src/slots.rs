@@ -7,13 +7,13 @@
 //!   or a second grant to the same incarnation, which resets the slot.
 //! - A worker that is removed or stops serving loses its slots in that entry. They have no owner until the next grant.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::{SessionId, WorkerId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
-use super::reply::{Refusal, Reply};
 use super::rows::Slot;
-use super::texts::check_batch;
 
 /// Shards of the index, by the first twelve bits of an id.
 pub const SLOTS: u16 = 4096;

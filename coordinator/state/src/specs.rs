@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::admission::ApiTokenSpec;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MemberId, PointId, PolicyId, TokenId, VaultId};
 
-use super::admission::ApiTokenSpec;
 use super::entry::Time;
 
 /// The parameters for bootstrapping a cluster.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{BATCH_MAX, LONG_LINE_MAX, check_line, check_long_line, shortened};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
@@ -10,10 +12,8 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::State;
 use super::backlog::{BacklogRow, lacks};
 use super::command::{Failure, Work};
-use super::reply::{Refusal, Reply};
 use super::rows::JobFailure;
 use super::stores::{FIRST_STORE, ReplicaState, ReplicationFailure, Store, StoreChange, StoreSpec, StoreTask, Stores};
-use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_line, check_long_line, shortened};
 use crate::work::StoreJob;
 
 /// Limit per vault, because each store costs a backup additional requests.

@@ -7,13 +7,13 @@
 
 use std::cmp::Reverse;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::level::Level;
 
 use super::State;
 use super::command::{JobSpec, Work};
 use super::entry::Actor;
-use super::reply::{Refusal, Reply};
 use super::rows::VaultState;
 use super::stores::{ReplicaState, Store, StoreSpec, Stores};
 use crate::work::VerifyJob;

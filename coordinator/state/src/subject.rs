@@ -2,11 +2,11 @@
 //! its names mean something else by now.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Reply;
 use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 
 use super::access::AccessChange;
 use super::command::Command;
-use super::reply::Reply;
 
 /// The one thing that a change was about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

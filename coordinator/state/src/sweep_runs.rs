@@ -9,6 +9,8 @@
 //! A pack list takes effect through a separate entry. ◆ Sessions that open later name that list, so no older index answers them.
 //! Sessions with lower numbers than that entry opened before its packs were condemned, so the deletion waits for them.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
@@ -17,13 +19,11 @@ use super::audit::{AuditDescription, points_names};
 use super::command::{Failure, Work};
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
-use super::reply::{Refusal, Reply};
 use super::rows::{GivenUp, JobFailure, JobState, VaultState};
 use super::sweeps::{
     ListName, ListRow, PackListSummary, PurgeRequest, SWEEP_PARTS_MAX, Sweep, SweepKind, SweepPart, SweepPartResult,
     SweepRun, SweepSpec,
 };
-use super::texts::check_batch;
 use super::{GIVEN_UP_MAX, State};
 use crate::work::SweepJob;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_base::reply::Reply;
 use tresor_proto::damage::Damage;
 use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::consistency::Consistency;
@@ -16,7 +17,6 @@ use crate::command::{
 };
 use crate::drills::{DrillChecks, DrillReport, DrillSchedule};
 use crate::entry::{Actor, Entry, IdempotencyKey, Time};
-use crate::reply::Reply;
 use crate::work::{BackupJob, VerifyJob};
 
 /// When stories begin: 2026-11-20 12:00 UTC, a Friday.

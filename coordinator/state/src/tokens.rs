@@ -1,11 +1,11 @@
 //! Tokens of people, programs and joining nodes. The state has only hashes of their secrets.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::check_label;
 use tresor_vocabulary::ids::TokenId;
 
 use super::command::{ApiTokenSpec, JoinTokenSpec};
-use super::reply::{Refusal, Reply};
 use super::rows::{Token, TokenUse};
-use super::texts::check_label;
 use super::{State, TOKENS_MAX};
 
 impl State {

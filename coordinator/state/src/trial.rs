@@ -1,10 +1,11 @@
 //! Tries commands on a copy of the configuration, so that a whole file is checked before anything changes.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+
 use super::State;
 use super::command::Command;
 use super::entry::{Actor, Entry};
 use super::indexes::SecondaryIndexes;
-use super::reply::{Refusal, Reply};
 
 /// A state without points, jobs and history. It is never stored.
 pub struct Trial(State);

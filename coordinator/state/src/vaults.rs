@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::texts::{
+    BATCH_MAX, LONG_LINE_MAX, check_batch, check_blob, check_line, check_long_line, check_name,
+};
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{JobSpec, VaultSpec, Work};
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
-use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, Vault, VaultState};
-use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_batch, check_blob, check_line, check_long_line, check_name};
 use super::{State, VAULTS_MAX};
 
 impl State {

@@ -16,15 +16,14 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_state::archive::StoredRow;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::error::LoadError;
+use tresor_coordinator_state::rows::Point;
+use tresor_coordinator_state::table::RowChange;
+use tresor_coordinator_state::{RowSelector, State};
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
-
-use crate::state::archive::StoredRow;
-use crate::state::entry::Time;
-use crate::state::error::LoadError;
-use crate::state::rows::Point;
-use crate::state::table::RowChange;
-use crate::state::{RowSelector, State};
 
 /// The current format version.
 const FORM: u8 = 1;
@@ -38,7 +37,8 @@ pub(crate) const HELD_MAX: usize = 20_000;
 /// Both lists, the inline rows and the hashes of the parts must fit into one small object of the store.
 const _: () = assert!(HIDDEN_MAX * 72 + HELD_MAX * 280 + DAMAGE_BYTES_MAX + (1 << 20) < (15 << 20));
 /// A vault's maximum of points, and ten thousand of the largest items, must fit.
-const _: () = assert!(crate::state::VAULT_POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
+const _: () =
+    assert!(tresor_coordinator_state::VAULT_POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
 /// Space reserved for the header, whose texts have their own bounds.
 const HEADER_BYTES_MAX: usize = 4096;
 /// Longest key and row that the decoder accepts.
@@ -426,8 +426,8 @@ impl DecodedCatalogue {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::state::command::Command;
-    use crate::testing::{Acts as _, MAIN, Story};
+    use tresor_coordinator_state::command::Command;
+    use tresor_coordinator_state::testing::{Acts as _, MAIN, Story};
 
     fn gather(state: &State, vault: VaultId) -> Catalogue {
         let mut encoder = Encoder::new(vault);
@@ -509,7 +509,7 @@ mod tests {
     #[test]
     fn points_that_are_given_up_are_told_so_that_nobody_takes_them_back() {
         let (mut story, points) = story();
-        story.advance(crate::state::UNDO_MS + 1);
+        story.advance(tresor_coordinator_state::UNDO_MS + 1);
         story.does(Command::GiveUpPoints {
             points: vec![points[1]],
         });

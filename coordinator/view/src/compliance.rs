@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
+use tresor_coordinator_leader::drills::proof;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_schedule::{CalendarInstant, CompiledCalendar, Decision};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Item, Policy};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId};
 
 use super::policy::span_in_words;
-use crate::lead::drills::proof;
-use crate::lead::plans::Plans;
-use crate::schedule::{CalendarInstant, CompiledCalendar, Decision};
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::rows::{Item, Policy};
 
 /// Grace period for a due backup to start, run and perhaps retry, milliseconds. A smaller `late_after` shortens it.
 pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
@@ -250,8 +250,8 @@ fn first_due(calendar: &CompiledCalendar, policy: &Policy, base: Time) -> Option
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::state::command::{Command, PolicySpec};
-    use crate::testing::{Story, at};
+    use tresor_coordinator_state::command::{Command, PolicySpec};
+    use tresor_coordinator_state::testing::{Story, at};
 
     fn policy(schedule: &str, jitter: i64, late_after: i64) -> PolicySpec {
         PolicySpec {

@@ -2,6 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_leader::placement;
+use tresor_coordinator_leader::presence::{JobProgress, Presence};
+use tresor_coordinator_state::channels::{Channel, Target};
+use tresor_coordinator_state::command::{DiskSpec, GroupQuiesce, ItemSpec, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::{
+    Attempt, AuditRecord, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
+};
+use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
+use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_proto::v1;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
@@ -11,16 +21,6 @@ use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
 use super::{drills, machine, resolve, stores, sweep};
-use crate::lead::placement;
-use crate::lead::presence::{JobProgress, Presence};
-use crate::state::channels::{Channel, Target};
-use crate::state::command::{DiskSpec, GroupQuiesce, ItemSpec, Work};
-use crate::state::entry::Actor;
-use crate::state::rows::{
-    Attempt, AuditRecord, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
-};
-use crate::state::work::{BackupJob, GroupBackupJob};
-use crate::state::{State, UNDO_MS};
 
 /// The addresses of all coordinators, ordered by member number.
 pub fn coordinators(state: &State) -> Vec<String> {

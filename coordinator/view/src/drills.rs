@@ -3,6 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use tresor_coordinator_leader::drills::{Proof, deadline, proof};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::drills::{CHECKS_MAX, DrillChecks, DrillRecord, DrillSchedule};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Item, Job};
 use tresor_proto::drill::Check;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, hex};
@@ -10,12 +16,6 @@ use tresor_vocabulary::ids::{ItemId, JobId, hex};
 use super::error::RequestError;
 use super::fields::{span, span_text, time_text};
 use super::policy::windows;
-use crate::lead::drills::{Proof, deadline, proof};
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::drills::{CHECKS_MAX, DrillChecks, DrillRecord, DrillSchedule};
-use crate::state::entry::Time;
-use crate::state::rows::{Item, Job};
 
 const SECOND: i64 = 1000;
 const DAY: i64 = 24 * 3600 * SECOND;

@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
+use tresor_coordinator_leader::pass::verdicts;
+use tresor_coordinator_leader::plans::Plan;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::PolicySpec;
+use tresor_coordinator_state::entry::Time;
 use tresor_vocabulary::human::many;
 use tresor_vocabulary::ids::{ItemId, PolicyId};
 
-use crate::lead::pass::verdicts;
-use crate::lead::plans::Plan;
 use crate::policy::retained;
-use crate::state::State;
-use crate::state::command::PolicySpec;
-use crate::state::entry::Time;
 
 /// How an item's points are kept after a change. Each item is counted separately, so nobody holds the state for long.
 pub struct NewRetention {

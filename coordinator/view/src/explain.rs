@@ -5,6 +5,7 @@ mod job;
 mod point;
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_state::access::Scope;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
@@ -12,7 +13,6 @@ use super::error::RequestError;
 use super::fields::one_of;
 use super::status::ClusterView;
 use super::{convert, resolve};
-use crate::state::access::Scope;
 
 pub(crate) use item::explain_item;
 pub use job::{explain_job, why_no_log};

@@ -5,11 +5,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil;
 use jiff::tz::TimeZone;
+use tresor_coordinator_schedule::words::{parse_span, span_text as short_span_text};
+use tresor_coordinator_state::entry::{IdempotencyKey, Time};
 pub use tresor_proto::some;
 
 use super::error::{RequestError, shown};
-use crate::schedule::words::{parse_span, span_text as short_span_text};
-use crate::state::entry::{IdempotencyKey, Time};
 
 /// Longest validity, age or jitter. A hundred years restricts nobody, and cannot overflow.
 const SPAN_MAX_MS: i64 = 100 * 366 * DAY_MS;

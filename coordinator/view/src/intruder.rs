@@ -1,15 +1,15 @@
 //! Object locks, approvals and suspect changes, as messages and warnings. Pure.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::{MessageEntry, NotifiedKind, ReportKey};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::locks::StoreLocks;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::{human, shell};
 
 use crate::convert;
 use crate::fields::span_text;
-use crate::state::State;
-use crate::state::channels::{MessageEntry, NotifiedKind, ReportKey};
-use crate::state::entry::Time;
-use crate::state::locks::StoreLocks;
 
 fn time(time: Time) -> String {
     human::time(time.timestamp())

@@ -1,16 +1,16 @@
 //! A vault's key slots and key access, as messages and warnings. Pure.
 
+use tresor_coordinator_leader::Presence;
+use tresor_coordinator_leader::key_access::KeyCheck;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::key_slots::{ListedSlot, SlotSecret};
+use tresor_coordinator_state::rows::VaultState;
+use tresor_coordinator_state::site::SiteTask;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, MemberId, VaultId};
 
 use crate::fields::time_text;
-use crate::lead::Presence;
-use crate::lead::key_access::KeyCheck;
-use crate::state::State;
-use crate::state::key_slots::{ListedSlot, SlotSecret};
-use crate::state::rows::VaultState;
-use crate::state::site::SiteTask;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyWarning {
@@ -126,7 +126,7 @@ pub fn warnings(state: &State, presence: &Presence, vault: VaultId) -> Vec<KeyWa
 }
 
 pub fn message(state: &State, presence: &Presence, vault: VaultId) -> Option<v1::VaultKeys> {
-    let none = crate::state::key_slots::VaultKeys::default();
+    let none = tresor_coordinator_state::key_slots::VaultKeys::default();
     let keys = state
         .vault_keys()
         .get(&vault)

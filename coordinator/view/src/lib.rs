@@ -47,11 +47,5 @@ pub mod sweep;
 pub mod tenant;
 mod toml_outline;
 
-use tresor_coordinator_leader as lead;
-use tresor_coordinator_schedule as schedule;
-use tresor_coordinator_state as state;
-#[cfg(test)]
-use tresor_coordinator_state::testing;
-
 pub use error::RequestError;
 pub mod verdict;

@@ -1,15 +1,15 @@
 //! Converts limits from and to messages, checks them, and adds the values now in effect.
 
+use tresor_coordinator_leader::limits::{LimitPlans, check_rule, running_at_once};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::limits::{LimitRates, LimitRule, LimitSubject};
 use tresor_proto::v1;
 
 use super::error::RequestError;
 use super::fields::zone;
 use super::policy::windows;
 use super::{convert, resolve};
-use crate::lead::limits::{LimitPlans, check_rule, running_at_once};
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
 
 /// Longest accepted text of time windows, bytes.
 const WINDOWS_TEXT_MAX: usize = 2048;

@@ -2,6 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::inventory::ReportedVm;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::providers::PROVIDER_KEY;
+use tresor_coordinator_leader::rules::{ProtectionStatus, protecting, restored_from};
+use tresor_coordinator_leader::sources::{SourceProblem, VmCopies};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Hook, ItemSpec, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
+use tresor_coordinator_state::machines::READ_ALL_EVERY;
+use tresor_coordinator_state::rules::Rule;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId, WorkerId, is_name};
 use tresor_vocabulary::provider::{machine_id, split};
@@ -9,15 +18,6 @@ use tresor_vocabulary::provider::{machine_id, split};
 use super::error::{RequestError, shown};
 use super::fields::{path, span, span_text};
 use super::{convert, resolve};
-use crate::lead::inventory::ReportedVm;
-use crate::lead::presence::Presence;
-use crate::lead::providers::PROVIDER_KEY;
-use crate::lead::rules::{ProtectionStatus, protecting, restored_from};
-use crate::lead::sources::{SourceProblem, VmCopies};
-use crate::state::State;
-use crate::state::command::{Hook, ItemSpec, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
-use crate::state::machines::READ_ALL_EVERY;
-use crate::state::rules::Rule;
 
 /// Default timeout of a hook, milliseconds.
 const HOOK_MS: i64 = 30_000;

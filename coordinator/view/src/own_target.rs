@@ -1,6 +1,11 @@
 //! The restore targets that belong to a point's own item. Pure.
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_leader::placement::unreached;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::command::{Failure, ItemSpec};
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId};
@@ -10,11 +15,6 @@ use tresor_vocabulary::targets::{IMAGES, plain_name};
 use super::error::{RequestError, found};
 use super::scope::own_machine_at;
 use super::{convert, resolve};
-use crate::lead::placement::unreached;
-use crate::lead::presence::Presence;
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::command::{Failure, ItemSpec};
 
 /// Fills in an empty path, and refuses every target that `scope` does not allow.
 ///

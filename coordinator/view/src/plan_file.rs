@@ -7,16 +7,17 @@ use std::ops::Range;
 
 use serde::Deserialize;
 use toml::Spanned;
+use tresor_coordinator_leader::rules::fits;
+use tresor_coordinator_leader::sites::members;
+use tresor_coordinator_schedule::Schedule;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::drills::CHECKS_MAX;
+use tresor_coordinator_state::site::{Group, Network, Plan, PlanStep, StepKind};
 use tresor_proto::drill::Check;
 use tresor_vocabulary::ids::{VaultId, is_name};
 
 use super::error::{RequestError, shown};
 use super::{fields, resolve};
-use crate::lead::{rules::fits, sites::members};
-use crate::schedule::Schedule;
-use crate::state::State;
-use crate::state::drills::CHECKS_MAX;
-use crate::state::site::{Group, Network, Plan, PlanStep, StepKind};
 use crate::toml_outline::outline;
 
 const MINUTE: i64 = 60_000;

@@ -3,19 +3,19 @@
 use std::str::FromStr as _;
 use std::time::Duration;
 
+use tresor_coordinator_leader::plans::{Plan, PlanError, calendar};
+use tresor_coordinator_schedule::preview::{PointCountEstimate, holds, next_runs};
+use tresor_coordinator_schedule::words::span_words;
+use tresor_coordinator_schedule::{PointView, Retention, Schedule, Verdict, Windows, WindowsError, plan};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{GroupQuiesce, PolicySpec};
+use tresor_coordinator_state::entry::Time;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::compliance::LATE_GRACE_MS;
 use super::error::RequestError;
 use super::fields::{span, span_text, zone};
-use crate::lead::plans::{Plan, PlanError, calendar};
-use crate::schedule::preview::{PointCountEstimate, holds, next_runs};
-use crate::schedule::words::span_words;
-use crate::schedule::{PointView, Retention, Schedule, Verdict, Windows, WindowsError, plan};
-use crate::state::State;
-use crate::state::command::{GroupQuiesce, PolicySpec};
-use crate::state::entry::Time;
 
 /// The built-in policy's name. A request needs only this name to get its settings.
 pub const BUILT_IN: &str = "daily";

@@ -5,16 +5,16 @@
 //! can always be restored. Only its id names a removed point. A command that reads a vault directly has the same rules.
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Item, Vault};
+use tresor_coordinator_state::stores::FIRST_STORE;
 use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 use tresor_vocabulary::shell;
 
 use super::error::{RequestError, found, shown};
 use super::fields::{MOMENT_RULE, parse_moment};
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::entry::Time;
-use crate::state::rows::{Item, Vault};
-use crate::state::stores::FIRST_STORE;
 
 /// Shortest id prefix, digits.
 const PREFIX_MIN: usize = 4;
@@ -270,8 +270,8 @@ fn listed(found: impl ExactSizeIterator<Item = String>) -> String {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::state::command::{AdoptedPoint, Command};
-    use crate::testing::{Acts, MAIN, Story, at};
+    use tresor_coordinator_state::command::{AdoptedPoint, Command};
+    use tresor_coordinator_state::testing::{Acts, MAIN, Story, at};
     use tresor_vocabulary::consistency::Consistency;
 
     const ARCHIVE: VaultId = VaultId([0x22; 16]);

@@ -2,6 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::command::Failure;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::Job;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::{failure, human};
@@ -10,12 +16,6 @@ use super::error::RequestError;
 use super::foreign_hosts::ForeignHosts;
 use super::machine::machine_at;
 use super::{convert, resolve};
-use crate::lead::presence::Presence;
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::command::Failure;
-use crate::state::entry::Actor;
-use crate::state::rows::Job;
 
 /// Parses the scope of a role. Only a restorer can lack the right to overwrite, because an operator may make any disk an item's own.
 pub fn read(state: &State, role: &str, message: Option<&v1::Scope>) -> Result<Scope, RequestError> {

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tresor_coordinator_leader::Presence;
+use tresor_coordinator_leader::sites::SiteView;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::site::{Plan, Run};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::error::RequestError;
 use super::fields::time_text;
 use super::status::ClusterView;
-use crate::lead::Presence;
-use crate::lead::sites::SiteView;
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::site::{Plan, Run};
 
 /// The most problems or warnings in a message.
 const TEXTS_MAX: usize = 50;
 
 pub(crate) fn span(ms: i64) -> String {
-    crate::schedule::words::span_text(Duration::from_millis(ms.unsigned_abs()))
+    tresor_coordinator_schedule::words::span_text(Duration::from_millis(ms.unsigned_abs()))
 }
 
 /// Finds a plan by its name. Two sites may have used one name, so its vault's id works, too.

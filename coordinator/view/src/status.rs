@@ -11,6 +11,11 @@ mod unfinished;
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId};
 
@@ -18,11 +23,6 @@ use super::compliance::{ComplianceEvaluator, ItemCompliance};
 use super::convert;
 use super::drills::unproven_because;
 use super::error::shown;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::rows::Item;
 
 pub(crate) use census::is_unsafe;
 pub use census::{Census, ItemStateFilter, Order, Search, has_labels, has_word};

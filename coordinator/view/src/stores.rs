@@ -1,17 +1,17 @@
 //! The stores of a replicated vault, as messages. Pure.
 
+use tresor_coordinator_leader::copies::{is_unanswered, last_check};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Fault, StoreTask};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::stores::{ReplicaState, Store};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 use super::error::shown;
 use super::fields::{span_text, time_text};
-use crate::lead::copies::{is_unanswered, last_check};
-use crate::state::State;
-use crate::state::command::{Fault, StoreTask};
-use crate::state::entry::Time;
-use crate::state::rows::JobState;
-use crate::state::stores::{ReplicaState, Store};
 
 pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
     let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));

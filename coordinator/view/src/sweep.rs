@@ -1,15 +1,15 @@
 //! A vault's garbage collection status, as a message. Pure.
 
+use tresor_coordinator_leader::sweeps::TIME_TO_STOP;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{CondemnedBatch, PackListSummary, SweepPart};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::sweeps::Sweep;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
 
 use super::convert;
 use super::fields::{span_text, time_text};
-use crate::lead::sweeps::TIME_TO_STOP;
-use crate::state::State;
-use crate::state::command::{CondemnedBatch, PackListSummary, SweepPart};
-use crate::state::entry::Time;
-use crate::state::sweeps::Sweep;
 
 /// Most removed points that are listed because only a legal hold keeps their data.
 const HELD_POINTS_MAX: usize = 20;

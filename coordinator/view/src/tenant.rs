@@ -6,17 +6,17 @@
 use std::any::Any;
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::Job;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
 use super::error::{RequestError, found};
 use super::resolve;
 use super::scope::{Holdings, has_job, items_of};
-use crate::lead::presence::Presence;
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::entry::Actor;
-use crate::state::rows::Job;
 
 type Checked = Result<(), RequestError>;
 

@@ -3,16 +3,16 @@
 //! Damage comes first. Then come items without a current point or drill, suspect items, and stores at risk. Warnings about the cluster itself, such as an offline
 //! worker, change the verdict only when an item becomes late.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Fault;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
 
 use super::error::shown;
 use super::stores::fault_of;
-use crate::state::State;
-use crate::state::command::Fault;
-use crate::state::entry::Time;
-use crate::state::rows::VaultState;
 
 pub const SAFE: &str = "safe";
 pub const NOT_SAFE: &str = "not safe";
@@ -148,7 +148,7 @@ pub fn of_cluster(state: &State, items: &v1::ItemCounts) -> v1::Verdict {
 }
 
 /// The verdict for a limited caller. Of a vault that others share, only the caller's items count.
-pub fn of_scope(state: &State, scope: &crate::state::access::Scope, items: &v1::ItemCounts) -> v1::Verdict {
+pub fn of_scope(state: &State, scope: &tresor_coordinator_state::access::Scope, items: &v1::ItemCounts) -> v1::Verdict {
     let mut verdict = verdict(
         state,
         scope.vaults.iter().copied().filter(|id| scope.owns_vault(*id)),

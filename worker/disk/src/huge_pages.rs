@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 /// Memory that `act` touches first can get huge pages, and so can programs that it starts.
 pub(crate) fn with_huge_pages<T>(act: impl FnOnce() -> T) -> T {

@@ -49,7 +49,7 @@ impl Mark {
             tag: tag_of(&id, ids),
             id,
             point: point.to_string(),
-            since: crate::clock::now(),
+            since: tresor_worker_host::clock::now(),
         }
     }
 

@@ -4,8 +4,7 @@
 //! so one frame on a host's bridge could divert production traffic. libvirt's isolated networks still reach their host.
 
 use tresor_proto::v1::LabCard;
-
-use crate::live::xml::{Element, Node};
+use tresor_worker_hypervisor::live::xml::{Element, Node};
 
 /// Top-level elements that describe only the guest.
 const DOMAIN: &[&str] = &[

@@ -11,10 +11,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 use tresor_proto::v1::LabAddress;
 use tresor_vocabulary::ids::MachineId;
-
-use crate::live::hypervisor::{Hypervisor, HypervisorError, VmRunState};
-use crate::live::virsh::Virsh;
-use crate::live::xml::Element;
+use tresor_worker_hypervisor::live::hypervisor::{Hypervisor, HypervisorError, VmRunState};
+use tresor_worker_hypervisor::live::virsh::Virsh;
+use tresor_worker_hypervisor::live::xml::Element;
 
 /// The file in a drill's directory from which its VM is created.
 pub const DEFINITION: &str = "domain.xml";

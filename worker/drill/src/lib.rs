@@ -25,7 +25,6 @@ use std::sync::Arc;
 
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
-use tresor_worker_host::blocking;
 use tresor_worker_hypervisor::live;
 use tresor_worker_lease::detached::DetachedLauncher;
 use tresor_worker_pipeline::error::WorkerError;

@@ -11,24 +11,23 @@ use tokio_util::task::AbortOnDropHandle;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_worker_disk::qemu::Secret;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_hypervisor::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
+use tresor_worker_hypervisor::live::definition::{RestoredVmSpec, renew};
+use tresor_worker_hypervisor::live::encryption::{NewSecrets, was_decrypted};
+use tresor_worker_hypervisor::live::instant_restore::definition::stand;
+use tresor_worker_hypervisor::live::instant_restore::overlay::{self, Luks};
+use tresor_worker_hypervisor::live::secrets::VmSecrets;
+use tresor_worker_hypervisor::live::xml::Element;
+use tresor_worker_hypervisor::live::{LiveError, define};
 use tresor_worker_nbd::server::Exported as _;
 use tresor_worker_pipeline::backup::attachments;
 use tresor_worker_pipeline::error::WorkerError;
 
-use crate::blocking::blocking;
 use crate::definition::{self, DefaultVm, Firmware};
 use crate::disks::{self, Disk};
 use crate::host::{DEFINITION, VmHandle};
 use crate::lab::member::{CardPort, Member};
-use crate::live::LiveError;
-use crate::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use crate::live::define;
-use crate::live::definition::{RestoredVmSpec, renew};
-use crate::live::encryption::{NewSecrets, was_decrypted};
-use crate::live::instant_restore::overlay::Luks;
-use crate::live::instant_restore::{definition::stand, overlay};
-use crate::live::secrets::VmSecrets;
-use crate::live::xml::Element;
 use crate::workspace::Workspace;
 use crate::{DrillConfig, DrillError};
 
@@ -151,7 +150,8 @@ impl VmPlan {
             networks: &Default::default(),
             disks: targets.iter().enumerate().map(image).collect(),
             variables: Some(&variables),
-            firmware: crate::live::domain::writable_firmware(&self.domain).map(|_| firmware.as_path()),
+            firmware: tresor_worker_hypervisor::live::domain::writable_firmware(&self.domain)
+                .map(|_| firmware.as_path()),
             tpm_file: self.files.iter().any(|(name, _)| *name == TPM_FILE).then_some(&tpm),
             exists: |_| true,
         };

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use tresor_proto::drill::{is_drill, mark_as_drill};
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_hypervisor::live::define::make_folder;
+use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 
-use crate::blocking::blocking;
-use crate::live::define::make_folder;
-use crate::live::hypervisor::VmRunState;
 use crate::{DrillConfig, DrillError};
 
 pub(crate) struct Workspace {

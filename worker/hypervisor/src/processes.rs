@@ -20,14 +20,14 @@ use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, hex, unhex};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::failure::Failure;
+use tresor_worker_lease::port::{HeartbeatReply, LeaseId};
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::files;
 
-use crate::blocking::lock;
-use crate::control::ControlError;
-use crate::detached::lines;
-use crate::failure::Failure;
-use crate::files;
 use crate::live::instant_restore::{has_machine, is_needed};
-use crate::port::{HeartbeatReply, LeaseId};
 
 const NEED: &str = "need";
 /// Timeout for a process to exit.

@@ -16,6 +16,9 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::causes::innermost;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, WorkerId};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::control::POINTS_MAX;
+use tresor_worker_pipeline::limits::ShareReport;
 
 use super::failure::Failure;
 use super::port::machine::{BarrierArrival, BarrierCommand, DiscoveredVm};
@@ -26,9 +29,6 @@ use super::port::{
     LeaseProgress, Life, LoggedPoint, Offer, PeerLease, Registered, StoreSpace, WatchStream,
 };
 use super::wire;
-use crate::blocking::lock;
-use crate::control::POINTS_MAX;
-use crate::limits::ShareReport;
 
 /// Deadline of a call that waits for a log entry. A newly elected leader needs some seconds.
 const CALL: Duration = Duration::from_secs(20);

@@ -1,10 +1,10 @@
 //! Errors that end an attempt.
 
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::error::{WorkerError, from_through};
 
 use super::port::CallError;
-use crate::control::ControlError;
-use crate::error::{WorkerError, from_through};
 
 #[derive(Debug, thiserror::Error)]
 #[error("no coordinator has sent the list of index slots yet")]
@@ -115,5 +115,5 @@ from_through!(
 from_through!(
     JobError, WorkerError:
     tresor_storage::Error, tresor_storage::FormatError, tresor_storage::keys::KeyError, ControlError,
-    crate::home::HomeError, crate::index::OpenError
+    tresor_worker_pipeline::home::HomeError, tresor_worker_pipeline::index::OpenError
 );

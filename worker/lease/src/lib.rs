@@ -17,11 +17,3 @@ pub mod port;
 pub mod revoked;
 pub mod slot_map;
 pub mod wire;
-
-use tresor_worker_disk::source;
-use tresor_worker_host::blocking;
-use tresor_worker_pipeline::control;
-use tresor_worker_pipeline::error;
-use tresor_worker_pipeline::home;
-use tresor_worker_pipeline::index;
-use tresor_worker_pipeline::limits;

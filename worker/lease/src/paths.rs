@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use tresor_worker_disk::source::{DiskFormat, SourceSpec, is_nbd};
+
 use super::job_error::JobError;
-use crate::source::{DiskFormat, SourceSpec, is_nbd};
 
 pub fn source_spec(path: &str, format: &str, allow_live: bool, allow_backing: bool) -> Result<SourceSpec, JobError> {
     Ok(SourceSpec {

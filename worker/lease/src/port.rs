@@ -14,6 +14,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tresor_vocabulary::lineage::Lineage;
+use tresor_worker_pipeline::control::lists::LogLists;
+use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -39,8 +41,6 @@ use self::machine::{BarrierArrival, BarrierCommand, DiscoveredVm, MachineTarget,
 use self::store::{CopyJobResult, LeaseBacklogRow, StoreWork, VaultStore};
 use self::sweep::{ItemShare, SweepJobResult, SweepWork};
 use super::failure::Failure;
-use crate::control::lists::LogLists;
-use crate::limits::{LimitsUpdate, ShareGrants, ShareReport};
 use crate::slot_map::{IndexUse, SlotMap};
 
 /// Identifies a lease: the job, and the fencing token of this attempt.

@@ -17,6 +17,8 @@ use tresor_storage::keys::{Key, ManagedSecret, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::lock::LockPolicy;
+use tresor_worker_pipeline::control::POINTS_MAX;
+use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
 
 use super::failure::Failure;
 use super::port::{
@@ -24,8 +26,6 @@ use super::port::{
     LeaseId, LeaseProgress, LeaseVault, Life, LoggedPoint, Offer, Outcome, PeerLease, PointMade, Registered,
     RestoreWork, StoreSpace, VerifyWork, WatchUpdate, Work,
 };
-use crate::control::POINTS_MAX;
-use crate::limits::{LimitsUpdate, ShareGrants, ShareReport};
 use crate::slot_map::SlotMap;
 use tresor_storage::throttle::Rates;
 use tresor_vocabulary::counts::Counts;

@@ -12,10 +12,9 @@ use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_vocabulary::lock::LockPolicy;
-
-use crate::control::manifests;
-use crate::damage::is_in;
-use crate::port::{LeaseVault, LoggedPoint};
+use tresor_worker_lease::port::{LeaseVault, LoggedPoint};
+use tresor_worker_pipeline::control::manifests;
+use tresor_worker_pipeline::damage::is_in;
 
 /// `keys` names the newest key revision.
 pub async fn needs(

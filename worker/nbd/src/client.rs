@@ -9,12 +9,12 @@ use bytes::{Bytes, BytesMut};
 use futures::future::{join_all, try_join_all};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Semaphore;
+use tresor_worker_host::extent::{self, Extent};
 
 use super::NbdError;
 use super::connection::{Answer, Connection, ExpectedReply, NbdStream};
 use super::handshake::{Export, HandshakeOptions, handshake};
 use super::wire::{self, Command, Request, broken};
-use crate::extent::{self, Extent};
 
 /// Most bytes that one block status request covers, so that replies stay short and fast.
 const STATUS_SPAN: u64 = 1 << 30;

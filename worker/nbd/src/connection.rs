@@ -17,11 +17,11 @@ use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tresor_worker_host::blocking::lock;
 
 use super::NbdError;
 use super::handshake::Export;
 use super::wire::{self, ChunkKind, Command, ReplyKind, Request, StatusExtent, broken};
-use crate::blocking::lock;
 
 /// How long a server may take to close the connection after the disconnect command.
 const GOODBYE: Duration = Duration::from_secs(5);

@@ -14,9 +14,6 @@ pub mod server;
 mod test_server;
 mod wire;
 
-use tresor_worker_host::blocking;
-use tresor_worker_host::extent;
-
 pub use client::CONNECTIONS;
 pub use client::{NbdClient, NbdOptions};
 pub use connection::NbdStream;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tresor_vocabulary::ids::VaultId;
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 #[derive(Debug, Default)]
 pub struct KeyLoans(Mutex<BTreeMap<VaultId, Instant>>);

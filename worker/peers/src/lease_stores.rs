@@ -15,10 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use tresor_storage::backend::{Copies, Counters, KnownPacks, Member, OpenStore};
 use tresor_storage::throttle::ThrottleChain;
 use tresor_vocabulary::causes::chain;
-
-use super::port::LeaseVault;
-use super::port::store::{LeaseStoreState, VaultStore};
-use crate::objects::{Objects, UnavailableStore};
+use tresor_worker_lease::port::LeaseVault;
+use tresor_worker_lease::port::store::{LeaseStoreState, VaultStore};
+use tresor_worker_pipeline::objects::{Objects, UnavailableStore};
 
 /// Timeout for opening a store that the log considers offline. No backup needs such a store, and a copy job has opened it just before.
 const AWAY_PATIENCE: Duration = Duration::from_secs(1);
@@ -247,7 +246,7 @@ mod tests {
     use tresor_vocabulary::ids::VaultId;
 
     use super::*;
-    use crate::control::lists::LogLists;
+    use tresor_worker_pipeline::control::lists::LogLists;
 
     fn place(number: u16, url: &str, change: impl FnOnce(&mut VaultStore)) -> MemberStore {
         let mut store = VaultStore {

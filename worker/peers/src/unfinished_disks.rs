@@ -9,9 +9,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PointId;
-
-use crate::blocking::alone;
-use crate::unfinished::{Entry, UnfinishedDisks};
+use tresor_worker_disk::unfinished::{Entry, UnfinishedDisks};
+use tresor_worker_host::blocking::alone;
 
 /// How long a heartbeat waits for one probe. A lease lasts thirty times as long.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -75,7 +74,7 @@ mod tests {
     use tresor_storage::keys::Keyring;
 
     use super::*;
-    use crate::unfinished::Mark;
+    use tresor_worker_disk::unfinished::Mark;
 
     #[tokio::test]
     async fn a_disk_that_does_not_answer_is_told_by_its_note_and_only_one_look_hangs() {

@@ -6,7 +6,7 @@
 //! Jobs of one vault share its store, the store's limits, and its index. Usually the index is distributed over the workers ([`crate::slots`]).
 //! Otherwise this worker keeps a local index in `index/<vault id>` of its directory, and closes it when idle.
 //! Several workers may then write under the same claim, each with its own index. That costs duplicates, but never data.
-//! An index is trusted as long as the packs that *it* recorded exist ([`crate::index`]), and a new index finds the packs of all workers.
+//! An index is trusted as long as the packs that *it* recorded exist ([`tresor_worker_pipeline::index`]), and a new index finds the packs of all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,23 +35,23 @@ use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
+use tresor_worker_disk::unfinished::UnfinishedDisks;
+use tresor_worker_host::blocking::{alone, blocking, lock};
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::{LeaseVault, StoreSpace};
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::control::catalogue::is_damage;
+use tresor_worker_pipeline::control::lists::{KnownList, LogLists};
+use tresor_worker_pipeline::error::cause;
+use tresor_worker_pipeline::home::Stores;
+use tresor_worker_pipeline::index::{LocalIndex, OpenError, Relying};
+use tresor_worker_pipeline::limits::Limits;
+use tresor_worker_pipeline::{files, index};
 
-use super::job_error::JobError;
 use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
-use super::port::{LeaseVault, StoreSpace};
 use super::unfinished_disks::UnfinishedDiskProbe;
-use crate::blocking::{alone, blocking, lock};
-use crate::control::ControlError;
-use crate::control::catalogue::is_damage;
-use crate::control::lists::{KnownList, LogLists};
-use crate::error::cause;
-use crate::files;
-use crate::home::Stores;
-use crate::index::{self, LocalIndex, OpenError, Relying};
-use crate::limits::Limits;
 use crate::slots::IndexNumbers;
-use crate::unfinished::UnfinishedDisks;
 
 /// Timeout for the check that an open directory is still the one at its URL.
 const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
@@ -527,7 +527,9 @@ impl Vaults {
             Ok(index)
         };
         let opening = tokio::spawn(opening.in_current_span());
-        finished(opening.await).unwrap_or(Err(JobError::Worker(crate::error::WorkerError::Interrupted)))
+        finished(opening.await).unwrap_or(Err(JobError::Worker(
+            tresor_worker_pipeline::error::WorkerError::Interrupted,
+        )))
     }
 
     /// The vault's index, if it is usable without a rebuild. For readers, to whom a rebuild is not worth its cost.

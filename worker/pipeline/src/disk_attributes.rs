@@ -7,11 +7,11 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_storage::{FormatError, Result};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_disk::sink::DiskSink;
+use tresor_worker_disk::source::DiskAttributes;
 
 use crate::backup::{BackupDisk, attachments};
 use crate::restore::PlacedDisk;
-use crate::sink::DiskSink;
-use crate::source::DiskAttributes;
 
 const ATTACHMENT: &str = "disk-attributes.json";
 

@@ -4,12 +4,12 @@ use std::error::Error;
 use std::fmt;
 
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_disk::sink::SinkError;
+use tresor_worker_disk::source::SourceError;
 
 use crate::control::ControlError;
 use crate::home::HomeError;
 use crate::index::OpenError;
-use crate::sink::SinkError;
-use crate::source::SourceError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {

@@ -55,12 +55,3 @@ pub mod objects;
 pub mod path_guard;
 pub mod point_disk;
 pub mod restore;
-
-use tresor_worker_disk::sink;
-use tresor_worker_disk::source;
-use tresor_worker_disk::unfinished;
-use tresor_worker_host::blocking;
-use tresor_worker_host::clock;
-use tresor_worker_host::extent;
-use tresor_worker_host::progress;
-use tresor_worker_nbd as nbd;

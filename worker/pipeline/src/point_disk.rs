@@ -13,10 +13,10 @@ use tresor_storage::recipe::{Entry, Leaf, NodeSource, Root, Tree};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_storage::{ErrorContext as _, FormatError, Result};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_nbd::server::{ExportError, Exported};
 
-use crate::blocking::lock;
-use crate::nbd::server::{ExportError, Exported};
-pub use crate::nbd::server::{Piece, Stretch};
+pub use tresor_worker_nbd::server::{Piece, Stretch};
 
 /// Cached leaves, about 10 KB each. A booting VM reads the same regions repeatedly.
 const LEAVES_KEPT: usize = 256;

@@ -9,16 +9,16 @@ use tokio_util::sync::CancellationToken;
 use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::provider::{mark, parse_mark};
+use tresor_worker_disk::source::buffer;
+use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_hypervisor::live::job::{LiveJob, TrackedChanges};
+use tresor_worker_hypervisor::live::snapshot::Snapshot as _;
 
 use crate::backup::{BackupSpec, OpenOffer};
-use crate::extent::{self, Extent};
-use crate::live::LiveConfig;
-use crate::live::job::{LiveJob, TrackedChanges};
-use crate::live::snapshot::Snapshot as _;
 use crate::protocol::{Action, NewDisk, ProviderError, Request, Result};
 use crate::restore::NewMachine;
 use crate::session::Session;
-use crate::source::buffer;
 use crate::trust::Record;
 
 const BLOCK: u64 = 4096;

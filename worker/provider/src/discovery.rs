@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_proto::v1;
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_lease::port::{Coordinator, Life};
 
 use crate::config;
-use crate::live::LiveConfig;
-use crate::port::{Coordinator, Life};
 use crate::protocol::{ListedMachine, Result};
 use crate::session::Session;
 

@@ -11,18 +11,18 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::sync::OnceCell;
 use tresor_storage::vault::naming::check_disk_name;
 use tresor_vocabulary::ids::random_bytes;
-
-use crate::blocking::lock;
-use crate::extent::{self, Extent};
-use crate::live::job::TrackedChanges;
-use crate::live::name::context;
-use crate::live::source::{REQUEST_TIMEOUT, hang_up};
-use crate::nbd::NbdOptions;
-use crate::protocol::{Access, Allocation, Changes, DiskOffer, ProviderError, RangeKind, Result};
-use crate::session::Session;
-use crate::source::{
+use tresor_worker_disk::source::{
     self, DiskAttributes, DiskSource, NbdSource, ReadStability, SourceDescription, SourceError, SourceSpec,
 };
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_hypervisor::live::job::TrackedChanges;
+use tresor_worker_hypervisor::live::name::context;
+use tresor_worker_hypervisor::live::source::{REQUEST_TIMEOUT, hang_up};
+use tresor_worker_nbd::NbdOptions;
+
+use crate::protocol::{Access, Allocation, Changes, DiskOffer, ProviderError, RangeKind, Result};
+use crate::session::Session;
 
 /// How many samples of a disk's holes a full read takes, and their bytes.
 const HOLE_SAMPLES: u64 = 64;

@@ -18,14 +18,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tresor_worker_disk::qemu::PrivateFolder;
+use tresor_worker_hypervisor::live::guard::steps::HOLD_MAX;
+use tresor_worker_hypervisor::live::hooks;
+use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::port::machine::Hook;
 
 use crate::config::{Config, RBD};
-use crate::lines;
-use crate::live::guard::steps::HOLD_MAX;
-use crate::live::hooks;
-use crate::port::machine::Hook;
 use crate::protocol::{LINE_MAX, ProviderError, Request, Result, VERSION};
-use crate::qemu::PrivateFolder;
 
 /// How long a provider may clean up, unless its timeout is shorter.
 pub(crate) const CLEANUP_MAX: Duration = Duration::from_secs(100);

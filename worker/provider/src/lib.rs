@@ -19,10 +19,3 @@ pub mod rbd;
 pub mod restore;
 pub mod session;
 pub mod trust;
-
-use tresor_worker_disk::{qemu, sink, source};
-use tresor_worker_host::{blocking, extent};
-use tresor_worker_hypervisor::live;
-use tresor_worker_lease::detached::lines;
-use tresor_worker_lease::port;
-use tresor_worker_nbd as nbd;

@@ -3,13 +3,13 @@
 use async_trait::async_trait;
 use serde::Deserialize;
 use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_worker_hypervisor::live::job::LiveJob;
+use tresor_worker_hypervisor::live::snapshot::NetworkDisks;
+use tresor_worker_hypervisor::live::xml::Element;
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
 
 use crate::backup::{self, BackupSpec};
 use crate::config;
-use crate::live::job::LiveJob;
-use crate::live::snapshot::NetworkDisks;
-use crate::live::xml::Element;
-use crate::live::{LiveConfig, LiveError};
 
 /// How the VMs of this host reach a Ceph cluster.
 #[derive(Debug, Deserialize)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
-
-use crate::live::LiveError;
+use tresor_worker_hypervisor::live::LiveError;
 
 pub(crate) const VERSION: u32 = 1;
 /// The longest line. A listing of the most machines takes about a quarter of it.

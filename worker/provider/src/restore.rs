@@ -8,15 +8,15 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tresor_vocabulary::provider::split;
 use tresor_vocabulary::targets::{NAME_MAX, plain_name};
+use tresor_worker_disk::qemu::{PrivateFolder, QemuError};
+use tresor_worker_disk::sink::{self, DiskSink, SinkError, SinkSpec};
+use tresor_worker_host::extent::Extent;
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_hypervisor::live::source::REQUEST_TIMEOUT;
+use tresor_worker_nbd::{NbdClient, NbdError, NbdOptions};
 
-use crate::extent::Extent;
-use crate::live::LiveConfig;
-use crate::live::source::REQUEST_TIMEOUT;
-use crate::nbd::{NbdClient, NbdError, NbdOptions};
 use crate::protocol::{Access, NewDisk, ProviderError, Request, Result, Target};
-use crate::qemu::{PrivateFolder, QemuError};
 use crate::session::Session;
-use crate::sink::{self, DiskSink, SinkError, SinkSpec};
 use crate::trust::FILES;
 
 /// An unfinished machine. The provider removes it when its session ends.

@@ -14,14 +14,15 @@ use tracing::Instrument as _;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::provider::{MACHINES_MAX, parse_mark};
+use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::port::machine::Hook;
 
 use crate::config::Config;
-use crate::extent::{self, Extent};
 use crate::guard::{CLEANUP_MAX, Call, Event};
-use crate::live::LiveConfig;
-use crate::port::machine::Hook;
 use crate::protocol::{LINE_MAX, ListedMachine, ProviderError, RangeKind, Request, Result, VERSION};
-use crate::{lines, trust};
+use crate::trust;
 
 /// The most ranges and answers for one disk. A full read is cheaper than more.
 const DISK_RANGES_MAX: usize = 8 << 20;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_lease::port::guest::FullReadReason;
 
-use crate::extent::Extent;
-use crate::port::guest::FullReadReason;
 use crate::protocol::{Changes, DiskOffer, RANGES_MAX, Ranges};
 
 /// The attachment with a point's [`Record`].

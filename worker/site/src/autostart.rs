@@ -7,8 +7,8 @@ use std::path::Path;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_hypervisor::live::hypervisor::VmAction;
 
-use crate::live::hypervisor::VmAction;
 use crate::notes::{self, Autostart};
 use crate::{Result, SiteHost, Vm};
 

@@ -11,10 +11,10 @@ use tresor_proto::drill::Check;
 use tresor_proto::v1;
 use tresor_storage::vault::VaultReader;
 use tresor_worker_disk::qemu::PrivateFolder;
+use tresor_worker_hypervisor::live::hypervisor::VmRunState;
+use tresor_worker_hypervisor::live::{addresses, attached, hooks};
 use tresor_worker_pipeline::backup::attachments;
 
-use crate::live::hypervisor::VmRunState;
-use crate::live::{addresses, attached, hooks};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, notes};
 
 /// Linux starts no program with a variable of 128 KiB.

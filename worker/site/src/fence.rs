@@ -13,16 +13,16 @@ use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::source::{self, BackingState, DiskFormat};
+use tresor_worker_hypervisor::live::attached::{DEFINITION, RUNNING, STAMPS, TPMS, VmAttachments};
+use tresor_worker_hypervisor::live::domain::{Domain, DomainDisk};
+use tresor_worker_hypervisor::live::hypervisor::VmAction;
+use tresor_worker_hypervisor::live::offline_backup::open_disk;
+use tresor_worker_hypervisor::live::plan::left_out;
+use tresor_worker_hypervisor::live::secrets::{SECRETS, VmSecrets};
+use tresor_worker_hypervisor::live::xml::Element;
 use tresor_worker_pipeline::backup::{BackupDisk, BackupRequest, Changes, Effort, attachments};
 use tresor_worker_pipeline::{files, home};
 
-use crate::live::attached::{DEFINITION, RUNNING, STAMPS, TPMS, VmAttachments};
-use crate::live::domain::{Domain, DomainDisk};
-use crate::live::hypervisor::VmAction;
-use crate::live::offline_backup::open_disk;
-use crate::live::plan::left_out;
-use crate::live::secrets::{SECRETS, VmSecrets};
-use crate::live::xml::Element;
 use crate::notes::{self, Image, Locked, Replica, Start, StoppedCopy};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping, replica};
 
@@ -33,7 +33,7 @@ const FENCED_SHUTDOWN: Duration = Duration::from_secs(60);
 fn saved(folder: &Path, name: &str) -> Result<Element> {
     let path = folder.join(name);
     let mut definition = Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?;
-    crate::live::instant_restore::definition::remove_points(&mut definition);
+    tresor_worker_hypervisor::live::instant_restore::definition::remove_points(&mut definition);
     Ok(definition)
 }
 
@@ -315,14 +315,18 @@ impl SiteHost<'_> {
                     let tpm = self.config.host.tpm(vm.uuid);
                     let path = tpm.join(version).join(name);
                     if let (false, Ok(state)) = (path.exists(), std::fs::read(folder.join(version))) {
-                        crate::live::define::make_folder(&tpm)?;
+                        tresor_worker_hypervisor::live::define::make_folder(&tpm)?;
                         files::make_folder(&tpm.join(version))?;
                         files::replace(&path, &state)?;
                     }
                 }
                 hypervisor
                     .define(
-                        &crate::live::definition::as_it_ran(&saved(&folder, DEFINITION)?, &saved(&folder, RUNNING)?)?.0,
+                        &tresor_worker_hypervisor::live::definition::as_it_ran(
+                            &saved(&folder, DEFINITION)?,
+                            &saved(&folder, RUNNING)?,
+                        )?
+                        .0,
                     )
                     .await?;
                 locked.notes.copies.remove(&term);

@@ -11,12 +11,12 @@ use tresor_storage::recipe::Tree;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::{durable, human};
 use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_hypervisor::live::plan::{LeftOut, left_out};
+use tresor_worker_hypervisor::live::secrets::VmSecrets;
+use tresor_worker_hypervisor::live::{define, instant_restore};
 use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 
-use crate::live::plan::{LeftOut, left_out};
-use crate::live::secrets::VmSecrets;
-use crate::live::{define, instant_restore};
 use crate::{Result, SiteHost, Vm, at, mapping, notes};
 
 /// A directory of each file system, and the bytes that VMs without a replica would need there.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tresor_proto::v1::{HostNetwork, SiteWork};
+use tresor_worker_hypervisor::live::domain::Domain;
+use tresor_worker_hypervisor::live::xml::{Element, Node};
 
-use crate::live::domain::Domain;
-use crate::live::xml::{Element, Node};
 use crate::{SiteHost, Vm};
 
 /// Marks the directories that failovers create.

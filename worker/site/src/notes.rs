@@ -121,7 +121,7 @@ impl Image {
     }
 
     pub(crate) fn secret(&self) -> Result<Option<tresor_worker_disk::qemu::Secret>> {
-        Ok(crate::live::secrets::load(self.secret.as_deref())?)
+        Ok(tresor_worker_hypervisor::live::secrets::load(self.secret.as_deref())?)
     }
 
     pub(crate) fn is_unchanged(&self) -> bool {

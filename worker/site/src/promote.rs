@@ -10,16 +10,17 @@ use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker_disk::qemu;
 use tresor_worker_disk::source::{BackingState, look_below};
+use tresor_worker_hypervisor::live::define::VmRestore;
+use tresor_worker_hypervisor::live::domain::Domain;
+use tresor_worker_hypervisor::live::hypervisor::{VmAction, VmRunState};
+use tresor_worker_hypervisor::live::{self, define};
 use tresor_worker_lease::port::RestoreWork;
 use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::path_guard::{self, Write};
 
-use crate::live::define::{self, VmRestore};
-use crate::live::domain::Domain;
-use crate::live::hypervisor::{VmAction, VmRunState};
 use crate::notes::{self, Start};
-use crate::{Result, SiteHost, Vm, at, fail, live, mapping, replica};
+use crate::{Result, SiteHost, Vm, at, fail, mapping, replica};
 
 pub struct Promotion<'a> {
     host: SiteHost<'a>,

@@ -23,13 +23,12 @@ use tresor_worker_disk::sink::{self, SinkSpec};
 use tresor_worker_disk::source::{self, DiskFormat, DiskSource, SourceSpec};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_hypervisor::live::domain::Domain;
+use tresor_worker_hypervisor::live::{define, encryption, secrets};
 use tresor_worker_pipeline::path_guard::{self, Write};
 use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
 use tresor_worker_pipeline::{files, restore};
 
-use crate::live::define;
-use crate::live::domain::Domain;
-use crate::live::{encryption, secrets};
 use crate::notes::{Image, Locked, Replica, stamp};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping};
 
@@ -316,7 +315,7 @@ impl SiteHost<'_> {
                     .flat_map(|disk| disk.image.iter().chain(&disk.below)),
             );
             for name in names {
-                let file = crate::live::bitmap_cleanup::resolve(hypervisor.as_ref(), name).await;
+                let file = tresor_worker_hypervisor::live::bitmap_cleanup::resolve(hypervisor.as_ref(), name).await;
                 if file.is_ok_and(|file| file.canonicalize().is_ok_and(|file| file == image)) {
                     return fail(format!("VM {} uses {}", domain.name, image.display()));
                 }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use tresor_worker_pipeline::error::WorkerError;
+
 use super::calls::{CallRetryPolicy, repeat};
 use super::job_error::JobError;
 use super::port::{CallError, Coordinator, LeaseId};
 use super::progress::Stop;
-use crate::error::WorkerError;
 
 /// An attempt's handle to the coordinator. Clones act for the same attempt.
 #[derive(Clone)]

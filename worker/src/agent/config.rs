@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tresor_worker_drill::DrillConfig;
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_lease::detached::DetachedLauncher;
+use tresor_worker_peers::slots::{Slots, SlotsConfig};
+use tresor_worker_pipeline::backup::Effort;
+
 use super::lease_stores::Reach;
 use super::port::Facts;
-use crate::backup::Effort;
-use crate::detached::DetachedLauncher;
-use crate::drill::DrillConfig;
-use crate::live::LiveConfig;
 use crate::metrics::Metrics;
-use crate::slots::{Slots, SlotsConfig};
 
 /// Maximum number of concurrent jobs. Each may use a few hundred megabytes.
 pub const PERMITS_MAX: u32 = 64;
@@ -57,8 +58,8 @@ impl AgentConfig {
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self {
             folder: folder.into(),
-            host: crate::home::host_name(),
-            version: crate::home::PROGRAM.to_owned(),
+            host: tresor_worker_pipeline::home::host_name(),
+            version: tresor_worker_pipeline::home::PROGRAM.to_owned(),
             labels: BTreeMap::new(),
             permits: 1,
             reaches: Vec::new(),

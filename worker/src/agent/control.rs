@@ -22,17 +22,17 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_peers::slots::{IndexUse, Routed};
+use tresor_worker_pipeline::control::catalogue::list_unsorted;
+use tresor_worker_pipeline::control::lists::{LogLists, was_let_go};
+use tresor_worker_pipeline::control::stores::{check_all_claims, set_back};
+use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
 
 use super::calls::{CallRetryPolicy, repeat};
 use super::port::{CallError, Completion, Coordinator, LeaseId, Outcome, PointMade};
 use super::progress::{Activity, Stage, Stop};
 use super::vaults::Meter;
 use super::wire::millis;
-use crate::control::catalogue::list_unsorted;
-use crate::control::lists::{LogLists, was_let_go};
-use crate::control::stores::{check_all_claims, set_back};
-use crate::control::{Commit, Control, ControlError, OpenSession, Session};
-use crate::slots::{IndexUse, Routed};
 
 pub(crate) struct LeaseControl {
     pub(super) coordinator: Arc<dyn Coordinator>,

@@ -11,11 +11,11 @@ use tonic::transport::Channel;
 use tresor_proto::tls::Connector;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::files;
 
 use super::client::Channels;
-use crate::blocking::lock;
-use crate::control::ControlError;
-use crate::files;
 
 const FILE: &str = "cluster.json";
 const VERSION: u32 = 1;

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use tresor_vocabulary::failure::Kind;
-
-use crate::control::ControlError;
+use tresor_worker_pipeline::control::ControlError;
 
 /// Why an agent cannot start. A running agent ends only on request, and waits for unreachable coordinators.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +26,7 @@ pub enum AgentError {
     },
     /// The server for other workers cannot start.
     #[error("could not answer other workers")]
-    Slots(#[source] crate::slots::ServeError),
+    Slots(#[source] tresor_worker_peers::slots::ServeError),
 }
 
 impl AgentError {

@@ -13,19 +13,19 @@ use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_hypervisor::live::plan::{FullReadReason, LeftOut, notes};
+use tresor_worker_hypervisor::live::source::differences;
+use tresor_worker_hypervisor::live::trust::lies;
+use tresor_worker_peers::slots::Routed;
+use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
 
 use super::control::{LeaseControl, report};
 use super::failure::Failure;
 use super::port::Outcome;
 use super::port::machine::{VmBackupResult, VmBackupResults};
-use crate::blocking::lock;
-use crate::control::{Commit, Control, ControlError, OpenSession, Session};
-use crate::extent::Extent;
-use crate::live::plan::{FullReadReason, LeftOut, notes};
-use crate::live::source::differences;
-use crate::live::trust::lies;
 use crate::metrics::{CHANGES, Metrics};
-use crate::slots::Routed;
 
 /// A point that waits for the group's commit.
 struct PendingPoint {

@@ -6,15 +6,15 @@ use tresor_storage::vault::VaultError;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
+use tresor_worker_hypervisor::live::LiveError;
+use tresor_worker_maintenance::copies::CopyError;
+use tresor_worker_maintenance::sweep::SweepError;
+use tresor_worker_mount::guest_files::FilesError;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::failure::Failure;
 use super::job_error::JobError;
-use crate::control::ControlError;
-use crate::copies::CopyError;
-use crate::error::{WorkerError, cause};
-use crate::guest_files::FilesError;
-use crate::live::LiveError;
-use crate::sweep::SweepError;
 
 /// The failure that the coordinator stores for an error. Hints use the vault's name and URL, and the item's name.
 pub(super) fn failure_of(error: &JobError, vault: (&str, &str), item: Option<&str>) -> Failure {
@@ -171,8 +171,8 @@ fn of_kind(kind: Kind, vault: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::agent::failure::TEXT_MAX;
-    use crate::sink::SinkError;
-    use crate::source::SourceError;
+    use tresor_worker_disk::sink::SinkError;
+    use tresor_worker_disk::source::SourceError;
 
     #[test]
     fn a_failure_says_what_failed_and_why_in_one_plain_line() {

@@ -11,6 +11,13 @@ use std::time::Duration;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::JobId;
+use tresor_worker_disk::source;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_hypervisor::live::encryption::Passphrase;
+use tresor_worker_hypervisor::live::secrets::SECRETS;
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError, define, instant_restore, losses};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
 
 use super::failure::Failure;
 use super::hints::failure_of;
@@ -20,14 +27,6 @@ use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
 use super::vaults::Vaults;
 use super::wire;
 use super::work::{ProviderRestore, place_of, refuse_saved};
-use crate::blocking::blocking;
-use crate::control::manifests::read_logged;
-use crate::live::encryption::Passphrase;
-use crate::live::losses;
-use crate::live::secrets::SECRETS;
-use crate::live::{LiveConfig, LiveError, define, instant_restore};
-use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
-use crate::source;
 
 /// Timeout for probing disks. A disk may be on an unreachable server, and a user is waiting.
 const LOOK_MAX: Duration = Duration::from_secs(2);

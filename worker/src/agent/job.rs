@@ -20,6 +20,16 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_host::progress::Stage as Times;
+use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_hypervisor::processes::Processes;
+use tresor_worker_lease::detached::DetachedLauncher;
+use tresor_worker_peers::relay::relayed;
+use tresor_worker_peers::slots::{Routed, Slots};
+use tresor_worker_pipeline::backup::Effort;
+use tresor_worker_pipeline::control::Session;
+use tresor_worker_pipeline::damage::of_harm;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::attempt_client::AttemptClient;
 use super::calls::{CallRetryPolicy, repeat};
@@ -35,17 +45,7 @@ use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
 use super::work::{self, AttemptSuccess};
-use crate::backup::Effort;
-use crate::control::Session;
-use crate::damage::of_harm;
-use crate::detached::DetachedLauncher;
-use crate::error::WorkerError;
-use crate::live::LiveConfig;
 use crate::metrics::{DONE, LOST, Metrics, STOPPED};
-use crate::processes::Processes;
-use crate::progress::Stage as Times;
-use crate::relay::relayed;
-use crate::slots::{Routed, Slots};
 
 /// How long a job that has read much waits for the index's slot owners. Slots are reassigned in about a minute, then reloaded from the store.
 pub(crate) const INDEX_PATIENCE: Duration = Duration::from_secs(300);
@@ -67,8 +67,8 @@ pub(crate) struct Job {
     /// The existing detached processes.
     pub(crate) processes: Arc<Processes>,
     /// Points that jobs have opened for file-level restores.
-    pub(crate) open_points: crate::guest_files::PointRegistry,
-    pub(crate) drills: Option<Arc<crate::drill::Drills>>,
+    pub(crate) open_points: tresor_worker_mount::guest_files::PointRegistry,
+    pub(crate) drills: Option<Arc<tresor_worker_drill::Drills>>,
     pub(crate) life: Life,
     pub(crate) begun: Instant,
     pub(crate) activity: Arc<Activity>,
@@ -252,7 +252,7 @@ impl Job {
             ));
         }
         let asked = &moved.lookups;
-        if *asked != crate::progress::Lookups::default() {
+        if *asked != tresor_worker_host::progress::Lookups::default() {
             lines.push(format!(
                 "chunks looked up: {} known, {} new, {} being stored by others, {} without an answer",
                 asked.known, asked.new, asked.reserved, asked.unanswered

@@ -27,15 +27,15 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{hex, random_bytes, unhex};
 use tresor_vocabulary::pauses::Backoff;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::home::lock::{Holder, Lock};
 use zeroize::Zeroizing;
 
 use super::calls::{CallRetryPolicy, PAUSES, repeat};
 use super::client::{Client, answered};
 use super::coordinators::{Coordinators, StoredCluster};
 use super::port::CallError;
-use crate::control::ControlError;
-use crate::files;
-use crate::home::lock::{Holder, Lock};
 
 pub(super) const IDENTITY: &str = "identity";
 const JOINING: &str = "joining";
@@ -479,7 +479,10 @@ mod tests {
         let join = || Membership::join_another(folder.path(), vec![String::from("127.0.0.1:9")], &token, "w1");
         let refused = join().await.unwrap_err();
         assert!(
-            matches!(&refused, JoinError::Files(crate::control::ControlError::Busy { .. })),
+            matches!(
+                &refused,
+                JoinError::Files(tresor_worker_pipeline::control::ControlError::Busy { .. })
+            ),
             "{refused:?}"
         );
         assert!(!folder.path().join(ANOTHER).exists(), "nothing was begun");

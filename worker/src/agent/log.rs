@@ -22,8 +22,7 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 use tresor_proto::attempt_log::{self, LogError, TEXT_BYTES_MAX};
 use tresor_proto::v1::{AttemptLog, LogLine};
 use tresor_vocabulary::causes::chain;
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 /// How many lines are kept from the start. They say what the job was, and the first problems often cause later ones.
 pub(crate) const FIRST_LINES: usize = 64;
@@ -249,9 +248,9 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
-    use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
-    use crate::live::guard::client;
-    use crate::live::guard::steps::GuardMessage;
+    use tresor_worker_hypervisor::live::consistency::{QuiesceMethod, QuiesceOutcome};
+    use tresor_worker_hypervisor::live::guard::client;
+    use tresor_worker_hypervisor::live::guard::steps::GuardMessage;
 
     fn within<T>(run: impl FnOnce() -> T) -> T {
         tracing::subscriber::with_default(Registry::default().with(JobLogs::layer()), run)
@@ -340,7 +339,7 @@ mod tests {
             let task = tokio::spawn(async { tracing::info!("in a task") }.in_current_span());
             task.await.unwrap();
             let here = tracing::dispatcher::get_default(Clone::clone);
-            crate::blocking::blocking(move || {
+            tresor_worker_host::blocking::blocking(move || {
                 tracing::dispatcher::with_default(&here, || tracing::info!("on a thread"));
             })
             .await;

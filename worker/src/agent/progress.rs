@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio_util::sync::CancellationToken;
 use tresor_proto::v1::ServedDisk;
 use tresor_storage::verify;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::progress::{Progress, ProgressSnapshot};
 
 use super::log::Log;
 use super::port::{LeaseId, LeaseProgress};
-use crate::blocking::lock;
-use crate::progress::{Progress, ProgressSnapshot};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Stage {

@@ -23,6 +23,15 @@ use tresor_proto::trace;
 use tresor_proto::v1::lease::Work as Message;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
+use tresor_worker_drill::Drills;
+use tresor_worker_hypervisor::live::discover;
+use tresor_worker_hypervisor::processes::{JobsToStop, Processes};
+use tresor_worker_mount::guest_files;
+use tresor_worker_peers::helpers::PermitPool;
+use tresor_worker_peers::slots::Slots;
+use tresor_worker_peers::slots::watch::follow;
+use tresor_worker_pipeline::limits::{Limits, PENDING_PAUSE};
+use tresor_worker_provider::discovery::Discovery;
 
 use super::calls::{self, PAUSES};
 use super::config::AgentConfig;
@@ -34,15 +43,6 @@ use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, 
 use super::progress::StopCause;
 use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
-use crate::drill::Drills;
-use crate::guest_files;
-use crate::helpers::PermitPool;
-use crate::limits::{Limits, PENDING_PAUSE};
-use crate::live::discover;
-use crate::processes::{JobsToStop, Processes};
-use crate::provider::discovery::Discovery;
-use crate::slots::Slots;
-use crate::slots::watch::follow;
 
 /// Maximum duration of a long poll for work. It is also capped at a third of a lease, because the lease counts from the request.
 const POLL: Duration = Duration::from_secs(20);

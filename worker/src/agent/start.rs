@@ -9,22 +9,22 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tresor_proto::v1::files_server::FilesServer;
 use tresor_proto::v1::labs_server::LabsServer;
+use tresor_worker_drill::Drills;
+use tresor_worker_hypervisor::processes::Processes;
+use tresor_worker_mount::guest_files::{self, FilesService};
+use tresor_worker_peers::helpers::PermitPool;
+use tresor_worker_peers::slots::{SharedResources, Slots};
+use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::home::Stores;
+use tresor_worker_pipeline::home::lock::{Holder, Lock};
+use tresor_worker_pipeline::limits::Limits;
 
 use super::config::{AgentConfig, PERMITS_MAX};
 use super::error::AgentError;
 use super::port::Coordinator;
 use super::runner::Agent;
 use super::vaults::Vaults;
-use crate::drill::Drills;
-use crate::files;
-use crate::guest_files::{self, FilesService};
-use crate::helpers::PermitPool;
-use crate::home::Stores;
-use crate::home::lock::{Holder, Lock};
-use crate::limits::Limits;
 use crate::metrics::{Metrics, Sources};
-use crate::processes::Processes;
-use crate::slots::{SharedResources, Slots};
 
 /// Works for a cluster until `shutdown`. Then it starts no new job, and stops the running ones after [`AgentConfig::finish_time`].
 /// It reports them, so that other workers get them at once. It fails only at startup; no behaviour of a coordinator ends it.

@@ -15,14 +15,14 @@ use tresor_storage::vault::{Vault, VaultError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::damage::of_packs;
 
 use super::calls::{CallRetryPolicy, repeat};
 use super::job_error::JobError;
 use super::port::{CallError, Coordinator};
 use super::vaults::{Meter, Vaults};
 use super::work::vault_error;
-use crate::control::ControlError;
-use crate::damage::of_packs;
 
 /// A store that has not listed its claims within this time, including retries, counts as unreachable.
 const CLAIMS_MAX: Duration = Duration::from_secs(20);

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use prometheus::{HistogramOpts, HistogramVec};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::progress::Stage;
 
 use super::Metrics;
 use super::page::{Page, float, seconds};
 use crate::agent::Activity;
 use crate::agent::Totals;
-use crate::blocking::lock;
-use crate::progress::Stage;
 
 /// Outcome labels other than the kinds of failure.
 pub(crate) const DONE: &str = "done";

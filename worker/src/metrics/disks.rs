@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use tresor_worker_host::blocking::lock;
 use url::Url;
 
 use super::page::{Page, float};
-use crate::blocking::lock;
 
 /// Free and total bytes of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use tresor_worker_hypervisor::live::consistency::HOLDS;
+use tresor_worker_hypervisor::live::plan::FullReadReason;
+use tresor_worker_hypervisor::live::scratch_space::EarlyEndReason;
+
 use super::page::{Page, float, seconds};
-use crate::live::consistency::HOLDS;
-use crate::live::plan::FullReadReason;
-use crate::live::scratch_space::EarlyEndReason;
 
 /// The label for a disk that was read incrementally.
 pub(crate) const CHANGES: &str = "changes";

@@ -18,6 +18,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::tls::SharedIdentity;
 use tresor_storage::backend::Counters;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_peers::slots::Slots;
 
 use attempts::Attempts;
 pub(crate) use attempts::{AttemptMetricsGuard, DONE, LOST, STOPPED};
@@ -30,8 +32,6 @@ use stores::Stores;
 
 use crate::agent::Activity;
 use crate::agent::vaults::{StoreMetrics, Vaults};
-use crate::blocking::lock;
-use crate::slots::Slots;
 
 /// How often free disk space is measured.
 const LOOK: Duration = Duration::from_secs(15);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tresor_storage::backend::Counters;
+use tresor_worker_host::blocking::lock;
 
 use super::page::{Page, float, seconds};
-use crate::blocking::lock;
 
 /// Maximum number of stores with their own series. A vault has one, and a worker reaches tens. The rest are summed as [`OTHERS`].
 const STORES_MAX: usize = 200;

@@ -169,7 +169,7 @@ pub struct GlobalArgs {
 }
 
 pub(crate) fn parse_as_of(text: &str) -> Result<StoreTime, &'static str> {
-    crate::human::start_time(text, &jiff::tz::TimeZone::system())
+    tresor_vocabulary::human::start_time(text, &jiff::tz::TimeZone::system())
         .map(StoreTime)
         .ok_or("write a time such as 2026-12-24T22:00 or 2026-12-24T21:00Z")
 }

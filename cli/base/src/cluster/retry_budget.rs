@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tresor_vocabulary::human;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
-use crate::human;
 use crate::screen::Screen;
 
 /// The timeout of one attempt. A change waits for the disks of a quorum. A request that takes longer counts as lost.

@@ -240,7 +240,7 @@ impl StoreTables {
         let table = self.of(url);
         let endpoint = table.and_then(|table| table.endpoint.clone()).or(endpoint);
         let region = table.and_then(|table| table.region.clone()).or(region);
-        let at = endpoint.map(|endpoint| format!(" at {}", crate::human::url(&endpoint)));
+        let at = endpoint.map(|endpoint| format!(" at {}", tresor_vocabulary::human::url(&endpoint)));
         let region = region.map(|region| format!(" in region {region}"));
         let how = at.into_iter().chain(region).collect::<String>();
         (!how.is_empty()).then(|| format!("{url}{how}"))

@@ -19,6 +19,7 @@ use tresor_coordinator::rpc::agent::LocalVaultKeys;
 use tresor_proto::tls::inside::{InProcessConnector, doorway};
 use tresor_proto::tls::local::{self, LocalError};
 use tresor_storage::keys::{KeyFile, Unlock};
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{JobId, VaultId};
 use tresor_worker::agent::{self, AgentConfig, AgentError, Channels, Client};
 use tresor_worker::home::host_name;
@@ -32,7 +33,6 @@ use super::node_handle::Access;
 use super::{failed, reserve_file};
 use crate::config::{Settings, StoreTables, servers};
 use crate::error::CliError;
-use crate::human;
 use crate::screen::Screen;
 use crate::signals::Interrupts;
 

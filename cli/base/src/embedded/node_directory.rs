@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tresor_coordinator::process::Folder;
-use tresor_vocabulary::durable;
+use tresor_vocabulary::{durable, human};
 use tresor_worker::control::ControlError;
 use tresor_worker::home::claim::Identity;
 use tresor_worker::home::lock::{Holder, Lock};
 use tresor_worker::unfinished::UnfinishedDisks;
 
 use crate::error::CliError;
-use crate::human;
 
 /// The command that runs the node as a daemon.
 pub(super) const START: &str = "node start";

@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_worker::path_guard::{self, Write};
 
 use super::AuditEntryOutput;
-use crate::app::App;
-use crate::error::{CliError, ResultContext as _};
-use crate::screen::Answer;
 
 pub(super) async fn run(app: &App, cursor: Option<PathBuf>) -> Result<Answer, CliError> {
     let (cluster, mut next) = (app.need_cluster("audit follow")?, None);

@@ -3,17 +3,17 @@
 mod follow;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{AuditListArgs, AuditVerb};
+use tresor_cli_base::cluster::ListedRows;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListAuditRequest, VerifyAuditRequest};
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::hex;
 
 use super::output::{note_more, some};
-use crate::app::App;
-use crate::args::{AuditListArgs, AuditVerb};
-use crate::cluster::ListedRows;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::Answer;
 
 #[derive(Debug, Serialize)]
 struct AuditEntryOutput {

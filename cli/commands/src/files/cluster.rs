@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::error::CliError;
 use tresor_proto::tls::{CaCertificate, Connector, PeerName, Role, Trust};
 use tresor_proto::v1::{FilesOpened, OpenFilesRequest};
 use tresor_worker::guest_files::{FilesError, Passphrases, RemotePoint, Volume};
 
 use super::source::Point;
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError};
-use crate::error::CliError;
 use crate::job::{done, has_ended, put_off_text};
 
 /// The poll interval while the worker opens the point.

@@ -6,18 +6,18 @@ use futures::TryStreamExt as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::FilesFindArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::{Code, Failure};
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::fields::parse_moment;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 
 use super::output::FileOutput;
 use super::source::{BrowsablePoint, Point, Source, passphrases};
 use super::{note_locked, unless_interrupted};
-use crate::app::App;
-use crate::args::FilesFindArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::{Code, Failure};
-use crate::human;
-use crate::screen::Answer;
 
 /// How many digits of a point's id each output line shows.
 const DIGITS: usize = 12;

@@ -8,18 +8,18 @@ use std::time::Instant;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{FilesGetArgs, FilesTarArgs};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::{Answer, Screen};
 use tresor_proto::v1::NoteRestoreRequest;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::human;
 use tresor_worker::guest_files::{Archived, FilesError, GuestPath, UnpackOptions, check_room, unpack};
 use tresor_worker::home::host_name;
 use tresor_worker::path_guard::{self, Write};
 
 use super::{guest_path, note_locked, open, tree, unless_interrupted};
-use crate::app::App;
-use crate::args::{FilesGetArgs, FilesTarArgs};
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::{Answer, Screen};
 
 #[derive(Serialize)]
 struct FileRestoreOutput {

@@ -13,15 +13,15 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use futures::TryStreamExt as _;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{FilesLsArgs, FilesVerb, OpenFilesArgs};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
+use tresor_cli_base::signals::Interrupts;
+use tresor_vocabulary::human;
 use tresor_worker::guest_files::{Entry, GuestPath, Tree, Volume};
 
-use crate::app::App;
-use crate::args::{FilesLsArgs, FilesVerb, OpenFilesArgs};
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
-use crate::signals::Interrupts;
 use output::{FileOutput, VolumeOutput, files_table, volumes_table};
 use source::{BrowsablePoint, Point, Source, passphrases};
 

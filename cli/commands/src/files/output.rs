@@ -3,9 +3,8 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_vocabulary::escaped::escaped;
+use tresor_vocabulary::human::{self, Table};
 use tresor_worker::guest_files::{Entry, FileKind, Volume};
-
-use crate::human::{self, Table};
 
 /// A file. In its path, bytes that are not valid text appear as `\xNN`, and a backslash as `\\`.
 #[derive(Serialize)]

@@ -3,9 +3,16 @@
 use std::path::PathBuf;
 
 use jiff::Timestamp;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::OpenFilesArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::config::read_bytes;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::resolve::find_item;
 use tresor_proto::v1::{self, ListPointsRequest};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultError;
+use tresor_vocabulary::human;
 use tresor_worker::guest_files::{
     Archived, Entries, GuestPath, Image, OpenPoint, Passphrases, RemotePoint, Tree, Volume, image,
 };
@@ -13,14 +20,7 @@ use tresor_worker::home::{KnownPoint, OpenVault, Points};
 use zeroize::Zeroizing;
 
 use super::cluster;
-use crate::app::App;
-use crate::args::OpenFilesArgs;
-use crate::cluster::Cluster;
-use crate::config::read_bytes;
-use crate::error::CliError;
-use crate::human;
 use crate::point::named_point;
-use crate::resolve::find_item;
 
 /// Reads one passphrase from the first line of each file.
 pub(super) fn passphrases(files: &[PathBuf]) -> Result<Passphrases, CliError> {

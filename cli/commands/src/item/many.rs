@@ -2,16 +2,16 @@
 
 use futures::{StreamExt as _, stream};
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ItemEachArgs, SelectArgs};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 
-use crate::app::App;
 use crate::apply::AT_ONCE;
-use crate::args::{ItemEachArgs, SelectArgs};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 pub(super) fn request(app: &App, select: SelectArgs) -> v1::ListItemsRequest {
     let (policy, host) = (select.policy.unwrap_or_default(), select.host.unwrap_or_default());

@@ -5,19 +5,19 @@ mod output;
 mod protect;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ItemListArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
+use tresor_cli_base::cluster::ListedRows;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
     GetItemRequest, ItemSpec, ListItemsRequest, LocateItemRequest, UnprotectItemRequest, UpdateItemRequest,
 };
+use tresor_vocabulary::human;
 
 use super::machine;
 use super::output::note_more;
-use crate::app::App;
-use crate::args::{ItemListArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
-use crate::cluster::ListedRows;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use output::{ItemOutput, table};
 
 pub use protect::check;

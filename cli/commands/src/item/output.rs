@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_console::report::recovery::DrillsRow;
 use tresor_proto::v1;
+use tresor_vocabulary::human::{self, Table};
 
-use crate::human::{self, Table};
 use crate::output::{labels, some};
 
 #[derive(Debug, Serialize)]

@@ -1,24 +1,23 @@
 //! `tresor item protect`.
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ItemProtectArgs;
+use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::rpc::admin::items::DEFAULT_POLICY;
 use tresor_proto::v1::{Item, ItemSpec, Policy, ProtectItemRequest, UpdateItemRequest};
 use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::shell;
+use tresor_vocabulary::{human, shell};
 use tresor_worker::WorkerError;
 use tresor_worker::source::{self, DiskFormat, SourceSpec};
 
 use super::ItemOutput;
-use crate::app::App;
-use crate::args::ItemProtectArgs;
-use crate::cluster::{Cluster, ClusterError, Refusal};
 use crate::disk_location::{check_absolute, name_formats, parse_place, parse_placed_disks, wire_disks};
 use crate::disks::{NamedDisk, why_no_disk};
-use crate::error::{CliError, ResultContext as _};
 use crate::hosts::{settle_disks, settle_path};
-use crate::human;
 use crate::machine;
-use crate::screen::Answer;
 
 /// Validates the arguments for a new home, which has no items yet.
 pub fn check(args: &ItemProtectArgs) -> Result<(), CliError> {

@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 
 use super::output::AttemptOutput;
-use crate::human;
 use crate::output::some;
 
 #[derive(Debug, Serialize)]

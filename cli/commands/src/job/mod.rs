@@ -7,16 +7,16 @@ mod testing;
 mod wait;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{JobListArgs, JobVerb};
+use tresor_cli_base::cluster::{Cluster, ListedRows};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{Job, ListJobsRequest};
 
 use self::log::LogOutput;
 use super::output::note_more;
-use crate::app::App;
-use crate::args::{JobListArgs, JobVerb};
-use crate::cluster::{Cluster, ListedRows};
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::screen::Answer;
 
 pub use output::{JobOutput, table};
 #[cfg(any(test, feature = "testing"))]

@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_console::report::recovery::DrillRow;
 use tresor_proto::v1;
+use tresor_vocabulary::human::{self, Table};
 
 use super::wait::SERVING;
-use crate::human::{self, Table};
 use crate::output::{ServedOutput, how_read, some};
 
 #[derive(Debug, Serialize)]

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep, sleep_until};
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError, HomeNode as _};
+use tresor_cli_base::confirm::ask;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Watch;
+use tresor_cli_base::signals::{Interrupts, ReceivedSignal, STOPPING, end_at_next};
 use tresor_proto::v1::{Attempt, Job};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 
 use super::output::about;
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError, HomeNode as _};
-use crate::confirm::ask;
-use crate::error::CliError;
-use crate::human;
 use crate::restore::qemu_options::options;
-use crate::screen::Watch;
-use crate::signals::{Interrupts, ReceivedSignal, STOPPING, end_at_next};
 
 /// Delay before reopening a broken stream. A stopping server ends all its streams at once.
 const PAUSE: Duration = Duration::from_secs(1);

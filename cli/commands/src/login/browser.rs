@@ -6,14 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::CliError;
 use tresor_proto::token::pkce_challenge;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{hex, random_bytes};
-
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::CliError;
-use crate::human;
 
 /// The query of the provider's redirect. `None` for any other request.
 async fn redirect(stream: &mut TcpStream, state: &str) -> Option<BTreeMap<String, String>> {

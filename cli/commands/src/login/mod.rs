@@ -6,19 +6,18 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{LoginArgs, LogoutArgs};
+use tresor_cli_base::cluster::{Cluster, ClusterError, SavedLogin, meet, parse_token};
+use tresor_cli_base::config::address::{Target, check_cluster_name, list, parse_addresses};
+use tresor_cli_base::config::{Origin, read_text};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::tls::Fingerprint;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::{WhoAmIRequest, WhoAmIResponse};
+use tresor_vocabulary::human;
 use zeroize::Zeroizing;
-
-use crate::app::App;
-use crate::args::{LoginArgs, LogoutArgs};
-use crate::cluster::{Cluster, ClusterError, SavedLogin, meet, parse_token};
-use crate::config::address::{Target, check_cluster_name, list, parse_addresses};
-use crate::config::{Origin, read_text};
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 const TOKEN_FILE: &str = "TRESOR_TOKEN_FILE";
 

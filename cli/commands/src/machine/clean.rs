@@ -3,7 +3,13 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::WorkerCleanArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::Item;
+use tresor_vocabulary::human;
 use tresor_worker::WorkerError;
 use tresor_worker::live::bare_qemu::BareQemu;
 use tresor_worker::live::bitmap_cleanup::{BitmapSelector, Cleanup};
@@ -11,13 +17,6 @@ use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::{Hypervisor, VmRunState};
 use tresor_worker::live::{Bitmaps, LiveError};
 use tresor_worker::provider::session::Session;
-
-use crate::app::App;
-use crate::args::WorkerCleanArgs;
-use crate::error::CliError;
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> {
     let mut cleanup = Cleanup::default();

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ItemDiscoverArgs;
+use tresor_cli_base::cluster::{Cluster, ListedRows};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListMachinesRequest};
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::provider::machine_id;
 use tresor_worker::live::hypervisor::Hypervisor as _;
 
-use crate::app::App;
-use crate::args::ItemDiscoverArgs;
-use crate::cluster::{Cluster, ListedRows};
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
 use crate::output::some;
-use crate::screen::Answer;
 
 /// How long a standalone worker may take to report its VMs.
 const PATIENCE: Duration = Duration::from_secs(10);

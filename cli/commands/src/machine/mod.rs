@@ -4,6 +4,10 @@ mod clean;
 mod discover;
 mod rule;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::MachineArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::v1::{ItemSpec, ListItemsRequest, ListMachinesRequest, MachineSpec};
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker::WorkerError;
@@ -11,11 +15,6 @@ use tresor_worker::live::LiveError;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::provider::session::Session;
-
-use crate::app::App;
-use crate::args::MachineArgs;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
 
 pub use clean::{after_unprotect, hook, run as clean};
 pub use discover::run as discover;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{RuleAddArgs, RuleVerb};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, AddRuleRequest, ListRulesRequest};
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::args::{RuleAddArgs, RuleVerb};
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
 use crate::output::{labels, some};
-use crate::screen::Answer;
 
 #[derive(Debug, Serialize)]
 struct RuleOutput {

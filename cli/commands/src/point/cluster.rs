@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{PointListArgs, PointRemoveArgs, PointVerb};
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, HoldPointRequest, ListPointsRequest, RemovePointRequest};
+use tresor_vocabulary::human;
 
 use super::named_point;
 use super::output::PointOutput;
-use crate::app::App;
-use crate::args::{PointListArgs, PointRemoveArgs, PointVerb};
-use crate::cluster::{Cluster, ClusterError};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result<Answer, CliError> {
     match verb {

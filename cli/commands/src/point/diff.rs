@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::PointDiffArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::recipe::{NodeSource, Tree, diff};
 use tresor_storage::vault::VaultError;
+use tresor_vocabulary::human;
 use tresor_worker::home::OpenVault;
-
-use crate::app::App;
-use crate::args::PointDiffArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 /// Maximum number of ranges in text output. `--json` has all.
 const RANGES_SHOWN: usize = 20;

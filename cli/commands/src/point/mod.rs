@@ -7,12 +7,12 @@ mod output;
 mod read;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::PointVerb;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 
-use crate::app::App;
-use crate::args::PointVerb;
-use crate::error::CliError;
 use crate::output::note_more;
-use crate::screen::Answer;
 use output::{PointOutput, table};
 
 pub use named::named_point;

@@ -2,13 +2,12 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
+use tresor_cli_base::error::CliError;
 use tresor_coordinator::view::fields::parse_moment;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
-
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError, Refusal};
-use crate::error::CliError;
 
 /// Resolves a point's name for a request. Several vaults of a home may have the same item, so there the chosen vault decides.
 pub async fn named_point(app: &App, cluster: &Cluster, text: &str) -> Result<String, CliError> {

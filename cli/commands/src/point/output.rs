@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
 use tresor_storage::manifest::ManifestDisk;
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::hex;
 use tresor_worker::home::KnownPoint;
 
 use crate::catalogue_summary::CatalogueSummary;
-use crate::human::{self, Table};
 use crate::output::some;
 
 /// Digits of an id in a list: few enough to type, and enough for a million points.

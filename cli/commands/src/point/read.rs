@@ -1,15 +1,15 @@
 //! `tresor point list` and `show` without a node: this process reads the manifests, and needs only the store and a key.
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::PointListArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::resolve::find_item;
+use tresor_cli_base::screen::Answer;
 use tresor_storage::vault::VaultError;
 use tresor_worker::home::KnownPoint;
 
 use super::output::PointOutput;
-use crate::app::App;
-use crate::args::PointListArgs;
 use crate::catalogue_summary::CatalogueSummary;
-use crate::error::CliError;
-use crate::resolve::find_item;
-use crate::screen::Answer;
 
 pub(super) async fn list(app: &App, args: &PointListArgs) -> Result<Answer, CliError> {
     let vault = app.open_for_reading("point list", None).await?;

@@ -4,19 +4,19 @@ mod output;
 mod spec;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{PolicyCreateArgs, PolicyEditArgs, PolicyPreviewArgs, PolicyVerb};
+use tresor_cli_base::cluster::{Cluster, ListedRows};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{
     CreatePolicyRequest, ListPoliciesRequest, PolicySpec, PreviewPolicyRequest, UpdatePolicyRequest,
 };
+use tresor_vocabulary::human;
 
 use super::output::some;
-use crate::app::App;
-use crate::args::{PolicyCreateArgs, PolicyEditArgs, PolicyPreviewArgs, PolicyVerb};
-use crate::cluster::{Cluster, ListedRows};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use output::{EditOutput, PolicyOutput, PreviewOutput, table};
 
 /// How many runs the preview of a new or changed policy has.

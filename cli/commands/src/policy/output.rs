@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use tresor_proto::v1;
+use tresor_vocabulary::human::{self, Table};
 
-use crate::human::{self, Table};
 use crate::output::some;
 
 /// Words in the sentence that says how many points an item will have.

@@ -1,8 +1,7 @@
 //! Reads a policy from the options. Pure.
 
+use tresor_cli_base::args::PolicyOptions;
 use tresor_proto::v1::{DrillChecks, DrillSchedule, PolicySpec};
-
-use crate::args::PolicyOptions;
 
 pub(super) fn made(name: String, options: &PolicyOptions) -> PolicySpec {
     changed(

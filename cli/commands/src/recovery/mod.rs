@@ -6,18 +6,18 @@ mod plans;
 pub use plans::fail_over;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{DrillArgs, RecoverySetArgs, RecoveryVerb};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_console::report::recovery::{DrillRow, DrillsRow};
 use tresor_proto::drill::DrillResult;
 use tresor_proto::v1::{DrillChecks, GetItemRequest, Job, SetItemDrillsRequest, StartDrillRequest};
+use tresor_vocabulary::human;
 
 use super::job::{JobOutput, done, has_ended, queued, wait, wait_until};
 use super::point::named_point;
-use crate::app::App;
-use crate::args::{DrillArgs, RecoverySetArgs, RecoveryVerb};
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 pub async fn run(app: &App, verb: RecoveryVerb) -> Result<Answer, CliError> {
     let cluster = || app.need_cluster("recovery");

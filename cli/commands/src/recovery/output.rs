@@ -1,8 +1,7 @@
 //! Recovery plans as text.
 
 use tresor_proto::v1::{RecoveryPlan, RecoveryRun};
-
-use crate::human::{self, Table, plain};
+use tresor_vocabulary::human::{self, Table, plain};
 
 fn span(ms: u64) -> String {
     human::elapsed(ms / 1000 * 1000)

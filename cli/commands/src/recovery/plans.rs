@@ -4,18 +4,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{DrillArgs, FailoverArgs, RunArgs};
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, RecoveryPlan, RecoveryRun};
+use tresor_vocabulary::human;
 
 use super::output;
-use crate::app::App;
-use crate::args::{DrillArgs, FailoverArgs, RunArgs};
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
 use crate::job::{JobOutput, wait_done};
-use crate::screen::Answer;
 
 type Reply = Result<Answer, CliError>;
 

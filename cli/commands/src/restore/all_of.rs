@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, WalkControl};
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::points::newest_whole;
 use tresor_proto::v1::{Item, Job, ListItemsRequest, ListJobsRequest, ListWorkersRequest, Point};
+use tresor_vocabulary::human;
 
 use super::several::{PointToRestore, RestoreSelection, not_begun};
-use crate::app::App;
-use crate::cluster::{Cluster, WalkControl};
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
 
 /// The kind of job that creates points. Older coordinators ignore this filter.
 const BACKUP: &str = "backup";

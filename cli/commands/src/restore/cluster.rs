@@ -3,25 +3,25 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::RestoreArgs;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{DiskReport, Job, MachineTarget, RestorePlan, StartRestoreRequest};
 use tresor_vocabulary::counts::{Counts, Requests};
+use tresor_vocabulary::human;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
 use tresor_worker::source::DiskFormat;
 
 use super::home::DiskOutput;
 use super::plan;
-use crate::app::App;
-use crate::args::RestoreArgs;
-use crate::cluster::{Cluster, ClusterError};
 use crate::disk_location::{HostScoped, parse_place};
-use crate::error::{CliError, ResultContext as _};
 use crate::hosts::settle_path;
-use crate::human;
 use crate::job::{Finished, finish};
 use crate::limit::own_rule;
 use crate::output::some;
 use crate::point::named_point;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct RestoreOutput {

@@ -7,11 +7,18 @@ use std::time::Instant;
 use futures::future::join;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::RestoreArgs;
+use tresor_cli_base::embedded::NodeDirectory;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::NoteRestoreRequest;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{self, OpenVault};
 use tresor_worker::live::encryption::Passphrase;
@@ -20,13 +27,6 @@ use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, Damage, DisksRequest, Existing, PlacedDisk, RestoreOutcome, merge_gap};
 
 use super::{limits, plan};
-use crate::app::App;
-use crate::args::RestoreArgs;
-use crate::embedded::NodeDirectory;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 /// Maximum number of damaged ranges in text output. `--json` has all.
 const DAMAGE_SHOWN: usize = 20;

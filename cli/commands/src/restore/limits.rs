@@ -2,11 +2,11 @@
 //!
 //! No coordinator knows about this restore, so it gets no share of a limit. It may use the whole limit, in addition to the node's jobs.
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::OwnLimitArgs;
 use tresor_proto::v1::{LimitRow, LimitRule, ListLimitsRequest};
 use tresor_storage::throttle::Rates;
 
-use crate::app::App;
-use crate::args::OwnLimitArgs;
 use crate::limit::own_rates;
 
 /// Applies the current limits. If the node cannot report them, the restore prints a warning and continues.

@@ -5,13 +5,13 @@ mod cluster;
 mod home;
 mod limits;
 mod plan;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::RestoreArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+
 pub(crate) mod qemu_options;
 mod several;
-
-use crate::app::App;
-use crate::args::RestoreArgs;
-use crate::error::CliError;
-use crate::screen::Answer;
 
 pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
     let [point] = args.points.as_slice() else {
@@ -32,6 +32,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
 
 fn warn_suspect(app: &App, why: &str) {
     if !why.is_empty() {
-        app.screen.say(&format!("warning: {}", crate::human::plain(why)));
+        app.screen
+            .say(&format!("warning: {}", tresor_vocabulary::human::plain(why)));
     }
 }

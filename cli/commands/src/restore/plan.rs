@@ -1,12 +1,12 @@
 //! The output of `tresor restore --dry-run`, in standalone mode and in a cluster.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{DiskPlan, RestorePlan};
+use tresor_vocabulary::human;
 
-use crate::app::App;
-use crate::human;
 use crate::output::some;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct DiskPreview {

@@ -3,9 +3,7 @@
 use std::path::Path;
 
 use tresor_proto::v1::Job;
-use tresor_vocabulary::shell;
-
-use crate::human;
+use tresor_vocabulary::{human, shell};
 
 /// The QEMU options to boot from a restore's disks. None if the disks are not ready, or if libvirt starts the VM.
 pub(crate) fn options(job: &Job) -> Option<String> {

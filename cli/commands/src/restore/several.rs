@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::RestoreArgs;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
+use tresor_cli_base::signals::Interrupts;
 use tresor_proto::v1::{Job, RestorePlan, StartRestoreRequest};
+use tresor_vocabulary::human;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
 
 use super::all_of::{self, RestoreOmissions};
 use super::cluster::{common, machine_target, place, planned};
 use super::plan::{self, PreviewOutput};
 use super::qemu_options::options;
-use crate::app::App;
-use crate::args::RestoreArgs;
-use crate::cluster::{Cluster, ClusterError};
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
 use crate::job::{JobOutput, done, ends_with_command, give_up, has_ended, put_off_text, table};
 use crate::point::named_point;
-use crate::screen::Answer;
-use crate::signals::Interrupts;
 
 /// Poll intervals for jobs: this one if the node runs for a single command, otherwise `LOOK`.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);

@@ -4,6 +4,13 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::BackupArgs;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::config::Origin;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::metrics::{self, BackupRun};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
     AdminDisk, DiskReport, Item, ItemSpec, Job, ListJobsRequest, MachineSpec, Point, ProtectItemRequest,
     StartBackupRequest, Store, UpdateItemRequest, Vault,
@@ -11,20 +18,13 @@ use tresor_proto::v1::{
 use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{MachineId, hex};
 use tresor_worker::provider::backup::hold_offer;
 use tresor_worker::provider::protocol::ProviderError;
 
 use super::disk_identity::{DiskPaths, refuse_others};
 use super::home::keep_until;
-use crate::app::App;
-use crate::args::BackupArgs;
-use crate::cluster::{Cluster, ClusterError};
-use crate::config::Origin;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::metrics::{self, BackupRun};
-use crate::screen::Answer;
 use crate::verb::disk_location::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::disks::item_name;
 use crate::verb::hosts::{settle_disks, this_host};

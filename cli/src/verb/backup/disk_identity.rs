@@ -7,10 +7,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use tresor_vocabulary::shell;
-
-use crate::error::CliError;
-use crate::human;
+use tresor_cli_base::error::CliError;
+use tresor_vocabulary::{human, shell};
 
 pub(super) type DiskPaths = BTreeMap<String, String>;
 

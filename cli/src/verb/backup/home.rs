@@ -1,13 +1,13 @@
 //! Validates `tresor backup` in standalone mode, before the request to the node.
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::BackupArgs;
+use tresor_cli_base::config::Origin;
+use tresor_cli_base::error::CliError;
+use tresor_vocabulary::human;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{HomeError, MAIN};
 
-use crate::app::App;
-use crate::args::BackupArgs;
-use crate::config::Origin;
-use crate::error::CliError;
-use crate::human;
 use crate::verb::disk_location::parse_placed_disks;
 use crate::verb::disks::{item_name, why_no_disk};
 

@@ -4,13 +4,13 @@ mod cluster;
 mod disk_identity;
 mod home;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::BackupArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+
 pub(crate) use cluster::leave_metrics;
 pub(super) use home::check;
-
-use crate::app::App;
-use crate::args::BackupArgs;
-use crate::error::CliError;
-use crate::screen::Answer;
 
 pub(crate) async fn run(app: &App, args: &BackupArgs) -> Result<Answer, CliError> {
     app.refuse_store(&app.settings.vault.value)?;

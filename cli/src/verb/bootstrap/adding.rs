@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::embedded::{KeyLoan, NodeHandle};
+use tresor_cli_base::error::CliError;
 use tresor_proto::v1::{self, CreateVaultRequest, ListJobsRequest};
 use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{Key, KeyFile, Unlock};
@@ -18,10 +22,6 @@ use tresor_worker::home::{self, Home, OpenVault, VaultEntry};
 use zeroize::Zeroizing;
 
 use super::vaults::{JOBS_MAX, list, request, save_claim, when_free};
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError};
-use crate::embedded::{KeyLoan, NodeHandle};
-use crate::error::CliError;
 use crate::verb::vault::key_slots;
 use crate::verb::{has_ended, wait, wait_done};
 

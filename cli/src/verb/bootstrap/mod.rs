@@ -13,14 +13,15 @@ mod vaults;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::Verb;
+use tresor_cli_base::args::needs::{Needs, NodeCreation, NodeFallback, NodeRequirement, VaultScope};
+use tresor_cli_base::config::address::Target;
+use tresor_cli_base::embedded::{
+    Access, Host, MADE, NodeDirectory, NodeHandle, NodeOptions, NodeOwner, failed, find, found,
+};
+use tresor_cli_base::error::CliError;
 use tresor_worker::home::Home;
-
-use crate::app::App;
-use crate::args::Verb;
-use crate::args::needs::{Needs, NodeCreation, NodeFallback, NodeRequirement, VaultScope};
-use crate::config::address::Target;
-use crate::embedded::{Access, Host, MADE, NodeDirectory, NodeHandle, NodeOptions, NodeOwner, failed, find, found};
-use crate::error::CliError;
 
 pub(super) use adding::{NewVault, VaultAddition};
 pub(super) use moved::take_over;

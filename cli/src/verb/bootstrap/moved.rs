@@ -10,17 +10,17 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::embedded::{Host, NodeDirectory, NodeHandle, NodeOptions, become_node};
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_storage::vault::claim;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::JobId;
 use tresor_worker::home::entry::folder_url;
 use tresor_worker::home::{self, Home, Stores as _, VaultEntry};
 
 use super::vaults::has_moved;
 use super::{adopt, adopt_all, lend};
-use crate::app::App;
-use crate::embedded::{Host, NodeDirectory, NodeHandle, NodeOptions, become_node};
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
 use crate::verb::wait_done;
 
 /// The verb that other processes see in the node's lock.

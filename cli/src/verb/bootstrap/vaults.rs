@@ -12,19 +12,19 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError};
+use tresor_cli_base::embedded::KeyLoan;
+use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::v1::{self, CreateVaultRequest, ListJobsRequest, ListVaultsRequest};
 use tresor_storage::keys::{Key, KeyFile};
 use tresor_storage::vault::claim;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
 use tresor_worker::home::{self, Home, Stores as _, VaultEntry, VaultSelector};
 
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError};
-use crate::embedded::KeyLoan;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
 use crate::verb::vault::key_slots;
 use crate::verb::{has_ended, wait_done};
 

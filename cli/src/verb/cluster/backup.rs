@@ -9,15 +9,13 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncWriteExt as _;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ClusterBackupArgs;
+use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::BackupClusterRequest;
-use tresor_vocabulary::durable;
-
-use crate::app::App;
-use crate::args::ClusterBackupArgs;
-use crate::cluster::{Cluster, ClusterError, Refusal};
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
+use tresor_vocabulary::{durable, human};
 
 #[derive(Serialize)]
 struct BackedUp {

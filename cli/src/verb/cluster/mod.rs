@@ -6,13 +6,13 @@ mod status;
 mod token;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{ConfirmClockRequest, ConfirmKeyCopyRequest, ListCoordinatorsRequest};
 
-use crate::app::App;
-use crate::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::screen::Answer;
 use crate::verb::coordinator::{self, CoordinatorOutput};
 
 pub(crate) async fn run(app: &App, verb: ClusterVerb) -> Result<Answer, CliError> {
@@ -56,7 +56,7 @@ async fn confirm_clock(app: &App, args: &YesArgs) -> Result<Answer, CliError> {
         let shown: Vec<CoordinatorOutput> = listed.coordinators.into_iter().map(CoordinatorOutput::from).collect();
         app.screen.say(&coordinator::table(&shown));
     }
-    let now = crate::human::time(app.now);
+    let now = tresor_vocabulary::human::time(app.now);
     confirm(
         &app.screen,
         args.yes,

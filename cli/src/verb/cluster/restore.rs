@@ -3,6 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ClusterRecoverArgs, ClusterRestoreArgs, ClusterVaultKeyArgs, RefoundArgs};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::embedded::failed;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_cli_base::unlock::Secrets;
 use tresor_coordinator::process::{
     Folder, RecoverySettings, SalvageError, SalvageSummary, SalvagedState, load_cluster_key, refound,
@@ -10,19 +16,12 @@ use tresor_coordinator::process::{
 use tresor_storage::keys::{Key, KeyError, KeyFile, Unlock};
 use tresor_storage::vault::names::parse_key_revision;
 use tresor_storage::vault::revisions::Revisions;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::key_manager::ManagedKey;
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
 use tresor_worker::home::{self, UnlockSource, VaultSelector, host_name};
 use zeroize::Zeroizing;
-
-use crate::app::App;
-use crate::args::{ClusterRecoverArgs, ClusterRestoreArgs, ClusterVaultKeyArgs, RefoundArgs};
-use crate::confirm::confirm;
-use crate::embedded::failed;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct RefoundedOutput {

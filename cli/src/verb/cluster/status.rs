@@ -1,12 +1,12 @@
 //! `tresor cluster status`.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{GetStatusRequest, StatusReport, WhoAmIRequest, WhoAmIResponse};
+use tresor_vocabulary::human;
 
-use crate::app::App;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::coordinator::{self, CoordinatorOutput};
 use crate::verb::output::some;
 use crate::verb::worker::{self, WorkerOutput};

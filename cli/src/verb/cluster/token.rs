@@ -4,13 +4,13 @@
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{ApiTokenCreateArgs, JoinTokenCreateArgs};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateApiTokenRequest, CreateJoinTokenRequest, ListTokensRequest, NewToken};
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::args::{ApiTokenCreateArgs, JoinTokenCreateArgs};
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::output::some;
 
 /// A kind of token, and the names of its verbs.

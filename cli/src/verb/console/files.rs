@@ -6,18 +6,17 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tonic::Status;
 use tonic::transport::Channel;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, HomeNode as _};
+use tresor_cli_base::embedded::NodeHandle;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::hint::hint;
 use tresor_proto::v1::admin_client::AdminClient;
 use tresor_proto::v1::{ErrorInfo, FilesAccess, NoteRestoreRequest};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, random_bytes};
 use tresor_worker::guest_files::{AccessAudit, FileAccess, InProcessFiles, image};
-
-use crate::app::App;
-use crate::cluster::{Cluster, HomeNode as _};
-use crate::embedded::NodeHandle;
-use crate::error::CliError;
-use crate::hint::hint;
 
 /// Maximum number of queued requests to open a point.
 const WAITING_MAX: usize = 16;

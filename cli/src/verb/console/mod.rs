@@ -16,19 +16,19 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::Channel;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ConsoleArgs;
+use tresor_cli_base::cluster::{Cluster, HomeNode as _, meet};
+use tresor_cli_base::config::address::{Target, list};
+use tresor_cli_base::embedded::{Access, NodeHandle, failed};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_console::{Certificate, Console, Door, Home, Upstream};
 use tresor_proto::v1::FilesAccess;
 use tresor_worker::home::host_name;
 
 use super::login::parse_fingerprint;
 use super::{bootstrap, first_vault};
-use crate::app::App;
-use crate::args::ConsoleArgs;
-use crate::cluster::{Cluster, HomeNode as _, meet};
-use crate::config::address::{Target, list};
-use crate::embedded::{Access, NodeHandle, failed};
-use crate::error::CliError;
-use crate::screen::Answer;
 use files::HomeFiles;
 
 /// The default listen address.

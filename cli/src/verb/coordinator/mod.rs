@@ -2,14 +2,14 @@
 
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{CoordinatorNameArgs, CoordinatorVerb};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListCoordinatorsRequest};
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::args::{CoordinatorNameArgs, CoordinatorVerb};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::worker::clock;
 
 #[derive(Debug, Serialize)]

@@ -1,15 +1,15 @@
 //! `tresor coordinator start`.
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::CoordinatorStartArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::lead::timing::Timing;
 use tresor_coordinator::process::{Folder, Joining, ServeSettings, StartError, join, serve};
 use tresor_worker::home::host_name;
 
 use super::{check_joining, failed, read_token};
-use crate::app::App;
-use crate::args::CoordinatorStartArgs;
-use crate::error::CliError;
-use crate::screen::Answer;
 
 /// Divides the leader's timeouts, for tests that wait for lease expiry. Undocumented: on a real network, live workers would lose leases.
 const FASTER: &str = "TRESOR_TEST_FASTER";

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+use tresor_cli_base::signals::Interrupts;
 use tresor_worker::live::guard::process;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::provider::guard;
 
 use super::socket_of_worker;
-use crate::app::App;
-use crate::error::CliError;
-use crate::screen::Answer;
-use crate::signals::Interrupts;
 
 pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
     let stream = socket_of_worker("workers start their guards themselves")?;

@@ -1,15 +1,15 @@
 //! `tresor cluster init`.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::ClusterInitArgs;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::process::{Folder, Founding, found};
 use tresor_vocabulary::ids::hex;
 use tresor_worker::home::host_name;
 
 use super::failed;
-use crate::app::App;
-use crate::args::ClusterInitArgs;
-use crate::error::CliError;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct FoundedOutput {

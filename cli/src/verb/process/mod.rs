@@ -12,12 +12,11 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use tokio::net::UnixStream;
+use tresor_cli_base::config::read_text;
+use tresor_cli_base::embedded::failed;
+use tresor_cli_base::error::CliError;
 use tresor_proto::token::JoinToken;
 use zeroize::Zeroizing;
-
-use crate::config::read_text;
-use crate::embedded::failed;
-use crate::error::CliError;
 
 /// Rejects options that only a joining process needs, if `--join` is missing.
 fn check_joining(join: &[String], for_joining: &[(&str, bool)], example: &str) -> Result<(), CliError> {

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::NodeStartArgs;
+use tresor_cli_base::embedded::{Host, MADE, NodeDirectory, NodeHandle, NodeOptions, become_node, found};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::node::driver::Upkeep;
+use tresor_vocabulary::human;
 
 use super::failed;
-use crate::app::App;
-use crate::args::NodeStartArgs;
-use crate::embedded::{Host, MADE, NodeDirectory, NodeHandle, NodeOptions, become_node, found};
-use crate::error::CliError;
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap;
 
 pub(crate) async fn take_over(app: &App) -> Result<Answer, CliError> {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::config::StoreTables;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_worker::served::process;
 
 use super::socket_of_worker;
-use crate::app::App;
-use crate::config::StoreTables;
-use crate::error::CliError;
-use crate::screen::Answer;
 
 pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
     let stream = socket_of_worker("to serve a recovery point, run `tresor serve POINT`")?;

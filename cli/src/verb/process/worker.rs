@@ -9,6 +9,11 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{METRICS_PORT, WorkerStartArgs};
+use tresor_cli_base::config::{StoreTables, servers};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 use tresor_coordinator::rpc::http::{self, Monitored};
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::home::host_name;
@@ -17,11 +22,6 @@ use tresor_worker::metrics::Metrics;
 use tresor_worker::slots::{Listen, SlotsConfig, own_host};
 
 use super::{check_joining, failed, read_token};
-use crate::app::App;
-use crate::args::{METRICS_PORT, WorkerStartArgs};
-use crate::config::{StoreTables, servers};
-use crate::error::CliError;
-use crate::screen::Answer;
 
 /// Exposes the worker's metrics and health checks.
 struct WorkerHealthSource(Arc<Metrics>);

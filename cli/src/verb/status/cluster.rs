@@ -1,14 +1,14 @@
 //! `tresor status` of a cluster.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, GetStatusRequest};
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::coordinator::CoordinatorOutput;
 use crate::verb::job::{self, JobOutput};
 use crate::verb::output::some;

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::embedded;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::ListItemsRequest;
 use tresor_storage::keys::{KeyError, KeySlotKind};
 use tresor_storage::vault::create::open_header;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::human::Table;
 use tresor_vocabulary::ids::ItemId;
-use tresor_vocabulary::shell;
+use tresor_vocabulary::{human, shell};
 use tresor_worker::guest_files;
 use tresor_worker::home::{self, Home, HomeError, KnownPoint, Points, Stores as _, VaultEntry, VaultSelector};
 use tresor_worker::unfinished::Entry;
 
 use super::cluster::{self, VerdictOutput};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::embedded;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::vault::kit_advice;
 
 #[derive(Serialize)]

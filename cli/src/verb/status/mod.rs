@@ -3,10 +3,10 @@
 mod cluster;
 mod home;
 
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::CliError;
-use crate::screen::Answer;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
 
 pub(crate) use cluster::VerdictOutput;
 pub(crate) use home::store_fault;

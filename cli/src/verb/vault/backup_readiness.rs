@@ -1,15 +1,15 @@
 //! Maintains a vault's stores before and after a backup when each command runs the node itself. No process does so between commands.
 
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::exit::Failure;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 
 use super::gc_run::{Action, SweepWatcher, failure};
 use super::replication_wait::{ReplicationGoal, wait};
 use super::sweep::{is_interrupted, meant, verify_due};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::CliError;
-use crate::exit::Failure;
-use crate::human;
 use crate::verb::bootstrap::follow_stores;
 
 /// Prepares a backup: completes an earlier command's fail-over, and resyncs the stores that the write quorum needs.

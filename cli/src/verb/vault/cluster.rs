@@ -2,7 +2,13 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{VaultCreateArgs, VaultRemoveArgs, VaultVerb, VaultVerifyArgs};
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyRequest};
+use tresor_vocabulary::human::{self, Table};
 use tresor_worker::home::MAIN;
 
 use super::locks::LocksOutput;
@@ -11,12 +17,6 @@ use super::store_shown::{self, StoreOutput};
 use super::stores::{self, StoreAddition, further, join_all};
 use super::verify_output::{Verified, verify_all};
 use super::{key_slots, sweep};
-use crate::app::App;
-use crate::args::{VaultCreateArgs, VaultRemoveArgs, VaultVerb, VaultVerifyArgs};
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::job::{Finished, finish, wait_done};
 use crate::verb::output::some;
 use crate::verb::point::named_point;

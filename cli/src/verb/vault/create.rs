@@ -1,6 +1,10 @@
 //! `tresor vault create`, and the first vault of a home.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultCreateArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_storage::backend::{BackendError, StoreCapabilities};
 use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{KeyError, Unlock};
@@ -8,6 +12,7 @@ use tresor_storage::vault::VaultError;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
@@ -16,11 +21,6 @@ use zeroize::Zeroizing;
 
 use super::kit_advice;
 use super::stores::{further, join_all};
-use crate::app::App;
-use crate::args::VaultCreateArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap::{NewVault, VaultAddition};
 
 #[derive(Serialize)]

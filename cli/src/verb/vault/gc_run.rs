@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::{Instant, sleep};
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Watch;
+use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Job, SweepVaultRequest};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 
-use crate::app::App;
-use crate::cluster::{Cluster, ClusterError, Refusal};
-use crate::error::CliError;
-use crate::human;
-use crate::screen::Watch;
-use crate::signals::{Interrupts, end_at_next};
 use crate::verb::job::{done, is_put_off, put_off_text};
 
 /// Poll intervals for a per-command node and for a long-running one.

@@ -1,20 +1,20 @@
 //! `tresor vault key …` in a home. `key_slots` has all that concerns a key manager.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb};
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ChangeKeysRequest, Store};
 use tresor_storage::keys::{
     Change, Key, KeyFile, KeySlotInfo, KeySlotKind, NewKeySlot, OpenedKeys, PassphraseCost, Unlock,
 };
 use tresor_storage::vault::revisions::{draft_change, open_keys};
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::{HeldVault, Home};
 
 use super::key_slots;
-use crate::app::App;
-use crate::args::{KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb};
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::bootstrap::lend_anew;
 use crate::verb::wait_done;
 

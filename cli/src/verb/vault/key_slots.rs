@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::KeyVerb;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{Grant, Key, KeyFile, KeySlotKind, StretchedPassphrase, Unlock};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::read_revisions;
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::{self, Stores as _, UnlockSource as _, VaultSelector};
 
 use super::key::{self, NEW_PASSPHRASE, SlotOutput};
-use crate::app::App;
-use crate::args::KeyVerb;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::wait_done;
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<Answer, CliError> {

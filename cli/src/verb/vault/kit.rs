@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultKitArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{Change, Key, NewKeySlot, RecoveryKit, create_secret};
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
@@ -10,11 +15,6 @@ use tresor_worker::home::now;
 
 use super::key::change;
 use super::key_slots;
-use crate::app::App;
-use crate::args::VaultKitArgs;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct CreatedKit<'a> {

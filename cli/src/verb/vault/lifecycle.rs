@@ -1,8 +1,7 @@
 //! Warnings about bucket versioning and expiry rules, with their remedies.
 
 use tresor_proto::v1;
-
-use crate::human;
+use tresor_vocabulary::human;
 
 /// What garbage collection needs in a versioned bucket.
 const CURE: &str = "garbage collection purges noncurrent versions if the workers may list and delete them";

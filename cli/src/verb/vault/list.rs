@@ -1,11 +1,10 @@
 //! `tresor vault list` reads only the home, and contacts no store.
 
 use serde::Serialize;
-
-use crate::app::App;
-use crate::error::CliError;
-use crate::human::Table;
-use crate::screen::Answer;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+use tresor_vocabulary::human::Table;
 
 #[derive(Serialize)]
 struct VaultListed {

@@ -3,20 +3,20 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{StoreSetArgs, VaultVerifyArgs};
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::locks::Prover;
+use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::lock::LockPolicy;
 use tresor_worker::home::Stores as _;
 
 use super::cluster::of_either;
-use crate::app::App;
-use crate::args::{StoreSetArgs, VaultVerifyArgs};
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::output::some;
 use crate::verb::point::named_point;
 use crate::verb::wait_done;

@@ -5,6 +5,11 @@ mod cluster;
 mod create;
 mod gc_run;
 mod key;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{KeyVerb, VaultVerb};
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Answer;
+
 pub(crate) mod key_slots;
 mod kit;
 mod lifecycle;
@@ -24,11 +29,6 @@ mod take_over;
 mod upgrade;
 mod verify;
 mod verify_output;
-
-use crate::app::App;
-use crate::args::{KeyVerb, VaultVerb};
-use crate::error::CliError;
-use crate::screen::Answer;
 
 pub(crate) use backup_readiness::{has_other_main, make_ready};
 pub(crate) use cluster::VaultOutput;

@@ -3,16 +3,16 @@
 use std::time::Instant;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::embedded::NodeDirectory;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_storage::index::rebuild::{Finding, Report};
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::human;
 use tresor_worker::home::{RebuiltIndex, rebuild_index};
 
-use crate::app::App;
-use crate::embedded::NodeDirectory;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::catalogue_summary::CatalogueSummary;
 
 /// Maximum findings in text output. `--json` has more.

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultRemoveArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::ask;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{ListItemsRequest, ListVaultsRequest, UnprotectItemRequest, Vault};
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::home::{Home, HomeError};
 
-use crate::app::App;
-use crate::args::VaultRemoveArgs;
-use crate::cluster::Cluster;
-use crate::confirm::ask;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap::{DELETING, adopt};
 use crate::verb::wait_done;
 

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::CliError;
+use tresor_cli_base::screen::Watch;
+use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Store};
-use tresor_vocabulary::shell;
+use tresor_vocabulary::{human, shell};
 
 use super::gc_run::{Action, SweepWatcher, begins_late, failure};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::CliError;
-use crate::human;
-use crate::screen::Watch;
-use crate::signals::{Interrupts, end_at_next};
 use crate::verb::job::{UNBEGUN, is_put_off, unbegun_text};
 
 /// Poll intervals for a per-command node and for a long-running one.

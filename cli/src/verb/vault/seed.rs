@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultSeedArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_storage::copy::seed;
 use tresor_storage::verify::Progress;
+use tresor_vocabulary::human;
 use tresor_worker::home::{HomeError, Stores as _};
-
-use crate::app::App;
-use crate::args::VaultSeedArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct SeededOutput {

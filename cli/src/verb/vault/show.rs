@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::vault::claim::holder;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{VaultId, hex};
 
 use super::key::{self, SlotOutput};
 use super::space::SpaceOutput;
 use super::store_shown;
-use crate::app::App;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 #[derive(Serialize)]
 struct StoreOutput {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 
-use crate::human;
 use crate::verb::output::some;
 
 /// All sizes are bytes in the store.

@@ -4,20 +4,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::FailoverArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{KeyFile, Unlock, create_secret};
 use tresor_vocabulary::ids::VaultId;
-use tresor_vocabulary::key_file;
+use tresor_vocabulary::{human, key_file};
 use tresor_worker::home::{self, OpenVault, VaultEntry, VaultSelector};
 
 use super::VaultOutput;
-use crate::app::App;
-use crate::args::FailoverArgs;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap::adopt;
 use crate::verb::{recovery, wait_done};
 

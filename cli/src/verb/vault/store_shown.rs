@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
+use tresor_vocabulary::human::{self, Table};
 
-use crate::human::{self, Table};
 use crate::verb::output::some;
 
 #[derive(Debug, Clone, Serialize)]

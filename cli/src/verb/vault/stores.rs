@@ -1,9 +1,19 @@
 //! `tresor vault store …` and `tresor vault fail-over`.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{
+    FailOverArgs, StoreAddArgs, StoreOfArgs, StoreRemoveArgs, StoreReplaceArgs, StoreSetArgs, StoreVerb,
+    StoreVerifyArgs, VaultCreateArgs,
+};
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
     self, AddStoreRequest, FailOverRequest, RemoveStoreRequest, SetStoreRequest, VerifyStoreRequest,
 };
+use tresor_vocabulary::human;
 
 use super::backup_readiness::wait_turned;
 use super::cluster::of_either;
@@ -11,16 +21,6 @@ use super::create::spelled;
 use super::replication_wait::{AddedStore, ReplicationGoal, wait};
 use super::store_shown::{StoreOutput, table};
 use super::verify_output::Verified;
-use crate::app::App;
-use crate::args::{
-    FailOverArgs, StoreAddArgs, StoreOfArgs, StoreRemoveArgs, StoreReplaceArgs, StoreSetArgs, StoreVerb,
-    StoreVerifyArgs, VaultCreateArgs,
-};
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap::follow_stores;
 use crate::verb::job::{Finished, finish};
 use crate::verb::status::store_fault;

@@ -2,19 +2,19 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultSweepArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
+use tresor_vocabulary::human;
 
 use super::cluster::of_either;
 use super::gc_run::{Action, SweepWatcher, WaitReason};
 use super::space::SpaceOutput;
 use super::stores::fill_due;
-use crate::app::App;
-use crate::args::VaultSweepArgs;
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::wait_new;
 
 #[derive(Serialize)]
@@ -190,7 +190,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Cli, VaultVerb, Verb};
+    use tresor_cli_base::args::{Cli, VaultVerb, Verb};
 
     #[test]
     fn each_option_asks_for_one_thing() {

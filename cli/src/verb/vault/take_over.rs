@@ -1,16 +1,16 @@
 //! `tresor vault take-over`.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{ListVaultsRequest, Vault};
 use tresor_storage::keys::{Change, NewKeySlot, Unlock};
 use tresor_storage::vault::claim;
+use tresor_vocabulary::human;
 use tresor_worker::home::{self, Home, HomeError, OpenVault, Stores as _, VaultEntry, VaultSelector};
 
 use super::key::home_key;
-use crate::app::App;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::bootstrap::VaultAddition;
 
 #[derive(Serialize)]

@@ -1,15 +1,15 @@
 //! `tresor vault upgrade`. The format is a part of the key revision, so the upgrade is a key change.
 
 use serde_json::json;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultUpgradeArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_storage::keys::Change;
 
 use super::{key, key_slots};
-use crate::app::App;
-use crate::args::VaultUpgradeArgs;
-use crate::cluster::Cluster;
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::screen::Answer;
 
 pub(super) async fn in_home(app: &App, args: &VaultUpgradeArgs) -> Result<Answer, CliError> {
     let home = app.home("vault upgrade")?;

@@ -5,22 +5,21 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::VaultVerifyArgs;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::ids::{PackId, Writer};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::verify::{self, Options, Progress, Scope, Target};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::hex;
 use tresor_vocabulary::level::Level;
 use tresor_worker::agent::verify_report;
 use tresor_worker::home::{Points, Stores as _};
-
-use crate::app::App;
-use crate::args::VaultVerifyArgs;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 
 /// Maximum findings in text output. `--json` has more.
 const FINDINGS_SHOWN: usize = 50;
@@ -178,7 +177,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
         }
         Err(error) => error,
     };
-    let no_key = matches!(error.failure(), crate::exit::Failure::Vault(Kind::Denied));
+    let no_key = matches!(error.failure(), tresor_cli_base::exit::Failure::Vault(Kind::Denied));
     if !no_key || level.needs_keys() || app.has_explicit_key() {
         return Err(error);
     }

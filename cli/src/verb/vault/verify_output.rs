@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, VerifyStoreRequest};
+use tresor_vocabulary::human;
 use tresor_vocabulary::level::Level;
 
 use super::verify::{self, VerifyShown};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::exit::Code;
-use crate::human;
-use crate::screen::Answer;
 use crate::verb::job::{JobOutput, wait_done};
 
 #[derive(Serialize)]

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::WorkerDrainArgs;
+use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, DrainWorkerRequest};
+use tresor_vocabulary::human;
 
 use super::WorkerOutput;
-use crate::app::App;
-use crate::args::WorkerDrainArgs;
-use crate::cluster::Cluster;
-use crate::error::{CliError, ResultContext as _};
-use crate::human;
-use crate::screen::Answer;
 
 /// The poll interval. Slots move once a minute, and jobs take minutes.
 const LOOK: Duration = Duration::from_secs(2);

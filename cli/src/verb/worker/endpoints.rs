@@ -1,13 +1,12 @@
 //! `tresor worker endpoints` lists the addresses that a worker has to reach.
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{ListCoordinatorsRequest, ListVaultsRequest, ListWorkersRequest, Vault};
+use tresor_vocabulary::human::{self, Table};
 use url::Url;
-
-use crate::app::App;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 
 #[derive(Debug, PartialEq, Serialize)]
 struct Endpoint {

@@ -6,14 +6,14 @@ mod endpoints;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tresor_cli_base::app::App;
+use tresor_cli_base::args::{WorkerRemoveArgs, WorkerVerb};
+use tresor_cli_base::confirm::confirm;
+use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListWorkersRequest, RemoveWorkerRequest};
+use tresor_vocabulary::human::{self, Table};
 
-use crate::app::App;
-use crate::args::{WorkerRemoveArgs, WorkerVerb};
-use crate::confirm::confirm;
-use crate::error::{CliError, ResultContext as _};
-use crate::human::{self, Table};
-use crate::screen::Answer;
 use crate::verb::output::{labels, some};
 
 /// Clock skew from which a warning is shown. It is half the skew that stops a coordinator from leading.

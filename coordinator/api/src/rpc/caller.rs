@@ -1,9 +1,8 @@
 //! The identity of a call's sender.
 
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::entry::Actor;
 use tresor_vocabulary::ids::TokenId;
-
-use crate::state::access::Scope;
-use crate::state::entry::Actor;
 
 /// An authenticated caller. Coordinators forward it to the leader in this form.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,6 +5,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::clocks::Clock;
+use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_security::{ClusterKey, Purpose};
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::fields;
+use tresor_coordinator_view::status::Census;
 use tresor_vocabulary::ids::VaultId;
 
 use super::caller::Caller;
@@ -13,18 +24,6 @@ use super::key_loans::KeyLoans;
 use super::lent_keys::LentKeys;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
-use crate::clocks::Clock;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::node::Handle;
-use crate::security::{ClusterKey, Purpose};
-use crate::state::access::Scope;
-use crate::state::command::Command;
-use crate::state::command::CommandKind as Kind;
-use crate::state::entry::{IdempotencyKey, Time};
-use crate::state::{State, Subject};
-use crate::view::fields;
-use crate::view::status::Census;
 
 /// A streaming response.
 pub(crate) type MessageStream<T> = BoxStream<'static, Result<T, Status>>;
@@ -59,7 +58,7 @@ pub struct Services {
 macro_rules! changed {
     ($kind:ident, $about:expr) => {
         match $about {
-            $crate::state::Subject::$kind(id) => Ok(id),
+            tresor_coordinator_state::Subject::$kind(id) => Ok(id),
             _ => Err($crate::rpc::refused::Refused::OtherChange),
         }
     };

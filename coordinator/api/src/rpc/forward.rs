@@ -10,11 +10,11 @@ use tonic::body::Body;
 use tonic::metadata::{Binary, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
+use tresor_coordinator_state::entry::Actor;
 use tresor_proto::tls::{ConnectError, Connector, PeerInfo, PeerName, Revocations, Role, SharedIdentity, Trust};
 use tresor_vocabulary::ids::{MemberId, TokenId};
 
 use super::caller::Caller;
-use crate::state::entry::Actor;
 
 /// Names the original caller of a forwarded call.
 pub(crate) const CALLER: HeaderName = HeaderName::from_static("tresor-caller-bin");

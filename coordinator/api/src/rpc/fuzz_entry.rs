@@ -1,10 +1,10 @@
 //! The entry of the fuzz target for the parsers that only this crate reaches.
 
 use http::{HeaderMap, HeaderValue};
+use tresor_coordinator_notify::mail;
 
 use super::forward;
 use super::page::Page;
-use crate::notify::mail;
 
 /// Parses a text as a page token, a mail server, a mail address and a forwarded caller. For fuzzing only.
 #[doc(hidden)]

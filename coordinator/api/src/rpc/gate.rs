@@ -14,6 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service, ServiceExt as _};
 use tracing::Instrument as _;
+use tresor_coordinator_node::node::{Handle, Leadership};
 use tresor_proto::tls::{PeerInfo, SharedIdentity};
 use tresor_proto::trace;
 use tresor_vocabulary::ids::MemberId;
@@ -23,7 +24,6 @@ use super::caller::Caller;
 use super::forward::{self, CertificateEnd, Forwarder};
 use super::metrics::{DenialReason, Metrics};
 use super::permissions::{self, Access};
-use crate::node::{Handle, Leadership};
 
 /// The timeout until a response begins. The longest call waits 30 s for work, and then 10 s for a quorum.
 const CALL_TIME: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@
 //!
 //! 1. A removed worker is rejected by its id. The handshake checks that, and this code checks it again against an up-to-date log.
 //! 2. An expired certificate renews nothing if its worker has used a newer one, or if it was issued while a clock was ahead. The log knows each
-//!    worker's newest used certificate ([`crate::state::certificates`]). So this holds across leader changes and full cluster restarts.
+//!    worker's newest used certificate ([`tresor_coordinator_state::certificates`]). So this holds across leader changes and full cluster restarts.
 //! 3. The new certificate is for the key that signed the request. A replayed request yields a certificate whose private key the attacker lacks.
 //!
 //! A coordinator has the CA, and renews its own certificate (`process`). An expired one allows nothing.
@@ -19,6 +19,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
+use tresor_coordinator_leader::certificates::may_renew;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_node::node::handle::Membership;
+use tresor_coordinator_security::token::TokenHash;
+use tresor_coordinator_security::{Authority, AuthorityError, ClusterKey};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, MemberSpec, WorkerSpec};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::rows::TokenUse;
+use tresor_coordinator_view::convert;
 use tresor_proto::tls::{PeerName, Role};
 use tresor_proto::token::JoinToken;
 use tresor_proto::v1;
@@ -30,17 +41,6 @@ use super::auth::refusal;
 use super::context::{Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, Refused, denied};
-use crate::lead::certificates::may_renew;
-use crate::node::NodeError;
-use crate::node::handle::Membership;
-use crate::security::token::TokenHash;
-use crate::security::{Authority, AuthorityError, ClusterKey};
-use crate::state::State;
-use crate::state::command::{Command, MemberSpec, WorkerSpec};
-use crate::state::entry::{Actor, IdempotencyKey, Time};
-use crate::state::reply::Reply;
-use crate::state::rows::TokenUse;
-use crate::view::convert;
 
 /// The message for every rejected join token.
 const NOT_GOOD: &str = "this cluster does not accept the join token";

@@ -1,4 +1,4 @@
-//! Runs the key managers, and lends their secrets to jobs. [`crate::lead::key_access`] decides the times.
+//! Runs the key managers, and lends their secrets to jobs. [`tresor_coordinator_leader::key_access`] decides the times.
 //!
 //! Only the leader keeps a secret, and only in memory. ◆ Program, key and wrapped secret come from the log, never from a store.
 
@@ -11,18 +11,18 @@ use futures::future::join_all;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use tresor_coordinator_leader::key_access::{self, KeyCheck};
 use tresor_coordinator_node::peers::Dial;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::key_slots::{KeyChange, SlotSecret};
+use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1::{self, key_check_client::KeyCheckClient, key_check_server};
 use tresor_vocabulary::ids::{MemberId, VaultId, random_bytes};
 use tresor_vocabulary::key_manager::{KeyManagers, ManagedKey, Secret, SecretId};
 
 use super::context::Services;
-use crate::lead::key_access::{self, KeyCheck};
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::entry::Actor;
-use crate::state::key_slots::{KeyChange, SlotSecret};
-use crate::state::rows::VaultState;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Programs that run at once. A cloud's client needs about 100 MB.

@@ -11,11 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tresor_coordinator_leader::presence::Presence;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 pub(crate) use tresor_vocabulary::key_manager::Secret;
-
-use crate::lead::presence::Presence;
 
 /// All keys that are lent now. Several commands may lend the key of one vault.
 pub(crate) struct LentKeys {

@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use tonic::Code;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::node::handle::NodeStatus;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_view::metrics::{fleet, intruder, keys, page, sites};
 use tresor_proto::tls::SharedIdentity;
 
-use crate::lead::presence::Presence;
-use crate::node::handle::NodeStatus;
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::view::metrics::{fleet, intruder, keys, page, sites};
 use ended_jobs::EndedJobMetrics;
 use fleet::Fleet;
 use page::{Page, encode, float, registered, seconds};
@@ -216,7 +216,7 @@ impl Metrics {
             intruder::show_intruder(&page, state, seen.now);
             sites::show_plans(
                 &page,
-                &crate::view::sites::all(state, seen.presence, (seen.now, seen.now_ms)),
+                &tresor_coordinator_view::sites::all(state, seen.presence, (seen.now, seen.now_ms)),
             );
             state_gauges::show_channels(&page, state, seen.now);
             let fleet = locked(&self.fleet).clone();

@@ -2,7 +2,7 @@
 //!
 //! The gate authenticates and authorises each call, and attaches its `Caller`. Handlers validate the message, and wait until this
 //! member's state is as new as the request. Then they propose the change under the caller's idempotency key, and answer from the state.
-//! [`crate::view`] interprets requests and builds responses.
+//! [`tresor_coordinator_view`] interprets requests and builds responses.
 //!
 //! - `server` listens. `gate` runs `auth` and `permissions` before every service, and passes calls to the leader (`forward`);
 //! - `admin`: one file for each noun of the command line;

@@ -5,18 +5,18 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::{Request, Response, Status, Streaming};
+use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_node::node::driver::SenderInfo;
+use tresor_coordinator_node::node::inbox::{Inbox, SnapshotStep};
+use tresor_coordinator_node::node::log_versions::FORM_UNSAID;
+use tresor_coordinator_raft::store::{SnapshotEnd, SnapshotPiece};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Actor;
 use tresor_proto::v1;
 use tresor_proto::v1::peer_server::Peer;
 use tresor_vocabulary::ids::MemberId;
 
 use super::caller::Caller;
-use crate::node::Handle;
-use crate::node::driver::SenderInfo;
-use crate::node::inbox::{Inbox, SnapshotStep};
-use crate::node::log_versions::FORM_UNSAID;
-use crate::state::State;
-use crate::state::entry::Actor;
-use crate::store::{SnapshotEnd, SnapshotPiece};
 
 #[derive(Debug)]
 pub struct PeerService {

@@ -1,9 +1,8 @@
 //! RBAC for gRPC methods. The `.proto` files name the permission of each method, and any other path is refused.
 
+use tresor_coordinator_security::{CallerRole, Permission, Role, allows};
 use tresor_proto::tls::Role as NodeRole;
 use tresor_proto::v1;
-
-use crate::security::{CallerRole, Permission, Role, allows};
 
 /// The authorisation that a method requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +92,7 @@ pub(crate) fn denied(role: &str, is_limited: bool) -> Vec<v1::Denied> {
         |(path, access): &(&str, Access)| Some((path.strip_prefix("/tresor.v1.Admin/")?.to_owned(), *access));
     let methods = PERMISSIONS.iter().filter_map(of_people);
     let has_rule = |method: &str| {
-        crate::view::tenant::METHODS
+        tresor_coordinator_view::tenant::METHODS
             .iter()
             .any(|known| known.replace('_', "").eq_ignore_ascii_case(method))
     };

@@ -4,14 +4,13 @@
 //! field, a hint, and the leader's address. Clients decide by the kind, never by the text.
 
 use tonic::Status;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::reply::Refusal;
+use tresor_coordinator_view::RequestError;
+use tresor_coordinator_view::error::list_hint;
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId};
-
-use crate::node::NodeError;
-use crate::state::reply::Refusal;
-use crate::view::RequestError;
-use crate::view::error::list_hint;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {

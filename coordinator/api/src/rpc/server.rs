@@ -13,6 +13,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
+use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_security::ClusterKey;
 use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
 use tresor_proto::tls::verify::VerifyError;
@@ -33,8 +35,6 @@ use super::http::{self, Monitored};
 use super::join::JoinService;
 use super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::reflection;
-use crate::node::Handle;
-use crate::security::ClusterKey;
 
 /// Maximum admin request. An item with 128 disks has 600 KB.
 const ADMIN_BYTES_MAX: usize = 4 << 20;

@@ -5,20 +5,20 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::clocks::SystemClock;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::token::TokenHash;
+use tresor_coordinator_security::{Authority, ClusterKey, Purpose};
+use tresor_coordinator_state::certificates::NODE_LIFETIME;
+use tresor_coordinator_state::command::{ApiTokenSpec, BootstrapSpec, Command, JoinTokenSpec, MemberSpec};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::testing::Acts as _;
 use tresor_proto::tls::{Connector, Identity, NothingRevoked, PeerName, Role, SharedIdentity, Trust};
 use tresor_proto::token::{ApiToken, JoinToken};
 use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
 
 use super::context::Services;
-use crate::clocks::SystemClock;
-use crate::lead::presence::Presence;
-use crate::node::testing::TestNode;
-use crate::security::token::TokenHash;
-use crate::security::{Authority, ClusterKey, Purpose};
-use crate::state::certificates::NODE_LIFETIME;
-use crate::state::command::{ApiTokenSpec, BootstrapSpec, Command, JoinTokenSpec, MemberSpec};
-use crate::state::entry::{Actor, Time};
-use crate::testing::Acts as _;
 
 /// The cluster.
 pub(crate) const CLUSTER: [u8; 16] = [0x11; 16];

@@ -1,12 +1,12 @@
 //! Tickets for file-level restore. Their secret is derived from the cluster key, so coordinators store nothing.
 
+use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_state::entry::Time;
 use tresor_proto::files_ticket::Ticket;
 use tresor_vocabulary::ids::{JobId, PointId};
 use zeroize::Zeroizing;
 
 use super::caller::Caller;
-use crate::security::ClusterKey;
-use crate::state::entry::Time;
 
 const CONTEXT: &str = "tresor control v1 tickets for files";
 /// Ticket lifetime, in milliseconds. A download that starts in time runs to its end.

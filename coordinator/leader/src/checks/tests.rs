@@ -1,7 +1,8 @@
+use tresor_coordinator_state::command::{StoreChange, StoreFinding, StoreSpec};
+use tresor_coordinator_state::testing::{Acts as _, MAIN, Story};
+use tresor_coordinator_state::work::VerifyJob;
+
 use super::*;
-use crate::state::command::{StoreChange, StoreFinding, StoreSpec};
-use crate::state::work::VerifyJob;
-use crate::testing::{Acts as _, MAIN, Story};
 
 fn with_a_point() -> Story {
     let mut story = Story::new();

@@ -1,5 +1,11 @@
 //! What stores need, and when.
 
+use tresor_coordinator_state::command::{
+    CommittedPoint, CopyProgress, FIRST_STORE, FreedTotals, ObjectPlacement, Outcome, PackListSummary, PartUpload,
+    StoreSpec, SweepPart, SweepPartResult, SweepSpec, VaultClaim, VaultOrigin, VaultSpec, WorkerCapabilities,
+};
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
+use tresor_coordinator_state::work::{KeysJob, SweepJob};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, WorkerId};
 
@@ -8,12 +14,6 @@ use crate::placement::{WaitReason, choose, explain};
 use crate::plans::Plans;
 use crate::relays::relays;
 use crate::retries;
-use crate::state::command::{
-    CommittedPoint, CopyProgress, FIRST_STORE, FreedTotals, ObjectPlacement, Outcome, PackListSummary, PartUpload,
-    StoreSpec, SweepPart, SweepPartResult, SweepSpec, VaultClaim, VaultOrigin, VaultSpec, WorkerCapabilities,
-};
-use crate::state::work::{KeysJob, SweepJob};
-use crate::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
 
 const FOLLOWER: u16 = 1;
 
@@ -201,7 +201,7 @@ impl Lead {
             self.story.does(Command::NoteCopied { job, epoch, copied });
         }
         let retry_at = retries::retry_at(&self.story.state, job, kind, self.story.now);
-        let failure = crate::state::command::Failure {
+        let failure = tresor_coordinator_state::command::Failure {
             kind,
             message: String::from("no answer"),
             hint: String::new(),

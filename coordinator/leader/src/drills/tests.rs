@@ -1,5 +1,9 @@
 //! Drills with the real state and a manual clock.
 
+use tresor_coordinator_state::Reply;
+use tresor_coordinator_state::command::{Completion, DrillChecks, DrillSchedule, Outcome, PolicySpec, RestoreTarget};
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, drill_report, drill_schedule};
+use tresor_coordinator_state::work::RestoreJob;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, PolicyId, SessionId};
@@ -7,10 +11,6 @@ use tresor_vocabulary::ids::{JobId, PointId, PolicyId, SessionId};
 use super::*;
 use crate::placement::{choose, choose_apart};
 use crate::retries::retry_at;
-use crate::state::Reply;
-use crate::state::command::{Completion, DrillChecks, DrillSchedule, Outcome, PolicySpec, RestoreTarget};
-use crate::state::work::RestoreJob;
-use crate::testing::{Acts, LIFE, MAIN, Story, drill_report, drill_schedule};
 use DrillResult::{Failed, Passed, Unproven};
 
 const MINUTE: i64 = 60_000;

@@ -2,21 +2,21 @@
 
 use std::cmp::Reverse;
 
+use tresor_coordinator_state::command::{
+    Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerCapabilities,
+    WorkerSpec,
+};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::key_slots::{KeyChange, SlotSecret};
+use tresor_coordinator_state::limits::{LimitRule, LimitSubject};
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::table::looks;
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
+use tresor_coordinator_state::work::{BackupJob, KeysJob, RestoreJob, VerifyJob};
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::*;
 use crate::capabilities::Capabilities;
-use crate::state::command::{
-    Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerCapabilities,
-    WorkerSpec,
-};
-use crate::state::entry::Actor;
-use crate::state::key_slots::{KeyChange, SlotSecret};
-use crate::state::limits::{LimitRule, LimitSubject};
-use crate::state::reply::Reply;
-use crate::state::table::looks;
-use crate::state::work::{BackupJob, KeysJob, RestoreJob, VerifyJob};
-use crate::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
 const OTHER: VaultId = VaultId([0x22; 16]);
@@ -181,7 +181,7 @@ fn the_choice_is_the_one_that_a_look_at_all_jobs_makes() {
                 0 | 1 => {
                     let name = format!("vm-{step}");
                     let vault = if random.one_in(3) { OTHER } else { MAIN };
-                    let id = crate::testing::item_id(&name, vault);
+                    let id = tresor_coordinator_state::testing::item_id(&name, vault);
                     let spec = spec(&mut random, &name, vault);
                     story.does(Command::Protect {
                         item: id,
@@ -276,7 +276,7 @@ fn a_choice_among_many_jobs_looks_at_few() {
             } else {
                 String::from("w2")
             };
-            let item = crate::testing::item_id(&name, MAIN);
+            let item = tresor_coordinator_state::testing::item_id(&name, MAIN);
             let reply = story.does(Command::Protect {
                 item,
                 spec,
@@ -296,7 +296,7 @@ fn a_choice_among_many_jobs_looks_at_few() {
 
 #[test]
 fn a_limit_of_jobs_at_a_time_keeps_further_ones_waiting_and_says_so() {
-    use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
+    use tresor_coordinator_state::limits::{LimitRates, LimitRule, LimitSubject};
 
     let (mut story, presence, mut plans, workers) = story();
     let items = ["web", "db"].map(|name| story.protects(name, MAIN, None));
@@ -410,7 +410,7 @@ fn who_has_no_slots_has_no_key_and_is_asked_to_read_nothing() {
 #[test]
 fn a_verify_is_one_of_the_jobs_of_its_host_and_has_no_share_of_its_disks() {
     use crate::limits::running;
-    use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
+    use tresor_coordinator_state::limits::{LimitRates, LimitRule, LimitSubject};
 
     let (mut story, _, mut plans, workers) = story();
     let verify = JobSpec {
@@ -457,7 +457,7 @@ fn a_key_job_needs_no_permit_and_its_key_starts_no_other_job() {
     };
     for number in 0..7 {
         let name = format!("vm-{number}");
-        let item = crate::testing::item_id(&name, MAIN);
+        let item = tresor_coordinator_state::testing::item_id(&name, MAIN);
         story.does(Command::Protect {
             item,
             spec: item_spec(&name, MAIN, None),
@@ -503,7 +503,7 @@ fn a_store_limit_replaces_the_bound_of_a_vault_and_is_cheap_to_check() {
     for number in 0..=VAULT_JOBS_MAX {
         let name = format!("vm-{number}");
         story.protect(&name, None);
-        let job = story.queues(crate::testing::item_id(&name, MAIN), MAIN);
+        let job = story.queues(tresor_coordinator_state::testing::item_id(&name, MAIN), MAIN);
         if number < VAULT_JOBS_MAX {
             let Reply::Made(worker) = story.does(Command::AddWorker(WorkerSpec { name, token: None })) else {
                 panic!("no worker");

@@ -1,9 +1,10 @@
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::observations::Observation;
+use tresor_coordinator_state::testing::{Acts as _, LIFE, Story};
+
 use super::Admission::{Admit, Duplicate, Wait};
 use super::*;
 use crate::presence::SILENT_MS;
-use crate::state::command::Command;
-use crate::state::observations::Observation;
-use crate::testing::{Acts as _, LIFE, Story};
 use crate::timing::Timing;
 
 fn host(name: &str, machine_id: &str, boot_id: &str) -> HostIdentity {

@@ -1,11 +1,11 @@
 use std::collections::BTreeSet;
 
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::testing::{Acts as _, MAIN, Story, item_spec};
 use tresor_vocabulary::ids::{PolicyId, WorkerId};
 
 use super::*;
 use crate::inventory::PowerState;
-use crate::state::entry::Actor;
-use crate::testing::{Acts as _, MAIN, Story, item_spec};
 
 const GOLD: PolicyId = PolicyId([1; 16]);
 const WEB: MachineId = MachineId([0x51; 16]);
@@ -29,7 +29,7 @@ fn story(names: &[(MachineId, &str)]) -> (Story, Presence) {
     let mut story = Story::new();
     story.does(Command::CreatePolicy {
         policy: GOLD,
-        spec: crate::state::command::PolicySpec {
+        spec: tresor_coordinator_state::command::PolicySpec {
             name: String::from("gold"),
             ..Default::default()
         },
@@ -133,7 +133,7 @@ fn machines_of_one_name_get_items_of_their_own() {
         let mut spec = item_spec(name, MAIN, None);
         spec.host = String::from("elsewhere");
         Command::Protect {
-            item: crate::testing::item_id(name, MAIN),
+            item: tresor_coordinator_state::testing::item_id(name, MAIN),
             spec,
             also: false,
         }

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::rows::Worker;
+use tresor_coordinator_state::site::{PlanStep, RunKind, RunMachine, RunOptions, Site};
+use tresor_coordinator_state::stores::Store;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::SiteView;
 use crate::inventory::PowerState;
-use crate::state::State;
-use crate::state::rows::Worker;
-use crate::state::site::{PlanStep, RunKind, RunMachine, RunOptions, Site};
-use crate::state::stores::Store;
 
 /// The memory that a VM or host counts with until a readiness check has measured it.
 const UNKNOWN_MEMORY: u64 = 1 << 30;
@@ -168,7 +168,7 @@ impl<'s> SiteView<'s> {
             .collect();
         let mut members: Vec<_> = site.record.members.iter().collect();
         members.sort_by_key(|(item, _)| !site.replicas.contains_key(item));
-        let place = |(item, member): (&ItemId, &crate::state::site::Member)| {
+        let place = |(item, member): (&ItemId, &tresor_coordinator_state::site::Member)| {
             let step = site.record.plan.as_ref()?.steps.get(member.step)?;
             let (memory, replica) = (
                 site.memory.get(item).copied().unwrap_or(UNKNOWN_MEMORY),

@@ -11,18 +11,18 @@ mod runs;
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{VaultState, Worker};
+use tresor_coordinator_state::site::{Action, Plan, Progress, Site, SiteChange, SiteTask, StepSlot};
+use tresor_coordinator_state::work::SiteJob;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
 use crate::Presence;
 use crate::inventory::PowerState;
 use crate::placement::{machine_of, unreached_store};
 use crate::sources::{VmCopies, awaits_fence};
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, Work};
-use crate::state::entry::Time;
-use crate::state::rows::{VaultState, Worker};
-use crate::state::site::{Action, Plan, Progress, Site, SiteChange, SiteTask, StepSlot};
-use crate::state::work::SiteJob;
 
 pub use readiness::Readiness;
 pub(crate) use replication::is_needed;
@@ -283,7 +283,7 @@ impl<'s> SiteView<'s> {
                 .any(|job| {
                     job.spec.vault == self.vault
                         && job.spec.work == Work::Catalogue
-                        && job.state == crate::state::rows::JobState::Failed
+                        && job.state == tresor_coordinator_state::rows::JobState::Failed
                 })
         };
         (is_due && !has_failed()).then(|| {

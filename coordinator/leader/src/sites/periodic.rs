@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_schedule::Calendar;
+use tresor_coordinator_state::command::{Command, Work};
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::site::{Action, MEMBERS_MAX, Plan, RunKind, RunOptions, SiteChange, SiteTask, StepKind};
+use tresor_coordinator_state::work::SiteJob;
+
 use super::{HOUR, MINUTE, Machines, SECOND, SiteView, by_host, members};
-use crate::schedule::Calendar;
-use crate::state::command::{Command, Work};
-use crate::state::rows::JobState;
-use crate::state::site::{Action, MEMBERS_MAX, Plan, RunKind, RunOptions, SiteChange, SiteTask, StepKind};
-use crate::state::work::SiteJob;
 
 /// ◆ How long a replica stays after its VM has left the plan, so that a mistake can be undone.
 const DISCARD_AFTER: i64 = 7 * 24 * HOUR;
@@ -96,15 +97,18 @@ impl<'s> SiteView<'s> {
         let (state, site) = (self.state, self.site);
         let action = site
             .active_run()
-            .filter(|run| run.state == crate::state::site::Progress::Running)
+            .filter(|run| run.state == tresor_coordinator_state::site::Progress::Running)
             .and_then(|run| run.action());
         let Some(host) = self.any_worker().filter(|_| action != Some(Action::Claim)) else {
             return Vec::new();
         };
         let is_fenced = state.stores_of(self.vault).iter().any(|(store, _)| {
-            state
-                .condition(self.vault, *store)
-                .is_some_and(|known| matches!(known.fault, Some((crate::state::command::Fault::TakenOver, ..))))
+            state.condition(self.vault, *store).is_some_and(|known| {
+                matches!(
+                    known.fault,
+                    Some((tresor_coordinator_state::command::Fault::TakenOver, ..))
+                )
+            })
         });
         let beat = self.beat();
         let pause = match () {

@@ -1,12 +1,12 @@
 //! Says what would hinder a failover now. An unplanned failover never waits for this.
 
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::site::{MEMBERS_MAX, Plan, Progress, SiteTask, StepKind};
 use tresor_vocabulary::human;
 
 use super::choice::peer;
 use super::{SiteView, members};
 use crate::inventory::PowerState;
-use crate::state::entry::Time;
-use crate::state::site::{MEMBERS_MAX, Plan, Progress, SiteTask, StepKind};
 
 #[derive(Debug, Default)]
 pub struct Readiness {

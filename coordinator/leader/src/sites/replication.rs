@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::command::{Command, JobSpec, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::groups::TOGETHER_MAX;
+use tresor_coordinator_state::site::{Plan, SiteChange};
+use tresor_coordinator_state::work::GroupBackupJob;
+use tresor_coordinator_state::{BATCH_MAX, State};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::SiteView;
 use super::choice::peer;
-use crate::state::command::{Command, JobSpec, Work};
-use crate::state::entry::Time;
-use crate::state::groups::TOGETHER_MAX;
-use crate::state::site::{Plan, SiteChange};
-use crate::state::work::GroupBackupJob;
-use crate::state::{BATCH_MAX, State};
 
 /// ◆ Whether retention must keep a point for site recovery. The link may be down for longer than any retention.
 /// Giving up all that the other site has would leave it with nothing while it catches up.

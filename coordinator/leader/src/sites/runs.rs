@@ -1,5 +1,11 @@
 //! Decides what the current step of a run needs next.
 
+use tresor_coordinator_state::command::{Command, DrillChecks, Work};
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::site::{
+    Action, Group, Progress, Run, RunKind, SiteChange, SiteTask, StepEvent, StepKind, StepSlot,
+};
+use tresor_coordinator_state::work::{BackupJob, DrillJob, SiteJob};
 use tresor_proto::drill::DrillResult;
 use tresor_proto::site::UNCONFIRMED;
 use tresor_vocabulary::ids::JobId;
@@ -7,10 +13,6 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::choice::peer;
 use super::{HOUR, MINUTE, SiteView, by_host};
-use crate::state::command::{Command, DrillChecks, Work};
-use crate::state::rows::JobState;
-use crate::state::site::{Action, Group, Progress, Run, RunKind, SiteChange, SiteTask, StepEvent, StepKind, StepSlot};
-use crate::state::work::{BackupJob, DrillJob, SiteJob};
 
 /// Why a step is not done.
 enum Pending {

@@ -2,6 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_state::command::{
+    AdoptedPoint, CommittedPoint, CondemnedBatch, CopyProgress, Failure, FreedTotals, ItemSpec, MachineSpec,
+    ObjectPlacement, Outcome, PackListSummary, PartUpload, PolicySpec, StoreSpec, StoreTask, SweepPart,
+    SweepPartResult, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
+};
+use tresor_coordinator_state::groups::{GroupBackupResult, MachinePoint, PointNote};
+use tresor_coordinator_state::site::{
+    Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind,
+};
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
+use tresor_coordinator_state::work::{StoreJob, SweepJob};
+use tresor_coordinator_state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, VAULT_POINTS_MAX};
 use tresor_proto::site::UNCONFIRMED;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
@@ -14,16 +26,6 @@ use super::*;
 use crate::capabilities::Capabilities;
 use crate::inventory::ReportedVm;
 use crate::plans::Plans;
-use crate::state::command::{
-    AdoptedPoint, CommittedPoint, CondemnedBatch, CopyProgress, Failure, FreedTotals, ItemSpec, MachineSpec,
-    ObjectPlacement, Outcome, PackListSummary, PartUpload, PolicySpec, StoreSpec, StoreTask, SweepPart,
-    SweepPartResult, VaultClaim, VaultOrigin, VaultSpec, VmLocator,
-};
-use crate::state::groups::{GroupBackupResult, MachinePoint, PointNote};
-use crate::state::site::{Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind};
-use crate::state::work::{StoreJob, SweepJob};
-use crate::state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, VAULT_POINTS_MAX};
-use crate::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
 use crate::{checks, copies, pass, retries, sweeps};
 
 const DAY: i64 = 24 * HOUR;
@@ -146,7 +148,9 @@ impl Lead {
         }
         for command in commands {
             // Two passes may want a backup of the same VM.
-            let reply = self.story.acts(crate::state::entry::Actor::Cluster, command);
+            let reply = self
+                .story
+                .acts(tresor_coordinator_state::entry::Actor::Cluster, command);
             assert!(!format!("{reply:?}").contains("Full"), "{reply:?}");
         }
     }

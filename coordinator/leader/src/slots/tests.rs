@@ -1,12 +1,12 @@
+use tresor_coordinator_state::command::{SweepSpec, WorkerCapabilities};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::Slot;
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN, Story, registers, serves};
 use tresor_vocabulary::ids::VaultId;
 
 use super::*;
 use crate::capabilities::Capabilities;
 use crate::presence::LEASE_MS;
-use crate::state::command::{SweepSpec, WorkerCapabilities};
-use crate::state::entry::Actor;
-use crate::state::rows::Slot;
-use crate::testing::{Acts as _, LIFE, MAIN, Story, registers, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
 /// The slots and who shares them, played without a log: what is planned is done.
@@ -618,7 +618,7 @@ fn planned_moves_wait_for_a_session_that_was_refused_twice_but_not_for_ever() {
 fn a_look_at_a_thousand_workers_walks_slots_and_workers_once() {
     let mut lead = Lead::new(1000);
     assert_eq!(lead.look(), 4096);
-    let (granted, looks) = crate::state::table::looks::during(|| lead.look());
+    let (granted, looks) = tresor_coordinator_state::table::looks::during(|| lead.look());
     assert_eq!(granted, 0);
     // Each worker's row and life a few times, and no slot by its key.
     assert!(looks <= 5 * 1000, "{looks} looks");

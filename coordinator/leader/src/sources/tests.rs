@@ -1,5 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_state::command::{Command, MachineSpec, VmLocator};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::observations::Observation;
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN, Story, item_spec};
 use tresor_vocabulary::ids::MachineId;
 
 use super::Activity::{Active, Defined, Migrated, Stopped, Unspecified};
@@ -7,10 +11,6 @@ use super::*;
 use crate::inventory::{ReportedVm, SETTLED_MS};
 use crate::placement::choose;
 use crate::plans::Plans;
-use crate::state::command::{Command, MachineSpec, VmLocator};
-use crate::state::entry::Actor;
-use crate::state::observations::Observation;
-use crate::testing::{Acts as _, LIFE, MAIN, Story, item_spec};
 use crate::timing::Timing;
 
 const VM: MachineId = MachineId([0x51; 16]);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::locations::{Evidence, LocationChange, OtherCopy, VmLocation};
 use tresor_vocabulary::ids::WorkerId;
 
 use super::{Activity, HostCopy, VmCopies};
-use crate::state::locations::{Evidence, LocationChange, OtherCopy, VmLocation};
 
 /// The most outdated copies that are recorded for one VM.
 const OUTDATED_MAX: usize = 8;

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::command::{
+    Completion, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepPartResult,
+};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, item_id, serves};
+use tresor_coordinator_state::work::SweepJob;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, MemberId, PointId, WorkerId};
 
 use super::*;
 use crate::capacity::VaultSpace;
-use crate::state::UNDO_MS;
-use crate::state::command::{
-    Completion, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepPartResult,
-};
-use crate::state::entry::Actor;
-use crate::state::reply::Reply;
-use crate::state::work::SweepJob;
-use crate::testing::{Acts, LIFE, MAIN, Story, item_id, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
 /// A leader with a vault and a worker.

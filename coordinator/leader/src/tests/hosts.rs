@@ -1,8 +1,9 @@
 //! Where items were backed up is noted before their jobs are forgotten.
 
+use tresor_coordinator_state::command::CommittedPoint;
+
 use super::*;
 use crate::hosts::{due, noted};
-use crate::state::command::CommittedPoint;
 
 impl World {
     /// A backup by that worker, with the point of that number.

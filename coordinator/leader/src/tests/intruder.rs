@@ -1,17 +1,19 @@
 //! An intruder has one admin token, or root in a guest. Each attack fails, and succeeds without its rule.
 
+use tresor_coordinator_state::approvals::{ApprovalChange, ApprovalRule};
+use tresor_coordinator_state::command::{
+    ApiTokenSpec, Command, CommittedPoint, JobSpec, JoinTokenSpec, Outcome, PolicySpec, Work,
+};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::signal::{Sample, Signal, Verdict};
+use tresor_coordinator_state::testing::{Acts as _, MAIN, Story, item_spec};
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId};
 use tresor_vocabulary::rule::{Rule, without};
 
 use crate::pass::expired_in;
 use crate::plans::Plans;
-use crate::state::approvals::{ApprovalChange, ApprovalRule};
-use crate::state::command::{ApiTokenSpec, Command, CommittedPoint, JobSpec, JoinTokenSpec, Outcome, PolicySpec, Work};
-use crate::state::entry::{Actor, Time};
-use crate::state::signal::{Sample, Signal, Verdict};
-use crate::state::work::BackupJob;
-use crate::testing::{Acts as _, MAIN, Story, item_spec};
 
 const DAY: i64 = 24 * 3600 * 1000;
 const ANN: TokenId = TokenId([0xa; 16]);

@@ -1,14 +1,14 @@
 //! Machines begin where they are, and those that belong together at one moment.
 
+use tresor_coordinator_state::command::{GroupQuiesce, MachineSpec, VmLocator};
+use tresor_coordinator_state::groups::TOGETHER_MAX;
+use tresor_coordinator_state::testing::item_spec;
+use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
 use tresor_vocabulary::ids::MachineId;
 
 use super::*;
 use crate::inventory::{PowerState, ReportedVm, SETTLED_MS};
 use crate::pass::due_groups;
-use crate::state::command::{GroupQuiesce, MachineSpec, VmLocator};
-use crate::state::groups::TOGETHER_MAX;
-use crate::state::work::{BackupJob, GroupBackupJob};
-use crate::testing::item_spec;
 
 impl World {
     /// With a policy whose machines belong together.

@@ -5,7 +5,7 @@
 //!
 //! At startup, downtime of all coordinators looks the same as a wrong wall clock, and backups must go on after downtime.
 //! So after a start, timestamps follow the wall clock at once, and only a jump beyond [`ABSENCE_MS`] raises the alarm.
-//! A smaller wrong jump does no lasting harm: the points that it soft-deletes can be undeleted for as long (`crate::state::UNDO_MS`).
+//! A smaller wrong jump does no lasting harm: the points that it soft-deletes can be undeleted for as long (`tresor_coordinator_state::UNDO_MS`).
 //!
 //! After a start, timestamps follow the wall clock even while the alarm is on. Otherwise all points after a second downtime
 //! would have the same date, and a restore by date would return the wrong one. Nothing expires meanwhile.
@@ -14,21 +14,21 @@
 //! set every clock a year ahead meanwhile, which no program can detect. So a wrong clock loses data only if it lasts for eight days:
 //! - For one day nothing expires. During that day, every clock reported to the leader must agree with the log's time.
 //!   The leader's monotonic clock measures the day, and a new or restarted leader starts it over.
-//! - For seven more days, retention only soft-deletes points, and no point is purged ([`crate::lead::pass::expired_points`]).
+//! - For seven more days, retention only soft-deletes points, and no point is purged ([`tresor_coordinator_leader::pass::expired_points`]).
 //! - A clock that is corrected in these days steps. Each step raises the alarm, even if an earlier step is unconfirmed.
 //!
-//! This applies only to periods without a leader. If a leader saw a clock step, that clock was wrong before the step, or is wrong now. The audit
-//! trail records the difference ([`State::has_only_rested`](crate::state::State::has_only_rested)), so the rule survives a leader change.
+//! This applies only to periods without a leader. If a leader saw a clock step, that clock was wrong before the step, or is wrong now. The state
+//! records the difference ([`State::has_only_rested`](tresor_coordinator_state::State::has_only_rested)), so the rule survives a leader change.
 //!
 //! **A standalone node** has only its own clock, and is mostly down. Each command is a new leader, and a suspended host stops its monotonic
 //! clock. So timestamps follow the wall clock whenever it is later. They also follow it back if the log shows that an earlier clock
-//! was ahead ([`State::clock_was_ahead`](crate::state::State::clock_was_ahead)). A point thus has the date that the user expects.
+//! was ahead ([`State::clock_was_ahead`](tresor_coordinator_state::State::clock_was_ahead)). A point thus has the date that the user expects.
 //! Expiry trusts a long step only after another command has seen the same time (`process::clock`).
 
 use std::time::Duration;
 
-use crate::state::UNDO_MS;
-use crate::state::entry::Time;
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::entry::Time;
 
 /// A larger wall clock step raises the alarm while this process leads, in milliseconds.
 pub const STEP_MS: i64 = 3600 * 1000;

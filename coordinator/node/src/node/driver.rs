@@ -8,6 +8,25 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::pass::Cursor;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::slots::SlotBalancer;
+use tresor_coordinator_leader::timing::Timing;
+use tresor_coordinator_leader::{certificates, copies, hosts, pass, rules, sweeps};
+use tresor_coordinator_raft::raft::{
+    self, ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Outgoing, Refused,
+    SendSnapshot, Ticket,
+};
+use tresor_coordinator_raft::store::tables::Tables;
+use tresor_coordinator_raft::store::{Store, StoreError};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::{Actor, Entry, IdempotencyKey, Time};
+use tresor_coordinator_state::reply::{Refusal, Reply};
+use tresor_coordinator_state::stores::STORES_FORM;
+use tresor_coordinator_state::sweeps::SWEEP_FORM;
 use tresor_vocabulary::ids::MemberId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -16,28 +35,6 @@ use super::error::NodeError;
 use super::handle::{Applied, Leadership, Membership, NodeStatus, RaftMemberStatus, SnapshotCounts};
 use super::log_versions;
 use super::machine::StateMachine;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::certificates;
-use crate::lead::pass::{self, Cursor};
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::lead::rules;
-use crate::lead::slots::SlotBalancer;
-use crate::lead::timing::Timing;
-use crate::lead::{copies, hosts, sweeps};
-use crate::raft::{self, NotRead};
-use crate::raft::{
-    ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotTransferred, Outgoing, Refused, SendSnapshot,
-    Ticket,
-};
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::entry::{Actor, Entry, IdempotencyKey, Time};
-use crate::state::reply::{Refusal, Reply};
-use crate::state::stores::STORES_FORM;
-use crate::state::sweeps::SWEEP_FORM;
-use crate::store::tables::Tables;
-use crate::store::{Store, StoreError};
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -343,7 +340,7 @@ impl<T: Tables> Driver<T> {
             let skills = Capabilities {
                 lists: form >= SWEEP_FORM,
                 stores: form >= STORES_FORM,
-                keys: form >= crate::state::key_slots::KEYS_FORM,
+                keys: form >= tresor_coordinator_state::key_slots::KEYS_FORM,
             };
             (member, skills)
         });
@@ -420,11 +417,11 @@ impl<T: Tables> Driver<T> {
                     commands.extend(pass::due_backups(state, plans, at));
                     commands.extend(pass::due_groups(state, presence, plans, at, now.ms));
                     commands.extend(moves.due(state, presence, at, now.ms));
-                    commands.extend(crate::lead::checks::due(state, presence, at));
+                    commands.extend(tresor_coordinator_leader::checks::due(state, presence, at));
                     let lacks_owners = moves.lacks_owners(state, presence, now.ms);
                     presence.note_owners(lacks_owners, now.ms);
                 }
-                commands.extend(crate::lead::sites::due(state, presence, at, now.ms));
+                commands.extend(tresor_coordinator_leader::sites::due(state, presence, at, now.ms));
                 commands.extend(copies::due(state, presence, at, now.ms));
                 commands.extend(sweeps::due(state, presence, at, now.ms));
                 commands
@@ -438,7 +435,9 @@ impl<T: Tables> Driver<T> {
                     let expired = pass::expired_points(state, plans, cursor, at);
                     commands.extend(pass::spare_read(presence, expired));
                     commands.extend(rules::due(state, presence, at));
-                    commands.extend(crate::lead::drills::due(state, plans, presence, at, now.ms));
+                    commands.extend(tresor_coordinator_leader::drills::due(
+                        state, plans, presence, at, now.ms,
+                    ));
                 }
                 commands.extend(pass::catalogues_due(state, presence.lent(), at));
                 commands.extend(certificates::used_certificates(state, presence, at));

@@ -1,8 +1,7 @@
 //! Errors of a coordinator's node.
 
+use tresor_coordinator_state::reply::Refusal;
 use tresor_vocabulary::ids::MemberId;
-
-use crate::state::reply::Refusal;
 
 /// Why a change or a read failed, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

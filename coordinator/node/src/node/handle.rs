@@ -4,14 +4,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
+use tresor_coordinator_state::reply::Reply;
 use tresor_vocabulary::ids::MemberId;
 
 use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::entry::{Actor, IdempotencyKey};
-use crate::state::reply::Reply;
 
 /// Most requests queued for the node's task. Further callers get `NodeError::Busy`.
 pub(crate) const REQUESTS_MAX: usize = 4096;

@@ -1,10 +1,10 @@
 //! Passes messages and snapshots from other members to the node's task.
 
 use tokio::sync::{mpsc, oneshot};
+use tresor_coordinator_raft::store::{SnapshotEnd, SnapshotPiece};
 use tresor_vocabulary::ids::MemberId;
 
 use super::driver::SenderInfo;
-use crate::store::{SnapshotEnd, SnapshotPiece};
 
 /// Most messages queued for the node's task. Further ones are dropped, and Raft resends them.
 pub const MESSAGES_MAX: usize = 4096;

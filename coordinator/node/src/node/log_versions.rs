@@ -1,15 +1,14 @@
 //! Decides which log versions (`form` in the code) may be written. All coordinators must support them.
 //!
 //! A coordinator stops at an entry of an unknown version, because its state would diverge from the others'. To allow rolling upgrades, a
-//! leader writes a newer version only when every member supports it. A [`Command::RaiseVersion`](crate::state::command::Command::RaiseVersion)
+//! leader writes a newer version only when every member supports it. A [`Command::RaiseVersion`](tresor_coordinator_state::command::Command::RaiseVersion)
 //! entry precedes the first change that needs the version. Until then, a downgrade is possible.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use tresor_coordinator_state::entry::LOG_VERSION;
 use tresor_vocabulary::ids::MemberId;
-
-use crate::state::entry::LOG_VERSION;
 
 /// The log version of a member that reports none, because its program predates the reporting.
 pub const FORM_UNSAID: u16 = 1;

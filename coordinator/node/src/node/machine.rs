@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::raft::{Applied, Machine};
-use crate::state::State;
-use crate::state::entry::Entry;
-use crate::state::error::{EntryError, LoadError};
-use crate::state::reply::Reply;
-use crate::store::Row;
+use tresor_coordinator_raft::raft::{Applied, Machine};
+use tresor_coordinator_raft::store::Row;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Entry;
+use tresor_coordinator_state::error::{EntryError, LoadError};
+use tresor_coordinator_state::reply::Reply;
 
 /// The state behind a lock, so that other threads can read it while entries are applied. Only the node's task writes.
 #[derive(Debug, Default)]

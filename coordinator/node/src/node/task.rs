@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_raft::raft::{CoreError, SnapshotId, Stopped};
+use tresor_coordinator_raft::store::rocks::Rocks;
+use tresor_coordinator_state::State;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MemberId;
 
@@ -18,11 +22,7 @@ use super::error::NodeError;
 use super::handle::{Handle, Leadership, NodeStatus, REQUESTS_MAX, Request, SnapshotCounts};
 use super::inbox::{Inbound, Inbox, MESSAGES_MAX, STEPS_MAX, SnapshotStep, SnapshotStepRequest};
 use crate::clocks::monotonic_ms;
-use crate::lead::presence::Presence;
 use crate::peers::{Dial, Peers, send_snapshot};
-use crate::raft::{CoreError, SnapshotId, Stopped};
-use crate::state::State;
-use crate::store::rocks::Rocks;
 
 /// Most inputs of each kind in one batch. Their entries share one fsync.
 const BATCH: usize = 256;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::{Actor, Entry, IdempotencyKey, LOG_VERSION, Time};
+use tresor_coordinator_state::reply::{Refusal, Reply};
+use tresor_coordinator_state::testing::{Acts, START, founding};
 use tresor_vocabulary::ids::MemberId;
 
 use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
 use super::handle::{Applied, Handle, Leadership, Membership, NodeStatus, RaftMemberStatus, Request};
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::entry::{Actor, Entry, IdempotencyKey, LOG_VERSION, Time};
-use crate::state::reply::{Refusal, Reply};
-use crate::testing::{Acts, START, founding};
 
 /// Its number.
 pub(crate) const ME: MemberId = MemberId(1);

@@ -7,11 +7,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use tresor_coordinator_state::entry::LOG_VERSION;
 use tresor_proto::v1::RaftMessage;
 use tresor_proto::v1::peer_client::PeerClient;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
-
-use crate::state::entry::LOG_VERSION;
 
 /// Messages handed to the connection and not yet sent.
 const IN_FLIGHT_MAX: usize = 256;

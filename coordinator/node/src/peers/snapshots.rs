@@ -3,13 +3,12 @@
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+use tresor_coordinator_raft::store::tables::View;
+use tresor_coordinator_raft::store::{Outgoing, SnapshotEnd, StoreError};
 use tresor_proto::v1;
 use tresor_proto::v1::peer_client::PeerClient;
 
-use crate::store::tables::View;
-use crate::store::{Outgoing, SnapshotEnd, StoreError};
-
-/// Pieces read ahead of the connection: with [`crate::store::PIECE_BYTES`] a few MiB.
+/// Pieces read ahead of the connection: with [`tresor_coordinator_raft::store::PIECE_BYTES`] a few MiB.
 const AHEAD: usize = 4;
 
 #[derive(Debug, thiserror::Error)]

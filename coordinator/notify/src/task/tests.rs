@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use axum::http::{HeaderMap, StatusCode};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_state::channels::{Cause, ChannelSpec, Target};
+use tresor_coordinator_state::testing::{Acts as _, MAIN};
 
 use super::*;
 use crate::decide::GROUP_MS;
-use crate::node::testing::TestNode;
-use crate::state::channels::{Cause, ChannelSpec, Target};
-use crate::testing::{Acts as _, MAIN};
 use tresor_vocabulary::ids::WorkerId;
 
 /// Whose clock is the node's.
@@ -252,7 +252,7 @@ fn a_message_that_nobody_takes_for_a_day_is_given_up() {
             is_refusal: false,
         })
     };
-    let mut story = crate::testing::Story::new();
+    let mut story = tresor_coordinator_state::testing::Story::new();
     story.does(Command::AddChannel(ChannelSpec {
         name: String::from("ops"),
         target: webhook(),
@@ -264,7 +264,7 @@ fn a_message_that_nobody_takes_for_a_day_is_given_up() {
     let channel = story.state.channels().values().next().unwrap().clone();
     let parcel = OutboxMessage {
         channel: String::from("ops"),
-        message: crate::state::channels::Message {
+        message: tresor_coordinator_state::channels::Message {
             cause: Cause::Failure,
             at: story.now,
             notes: Vec::new(),

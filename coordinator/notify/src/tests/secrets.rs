@@ -1,14 +1,14 @@
 //! Warnings about the secrets of VMs.
 
+use tresor_coordinator_state::command::{CommittedPoint, ItemSpec, Outcome};
+use tresor_coordinator_state::groups::{GroupBackupResult, MachinePoint, PointNote};
+use tresor_coordinator_state::machines::{MachineSpec, VmLocator};
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::human::{MISSING_SECRET, TPM};
 use tresor_vocabulary::ids::MachineId;
 
 use super::*;
-use crate::state::command::{CommittedPoint, ItemSpec, Outcome};
-use crate::state::groups::{GroupBackupResult, MachinePoint, PointNote};
-use crate::state::machines::{MachineSpec, VmLocator};
-use crate::state::work::BackupJob;
 
 const ITEM: ItemId = ItemId([9; 16]);
 
@@ -63,7 +63,7 @@ fn a_point_without_its_tpm_secret_warns_daily_until_a_point_has_it() {
         item: ITEM,
         spec: ItemSpec {
             disks: Vec::new(),
-            ..crate::testing::item_spec("windows", MAIN, None)
+            ..tresor_coordinator_state::testing::item_spec("windows", MAIN, None)
         },
         machine: MachineSpec::new(VmLocator::Libvirt(MachineId(ITEM.0))),
         also: false,

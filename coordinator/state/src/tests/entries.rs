@@ -3,9 +3,9 @@
 use super::samples::{Dice, KINDS};
 use super::*;
 use crate::entry::LOG_VERSION;
-use crate::error::{EntryError, LoadError};
 use crate::work::KeysJob;
 use proptest::prelude::*;
+use tresor_coordinator_base::error::{EntryError, LoadError};
 
 #[test]
 fn the_number_of_a_kind_is_the_one_that_is_encoded() {

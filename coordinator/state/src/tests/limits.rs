@@ -157,7 +157,7 @@ fn a_store_is_what_lies_below_its_url() {
     ] {
         assert_eq!(bucket.has_store(url), is, "{url}");
     }
-    use crate::table::RowKey as _;
+    use tresor_coordinator_base::table::RowKey as _;
     for subject in [bucket, LimitSubject::Worker(WorkerId(7)), LimitSubject::Job(JobId(9))] {
         assert_eq!(LimitSubject::from_bytes(&subject.to_bytes()), Some(subject));
     }

@@ -42,6 +42,8 @@ mod verify_results;
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_coordinator_base::table::RowChange;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -50,9 +52,7 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, PolicyId, 
 use super::State;
 use super::command::*;
 use super::entry::{Actor, Entry, IdempotencyKey, Time};
-use super::reply::{Refusal, Reply};
 use super::rows::JobState;
-use super::table::RowChange;
 use crate::work::{BackupJob, RestoreJob, VerifyJob};
 
 const VAULT: VaultId = VaultId([1; 16]);

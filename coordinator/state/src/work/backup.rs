@@ -1,6 +1,7 @@
 //! Backups of one item, and of a consistency group.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
@@ -14,7 +15,6 @@ use crate::audit::item_name;
 use crate::command::{DiskSpec, GroupQuiesce, Outcome, VmLocator};
 use crate::entry::Time;
 use crate::machines::Machine;
-use crate::reply::Refusal;
 use crate::rows::Session;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -166,7 +166,7 @@ fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> R
 
 impl State {
     /// The plan for which a job makes short points.
-    pub fn replicates(&self, job: tresor_vocabulary::ids::JobId) -> Option<&crate::site::Plan> {
+    pub fn replicates(&self, job: tresor_vocabulary::ids::JobId) -> Option<&tresor_coordinator_site::Plan> {
         self.recovery_plan(self.jobs.get(&job).filter(|job| job.spec.is_replication())?.spec.vault)
     }
 

@@ -1,5 +1,6 @@
 //! Writes a catalogue: a checkpoint of the coordinator's rows about a vault.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
@@ -8,7 +9,6 @@ use super::{
 };
 use crate::State;
 use crate::audit::vault_name;
-use crate::reply::Refusal;
 
 pub(super) struct CatalogueJob;
 

@@ -1,5 +1,6 @@
 //! Creates a vault, or takes it over for this cluster.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::VaultId;
@@ -10,7 +11,6 @@ use super::{
 use crate::State;
 use crate::audit::vault_name;
 use crate::command::{Outcome, VaultClaim};
-use crate::reply::Refusal;
 use crate::rows::VaultState;
 
 pub(super) struct ClaimJob;
@@ -57,7 +57,7 @@ impl JobKind for ClaimJob {
                 .state
                 .sites
                 .get(&grant.vault_id)
-                .map_or(0, crate::site::Site::term),
+                .map_or(0, tresor_coordinator_site::Site::term),
             ..Default::default()
         }))
     }

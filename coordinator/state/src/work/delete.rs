@@ -1,5 +1,6 @@
 //! Deletes a vault's data. A second attempt deletes the header and the claims, once the log knows that all else is gone.
 
+use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, VaultId};
@@ -9,7 +10,6 @@ use super::{
 };
 use crate::State;
 use crate::audit::{AuditDescription, vault_name};
-use crate::reply::{Refusal, Reply};
 use crate::rows::VaultState;
 
 pub(super) struct DeleteJob;

@@ -1,6 +1,7 @@
 //! Boots a point in a lab, and checks the guest. The result arrives before the job ends ([`crate::drills`]), because the VM may be kept.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 
@@ -12,7 +13,6 @@ use super::{
 use crate::State;
 use crate::audit::{item_name, point_name};
 use crate::drills::{DRILLS_FORM, DrillChecks};
-use crate::reply::Refusal;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DrillJob {

@@ -1,6 +1,7 @@
 //! Opens a point for file-level restore.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 
@@ -10,7 +11,6 @@ use super::{
 };
 use crate::State;
 use crate::audit::point_name;
-use crate::reply::Refusal;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FilesJob {

@@ -3,6 +3,8 @@
 //! The log never has the revision itself, because a removed secret and an old revision together give the keys.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_base::texts::{check_blob, check_line};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
@@ -13,8 +15,6 @@ use crate::State;
 use crate::audit::vault_name;
 use crate::command::Outcome;
 use crate::key_slots::CHECK;
-use crate::reply::Refusal;
-use crate::texts::{check_blob, check_line};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeysJob {

@@ -1,5 +1,6 @@
 //! What the coordinator must know of each kind of job.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId};
@@ -8,7 +9,6 @@ use super::{JobSpec, Work};
 use crate::State;
 use crate::command::{ObjectPlacement, Outcome, StoreSpec, StoreTask};
 use crate::entry::Time;
-use crate::reply::Refusal;
 use crate::rows::{Point, Session, Vault};
 
 /// A kind of job. No method has a default, so that a new kind must decide each rule.

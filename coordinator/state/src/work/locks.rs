@@ -1,6 +1,7 @@
 //! Extends, proves or repairs the locks of one store, and purges its old versions.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -13,7 +14,6 @@ use crate::State;
 use crate::audit::{point_name, store_name};
 use crate::command::Outcome;
 use crate::locks::{Extension, LOCKS_FORM, LockTask};
-use crate::reply::Refusal;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LocksJob {

@@ -1,13 +1,13 @@
 //! A backup of the disks that a platform offers on one host.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{VaultId, is_name};
 
 use super::{AttemptEnding, BackupJob, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError};
 use crate::State;
 use crate::machines::{PROVIDERS_FORM, VmLocator};
-use crate::reply::Refusal;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OfferJob {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_path};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::provider::TARGET;
@@ -16,8 +18,6 @@ use crate::State;
 use crate::audit::point_name;
 use crate::key_slots::KEYS_FORM;
 use crate::machines::PROVIDERS_FORM;
-use crate::reply::Refusal;
-use crate::texts::{check_label, check_labels, check_line, check_path};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RestoreJob {

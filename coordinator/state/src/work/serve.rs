@@ -1,6 +1,8 @@
 //! Exports a point's disks over NBD, until somebody cancels the job.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 
@@ -10,8 +12,6 @@ use super::{
 };
 use crate::State;
 use crate::audit::point_name;
-use crate::reply::Refusal;
-use crate::texts::{check_batch, check_label};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServeJob {

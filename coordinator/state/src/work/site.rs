@@ -1,6 +1,8 @@
 //! The jobs of a recovery plan. They need no permit, so that backups never delay a failover.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_site::{SITES_FORM, SiteTask};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
@@ -9,8 +11,6 @@ use super::{
 };
 use crate::State;
 use crate::command::{Outcome, StoreSpec};
-use crate::reply::Refusal;
-use crate::site::{SITES_FORM, SiteTask};
 
 /// See `SiteWork` in `agent.proto`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Replicates to, verifies or empties one store of a vault that has several.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 
@@ -11,8 +13,6 @@ use crate::State;
 use crate::audit::store_name;
 use crate::command::{Outcome, StoreTask};
 use crate::conditions::CONDITIONS_FORM;
-use crate::reply::Refusal;
-use crate::texts::check_batch;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StoreJob {

@@ -3,6 +3,7 @@
 //! The job pins no point: a point that is purged during a run stays in the store until the next run.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
@@ -12,7 +13,6 @@ use super::{
 use crate::State;
 use crate::audit::vault_name;
 use crate::command::{Outcome, SweepKind, SweepPart};
-use crate::reply::Refusal;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SweepJob {

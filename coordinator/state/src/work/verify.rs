@@ -1,6 +1,8 @@
 //! Verifies a point or a whole vault.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_base::reply::Refusal;
+use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::level::Level;
@@ -13,8 +15,6 @@ use super::{
 use crate::State;
 use crate::audit::{point_name, vault_name};
 use crate::command::Outcome;
-use crate::reply::Refusal;
-use crate::texts::check_batch;
 use crate::verify_results::VerifyFindings;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

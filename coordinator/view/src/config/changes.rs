@@ -6,6 +6,14 @@ mod vaults;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::sites::members;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::ChannelSpec;
+use tresor_coordinator_state::command::{Command, ItemSpec, PolicySpec};
+use tresor_coordinator_state::limits::LimitSubject;
+use tresor_coordinator_state::reply::{Refusal, Reply};
+use tresor_coordinator_state::trial::Trial;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
@@ -14,14 +22,6 @@ use super::file::{self, Entry, Settings, differences, located};
 use super::{export, parse};
 use crate::error::{RequestError, found};
 use crate::expiry::NewRetention;
-use crate::lead::presence::Presence;
-use crate::lead::sites::members;
-use crate::state::State;
-use crate::state::channels::ChannelSpec;
-use crate::state::command::{Command, ItemSpec, PolicySpec};
-use crate::state::limits::LimitSubject;
-use crate::state::reply::{Refusal, Reply};
-use crate::state::trial::Trial;
 use crate::{convert, drills, field_mask, limits, machine, plan_file, policy, resolve, sites};
 
 type Planned<T = ()> = Result<T, RequestError>;

@@ -1,13 +1,13 @@
 //! Turns rows into the entries of a configuration file.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::limits::{LimitRule, LimitSubject};
+use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 use tresor_vocabulary::targets::folder_name;
 
 use super::file::{self, Settings, is_set, settings, write};
-use crate::state::State;
-use crate::state::limits::{LimitRule, LimitSubject};
-use crate::state::rows::VaultState;
 use crate::{convert, fields, limits, machine, stores};
 
 /// Whether this cluster configures the vault. A standby belongs to the other site.

@@ -1,5 +1,7 @@
 //! Explains why an item is late, fails or has no point, or that it is healthy.
 
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::rows::VaultState;
 use tresor_vocabulary::ids::ItemId;
 
 use super::Explanation;
@@ -8,8 +10,6 @@ use crate::compliance::ComplianceEvaluator;
 use crate::convert;
 use crate::error::{RequestError, found};
 use crate::scope::has_job;
-use crate::state::access::Scope;
-use crate::state::rows::VaultState;
 use crate::status::{ClusterView, failing_because, never_because, unscheduled_because};
 
 pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> Result<Explanation, RequestError> {

@@ -1,19 +1,19 @@
 //! Explains why a job waits, still runs, or failed.
 
+use tresor_coordinator_leader::placement::{Unfit, WaitReason, explain};
+use tresor_coordinator_leader::presence::LastProgress;
+use tresor_coordinator_leader::relays::relays;
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::rows::{Attempt, Job, JobState};
+use tresor_coordinator_state::work::JobSubjectNames;
+use tresor_coordinator_state::{State, logs};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
 
 use super::Explanation;
 use crate::convert;
 use crate::error::{RequestError, found, shown};
-use crate::lead::placement::{Unfit, WaitReason, explain};
-use crate::lead::presence::LastProgress;
-use crate::lead::relays::relays;
 use crate::policy::span_in_words;
-use crate::state::entry::{Actor, Time};
-use crate::state::rows::{Attempt, Job, JobState};
-use crate::state::work::JobSubjectNames;
-use crate::state::{State, logs};
 use crate::status::ClusterView;
 
 /// How long after an attempt's end its log may still arrive, milliseconds. Workers give up sooner.
@@ -199,7 +199,7 @@ fn failed(job: &Job) -> Vec<String> {
         because.push(format!("What to do: {}.", shown(&failure.hint).trim_end_matches('.')));
     }
     because.push(match failure.kind {
-        _ if matches!(job.spec.work, crate::state::command::Work::Drill(_)) => {
+        _ if matches!(job.spec.work, tresor_coordinator_state::command::Work::Drill(_)) => {
             String::from("A drill has one attempt. A policy with drills repeats it later.")
         }
         failure::Kind::Invalid => {

@@ -1,13 +1,13 @@
 //! Explains why a point is kept, expires, or can no longer be undeleted.
 
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Item, Point};
 use tresor_vocabulary::ids::PointId;
 
 use super::Explanation;
 use crate::error::{RequestError, found};
 use crate::policy::retained;
-use crate::state::UNDO_MS;
-use crate::state::entry::Time;
-use crate::state::rows::{Item, Point};
 use crate::status::ClusterView;
 
 pub(crate) fn explain_point(seen: ClusterView<'_>, id: PointId) -> Result<Explanation, RequestError> {
@@ -88,7 +88,8 @@ fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Ve
         )];
     };
     let points: Vec<_> = retained(seen.state, point.item).collect();
-    let verdicts = crate::lead::pass::verdicts(seen.state, &points, Some(retention), &ready.zone, seen.now);
+    let verdicts =
+        tresor_coordinator_leader::pass::verdicts(seen.state, &points, Some(retention), &ready.zone, seen.now);
     let reasons = verdicts
         .into_iter()
         .find(|verdict| verdict.id == id)
@@ -105,7 +106,7 @@ fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Ve
         Some(reasons) => {
             let held = point.held.as_deref();
             let reasons = reasons.iter().map(|reason| match (reason, held) {
-                (crate::schedule::retention::Reason::Held, Some(why)) => format!("It stays: held ({why})."),
+                (tresor_coordinator_schedule::retention::Reason::Held, Some(why)) => format!("It stays: held ({why})."),
                 (reason, _) => format!("It stays: {reason}."),
             });
             let rule = format!("Policy {name} keeps {}.", retention.words());

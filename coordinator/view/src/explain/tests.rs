@@ -1,13 +1,13 @@
 use super::*;
-use crate::lead::plans::Plans;
-use crate::lead::presence::{JobProgress, Presence, ReportedLease};
 use crate::policy::built_in;
-use crate::state::command::{
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::{JobProgress, Presence, ReportedLease};
+use tresor_coordinator_state::command::{
     Command, CommittedPoint, Failure, GroupBackupResult, MachinePoint, MachineSpec, Outcome, PointNote, VmLocator,
 };
-use crate::state::entry::Actor;
-use crate::state::{State, UNDO_MS};
-use crate::testing::{Acts, LIFE, MAIN, Story, item_id, item_spec};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, item_id, item_spec};
+use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use tresor_coordinator_leader::drills::{Proof, proof};
+use tresor_coordinator_leader::placement;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::JobState;
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
 use crate::compliance::{ComplianceEvaluator, ItemState, count};
-use crate::lead::drills::{Proof, proof};
-use crate::lead::placement;
-use crate::lead::plans::Plans;
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::rows::JobState;
 use crate::{convert, verdict};
 
 /// Items per step.
@@ -467,9 +467,9 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{Command, JobSpec, PolicySpec, Work};
-    use crate::state::work::BackupJob;
-    use crate::testing::{MAIN, Story, at};
+    use tresor_coordinator_state::command::{Command, JobSpec, PolicySpec, Work};
+    use tresor_coordinator_state::testing::{MAIN, Story, at};
+    use tresor_coordinator_state::work::BackupJob;
 
     const HOUR: i64 = 3_600_000;
     const GOLD: PolicyId = PolicyId([1; 16]);
@@ -661,7 +661,7 @@ mod tests {
             zone: String::from("UTC"),
             ..PolicySpec::default()
         };
-        let drills = Some(crate::testing::drill_schedule(24 * HOUR));
+        let drills = Some(tresor_coordinator_state::testing::drill_schedule(24 * HOUR));
         story.does(Command::SetPolicy {
             policy: GOLD,
             version: None,

@@ -1,9 +1,10 @@
 //! Metrics of object locks, quotas, approvals and the ransomware signal.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::locks::StoreLocks;
+
 use super::page::{Page, fact};
-use crate::state::State;
-use crate::state::entry::Time;
-use crate::state::locks::StoreLocks;
 
 pub fn show_intruder(page: &Page, state: &State, now: Time) {
     let sum = |name, help, value: &dyn Fn(&StoreLocks) -> f64| {

@@ -1,9 +1,10 @@
 //! Metrics of key access.
 
+use tresor_coordinator_leader::Presence;
+use tresor_coordinator_state::State;
+
 use super::page::{Page, fact};
 use crate::keys;
-use crate::lead::Presence;
-use crate::state::State;
 
 pub fn show_keys(page: &Page, state: &State, presence: &Presence) {
     let vaults = || state.vaults_by_name();

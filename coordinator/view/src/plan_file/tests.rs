@@ -1,8 +1,8 @@
+use tresor_coordinator_state::command::{Command, ItemSpec, MachineSpec, StoreSpec, VmLocator};
+use tresor_coordinator_state::testing::{MAIN, Story, item_spec};
 use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::*;
-use crate::state::command::{Command, ItemSpec, MachineSpec, StoreSpec, VmLocator};
-use crate::testing::{MAIN, Story, item_spec};
 
 const EXAMPLE: &str = include_str!("example.toml");
 

@@ -2,6 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::placement;
+use tresor_coordinator_state::command::{VaultOrigin, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{JobState, VaultState};
+use tresor_coordinator_state::work::InstantRestoreJob;
+use tresor_coordinator_state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
@@ -9,13 +15,7 @@ use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
 use crate::error::shown;
-use crate::lead::placement;
 use crate::policy::span_in_words;
-use crate::state::command::{VaultOrigin, Work};
-use crate::state::entry::Time;
-use crate::state::rows::{JobState, VaultState};
-use crate::state::work::InstantRestoreJob;
-use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX};
 
 /// Warn when creating a vault takes longer, milliseconds. The job takes seconds once a worker has it.
 const MAKING_MS: i64 = 10 * 60 * 1000;
@@ -177,7 +177,8 @@ fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
 /// The warnings about suspect items, or all others.
 fn intruders(seen: ClusterView<'_>, of_items: bool, said: &mut Vec<String>) {
     let mut warnings = crate::intruder::warnings(seen.state, seen.now);
-    warnings.retain(|warning| matches!(warning.key, crate::state::channels::ReportKey::Suspect(_)) == of_items);
+    warnings
+        .retain(|warning| matches!(warning.key, tresor_coordinator_state::channels::ReportKey::Suspect(_)) == of_items);
     for alike in warnings.chunk_by(|a, b| a.note.thing == b.note.thing) {
         let (named, rest) = alike.split_at(alike.len().min(NAMED_MAX));
         said.extend(

@@ -3,6 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::placement::{Unfit, WaitReason, explain};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::rows::{Item, JobState};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
 use tresor_vocabulary::{failure, human, shell};
@@ -13,10 +17,6 @@ use super::{ClusterView, failing_because, never_because};
 use crate::compliance::{ComplianceEvaluator, ItemCompliance, ItemState};
 use crate::convert;
 use crate::error::shown;
-use crate::lead::placement::{Unfit, WaitReason, explain};
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::rows::{Item, JobState};
 use crate::verdict::is_damaged;
 
 /// Most items that are listed individually. The rest are only counted.

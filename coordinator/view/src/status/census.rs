@@ -5,6 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
@@ -12,13 +17,8 @@ use super::causes::Causes;
 use super::history::History;
 use super::{ClusterView, Items, attention};
 use crate::compliance::{ComplianceEvaluator, ItemState, count};
-use crate::lead::presence::Presence;
 use crate::machine::machine_at;
 use crate::scope::Holdings;
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::entry::Time;
-use crate::state::rows::Item;
 
 /// "Tonight" extends this far before and after now, milliseconds.
 const NIGHT_MS: i64 = 12 * 3600 * 1000;

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::registration;
+use tresor_coordinator_leader::sources::{Activity, SourceProblem, VmCopies};
+use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::ClusterView;
 use super::attention::{NAMED_MAX, listed};
 use crate::convert::worker_name;
-use crate::lead::registration;
-use crate::lead::sources::{Activity, SourceProblem, VmCopies};
 use crate::machine::source_cure;
-use crate::state::observations::OBSERVATIONS_FORM;
 
 pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let ClusterView { state, presence, .. } = seen;

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::JobState;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::zone::first_instant;
-
-use crate::state::State;
-use crate::state::access::Scope;
-use crate::state::entry::Time;
-use crate::state::rows::JobState;
 
 /// Days for which backups are counted.
 const NIGHTS: usize = 30;
@@ -142,7 +141,7 @@ impl History {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::testing::Story;
+    use tresor_coordinator_state::testing::Story;
 
     const DAY: i64 = 24 * 3_600_000;
 

@@ -1,5 +1,9 @@
 //! Describes why garbage collection frees no space, and the remedy. Normal progress needs no operator, and is shown with each vault.
 
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::capacity::VaultSpace;
+use tresor_coordinator_leader::sweeps;
+use tresor_coordinator_state::sweeps::Sweep;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{SessionId, VaultId};
@@ -7,11 +11,7 @@ use tresor_vocabulary::ids::{SessionId, VaultId};
 use super::ClusterView;
 use super::attention::listed;
 use crate::error::shown;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::capacity::VaultSpace;
-use crate::lead::sweeps;
 use crate::policy::span_in_words;
-use crate::state::sweeps::Sweep;
 
 /// Warn when a run lasts longer, or waits longer for a job, milliseconds.
 const LONG_MS: i64 = 2 * 24 * 3600 * 1000;

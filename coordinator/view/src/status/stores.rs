@@ -1,5 +1,6 @@
 //! Describes what is wrong with a store of a vault, and what to do about it.
 
+use tresor_coordinator_state::stores::{ReplicaState, Store, Stores};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
@@ -8,7 +9,6 @@ use super::attention::listed;
 use crate::convert;
 use crate::error::shown;
 use crate::policy::span_in_words;
-use crate::state::stores::{ReplicaState, Store, Stores};
 use crate::stores::fault_of;
 use crate::verdict;
 

@@ -1,15 +1,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::lead::presence::{JobProgress, ReportedLease, SILENT_MS};
 use crate::policy::built_in;
-use crate::state::command::{
+use tresor_coordinator_leader::presence::{JobProgress, ReportedLease, SILENT_MS};
+use tresor_coordinator_state::command::{
     Command, Failure, JobSpec, MachineTarget, Outcome, RestoreTarget, VaultClaim, VaultOrigin, VaultSpec, Work,
 };
-use crate::state::entry::Actor;
-use crate::state::reply::Reply;
-use crate::state::work::{BackupJob, InstantRestoreJob, VerifyJob};
-use crate::testing::{Acts, LIFE, MAIN, Story, at, item_id, item_spec};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, at, item_id, item_spec};
+use tresor_coordinator_state::work::{BackupJob, InstantRestoreJob, VerifyJob};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId, PolicyId, VaultId};
@@ -263,8 +263,8 @@ fn a_vault_that_is_not_made_is_told() {
 
 #[test]
 fn a_vault_that_is_claimed_anew_is_told_from_then_on_and_not_since_it_was_made() {
-    use crate::state::RecoverySpec;
-    use crate::state::command::MemberSpec;
+    use tresor_coordinator_state::RecoverySpec;
+    use tresor_coordinator_state::command::MemberSpec;
 
     let mut story = story();
     story.advance(40 * 24 * HOUR);
@@ -427,7 +427,7 @@ fn jobs_that_wait_for_a_passphrase_say_so_until_a_command_has_typed_it() {
 
 /// Queues the catalogue that the leader finds to be due.
 fn queues_catalogue(story: &mut Story) -> JobId {
-    let due = crate::lead::pass::catalogues_due(&story.state, &BTreeSet::new(), story.now);
+    let due = tresor_coordinator_leader::pass::catalogues_due(&story.state, &BTreeSet::new(), story.now);
     let [command] = &due[..] else {
         panic!("one catalogue is due: {due:?}")
     };
@@ -598,7 +598,7 @@ fn what_a_verify_found_and_a_certificate_that_is_not_renewed_are_told() {
 
 #[test]
 fn a_channel_that_takes_no_notifications_needs_a_person() {
-    use crate::state::channels::{Cause, ChannelSpec, Message, NotificationBatch, SendOutcome, Target};
+    use tresor_coordinator_state::channels::{Cause, ChannelSpec, Message, NotificationBatch, SendOutcome, Target};
     let mut story = story();
     story.does(Command::AddChannel(ChannelSpec {
         name: String::from("ops"),

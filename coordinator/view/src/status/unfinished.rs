@@ -1,10 +1,10 @@
 //! Names the disks of unfinished in-place restores, and the commands that finish them.
 
+use tresor_coordinator_leader::unfinished::UnfinishedDisk;
+use tresor_coordinator_state::State;
 use tresor_vocabulary::shell;
 
 use super::ClusterView;
-use crate::lead::unfinished::UnfinishedDisk;
-use crate::state::State;
 
 /// Most disks that are named per host. The rest are only counted.
 const NAMED_MAX: usize = 5;
@@ -62,11 +62,11 @@ mod tests {
 
     use super::super::report;
     use super::*;
-    use crate::lead::plans::Plans;
-    use crate::lead::presence::Presence;
-    use crate::state::command::{Command, JobSpec, Outcome, RestoreTarget, Work};
-    use crate::state::work::RestoreJob;
-    use crate::testing::{Acts, LIFE, MAIN, Story};
+    use tresor_coordinator_leader::plans::Plans;
+    use tresor_coordinator_leader::presence::Presence;
+    use tresor_coordinator_state::command::{Command, JobSpec, Outcome, RestoreTarget, Work};
+    use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story};
+    use tresor_coordinator_state::work::RestoreJob;
 
     /// A leader that has heard of its worker just now.
     struct Told {

@@ -1,6 +1,7 @@
+use tresor_coordinator_state::command::{Command, Lifecycle, StoreFinding};
+use tresor_coordinator_state::testing::{Acts as _, MAIN, Story};
+
 use super::*;
-use crate::state::command::{Command, Lifecycle, StoreFinding};
-use crate::testing::{Acts as _, MAIN, Story};
 
 fn said(story: &Story, ok: u64, late: u64) -> (String, String) {
     let counts = v1::ItemCounts {

@@ -4,8 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use tresor_vocabulary::failure::Kind;
-
-use crate::nbd::NbdError;
+use tresor_worker_nbd::NbdError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum QemuError {

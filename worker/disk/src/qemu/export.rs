@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::net::UnixStream;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_nbd::{CONNECTIONS, NbdClient, NbdError, NbdOptions, NbdStream};
 
 use super::server::Server;
 use super::{Node, QemuError};
-use crate::blocking::blocking;
-use crate::nbd::{CONNECTIONS, NbdClient, NbdError, NbdOptions, NbdStream};
 
 const PROGRAM: &str = "qemu-nbd";
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tresor_worker_host::blocking::blocking;
 
 use super::{Cause, Node, PrivateFolder, QemuError, Secret, tool};
-use crate::blocking::blocking;
 use crate::source::DiskFormat;
 
 const PROGRAM: &str = "qemu-img";

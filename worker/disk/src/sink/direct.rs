@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use memmap2::{Advice, MmapMut};
 use rustix::fs::OFlags;
+use tresor_worker_host::blocking::lock;
 
-use crate::blocking::lock;
 use crate::huge_pages::with_huge_pages;
 
 /// The magic numbers of ext4 and XFS. On other file systems, direct writes may bypass compression or wait for a server.

@@ -9,14 +9,14 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::RwLock;
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_host::blocking::{blocking, lock};
+use tresor_worker_nbd::NbdError;
 
 use super::new_file::NewFile;
 use super::raw::is_device;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
-use crate::blocking::{blocking, lock};
-use crate::nbd::NbdError;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
 use crate::source::{Chain, DiskAttributes, DiskFormat, SourceError, VhdxPatch, examine_encrypted, in_use};
 

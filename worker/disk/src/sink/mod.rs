@@ -20,9 +20,8 @@ use std::sync::atomic::AtomicBool;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use tresor_worker_host::blocking::blocking;
 
-use crate::blocking::blocking;
-pub use crate::extent::Extent;
 use crate::qemu::Secret;
 use crate::source::device_users::{self, Users};
 use crate::source::{DiskAttributes, DiskFormat};
@@ -32,6 +31,7 @@ use image::ImageSink;
 use new_file::NewFile;
 use raw::RawSink;
 pub use raw::is_device;
+pub use tresor_worker_host::extent::Extent;
 use warnings::Warnings;
 
 /// Which disk to write, and how.

@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{CWD, FlockOperation, RenameFlags};
 use rustix::io::Errno;
 use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_worker_host::byte_locks::{self, ByteLockMode};
 
 use super::owner;
 use super::warnings::Warnings;
 use super::{SinkError, SinkSpec, dependent_images};
-use crate::byte_locks::{self, ByteLockMode};
 use crate::source::{DiskFormat, FormatHint, in_use};
 
 /// How many bytes of the target's name the temporary name keeps. File names have at most 255.

@@ -12,13 +12,13 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use rustix::fs::{Advice, FallocateFlags, FileType, OFlags, SeekFrom, fadvise};
 use rustix::io::Errno;
+use tresor_worker_host::blocking::{blocking, lock};
 
 use super::direct::DirectWriter;
 use super::new_file::NewFile;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
-use crate::blocking::{blocking, lock};
 use crate::source::{DiskFormat, in_use};
 
 /// Buffers per `pwritev` call; the kernel allows 1024.

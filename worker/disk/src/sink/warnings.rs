@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 /// The warnings about one target. Clones share the list.
 #[derive(Debug, Clone, Default)]

@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use bytes::BytesMut;
 use rustix::fs::{FileType, Mode, OFlags};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_nbd::NbdError;
 
 use super::cached::is_cached;
 use super::change_check::{WatchedFile, all_steady};
 use super::header::{self, Backing, HeaderError};
 use super::raw::check_size;
 use super::{DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceSpec, check_range};
-use crate::blocking::blocking;
-use crate::nbd::NbdError;
 use crate::qemu::{Access, Node, QemuExport, Secret};
 
 /// Maximum length of a backing chain.

@@ -11,9 +11,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rustix::fs::{FileType, OFlags};
+use tresor_worker_host::byte_locks::{self, ByteLockMode};
 
 use super::DiskFormat;
-use crate::byte_locks::{self, ByteLockMode};
 
 /// The bytes whose locks mean that the disk may change or must not be read, and the meaning of each.
 const LOCKS: [(i64, &str); 3] = [

@@ -23,12 +23,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::blocking::blocking;
 use crate::qemu::Secret;
 use async_trait::async_trait;
 use bytes::{Buf, BytesMut};
+use tresor_worker_host::blocking::blocking;
 
-pub use crate::extent::Extent;
 pub use attributes::DiskAttributes;
 pub(crate) use dependent_images::{DependentImage, image_above};
 pub use error::SourceError;
@@ -42,6 +41,7 @@ use image::ImageSource;
 pub use image::{Chain, examine, examine_encrypted};
 pub use nbd::{NbdSource, is_nbd, parse_address};
 pub use raw::check_size;
+pub use tresor_worker_host::extent::Extent;
 
 /// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,13 +5,13 @@ use std::path::Path;
 use async_trait::async_trait;
 use bytes::BytesMut;
 use percent_encoding::percent_decode_str;
+use tresor_worker_nbd::{NbdClient, NbdError, NbdOptions};
 use url::Url;
 
 use super::raw::check_size;
 use super::{
     DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceKind, SourceSpec, check_range,
 };
-use crate::nbd::{NbdClient, NbdError, NbdOptions};
 use crate::qemu::QemuError;
 
 const PORT: u16 = 10809;

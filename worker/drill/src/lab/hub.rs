@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_proto::drill::Check;
 use tresor_proto::v1::{LabCheck, LabMessage, LabTicket, lab_message::Body};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_hypervisor::live::hooks;
 
 use super::{Link, QUEUE, message, read_message, reply, write_all};
 use crate::DrillConfig;
-use crate::blocking::lock;
-use crate::live::hooks;
 
 type Members = Mutex<BTreeMap<u32, mpsc::Sender<Body>>>;
 

@@ -22,12 +22,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tresor_proto::drill::Check;
 use tresor_proto::v1::{LabAddress, LabCheck, LabFrame, LabJoin, LabMessage, lab_message::Body};
 use tresor_worker_disk::qemu::tool;
+use tresor_worker_hypervisor::live::addresses::is_mac;
+use tresor_worker_hypervisor::live::hooks;
 
 use super::addressing::{self, Address, Card};
 use super::tap::Tap;
 use super::{PACKET_MAX, QUEUE, message, read_message, reply, write_all, write_message};
-use crate::live::addresses::is_mac;
-use crate::live::hooks;
 
 const UNSHARE: &str = "--user --map-root-user --net --mount --ipc --pid --fork --kill-child";
 const DNSMASQ: &str = "--no-daemon --conf-file=/dev/null --port=0 --leasefile-ro --dhcp-authoritative --no-ping";

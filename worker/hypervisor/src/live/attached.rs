@@ -8,13 +8,13 @@ use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::human::MISSING_SECRET;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_host::blocking::blocking;
 
 use super::MachineConfig;
 use super::domain::{Domain, TpmState};
 use super::plan::LeftOut;
 use super::secrets::{SECRETS, VmSecrets};
 use super::xml::Element;
-use crate::blocking::blocking;
 
 /// The persistent definition, used to recreate the VM.
 pub const DEFINITION: &str = "domain.xml";

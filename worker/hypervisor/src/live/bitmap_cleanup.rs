@@ -7,15 +7,16 @@ use serde::Serialize;
 use serde_json::json;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId};
+use tresor_worker_disk::qemu::Qcow2Metadata;
+use tresor_worker_disk::source::{DiskFormat, SourceError};
+use tresor_worker_disk::{qemu, source};
+use tresor_worker_host::blocking::blocking;
 
 use super::bitmaps::{self, Bitmaps};
 use super::domain::{Domain, DomainDisk, volume};
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::plan::left_out;
 use super::{LiveError, name};
-use crate::blocking::blocking;
-use crate::qemu::{self, Qcow2Metadata};
-use crate::source::{self, DiskFormat, SourceError};
 
 /// Maximum depth to which a backing chain is followed.
 const CHAIN_MAX: usize = 64;

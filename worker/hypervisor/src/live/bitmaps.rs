@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_host::extent::Extent;
 
 use super::domain::DomainDisk;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::nodes::Nodes;
 use super::{MachineConfig, bitmap_cleanup, source};
-use crate::blocking::blocking;
-use crate::extent::Extent;
 
 /// Our libvirt hook, and the link that it makes to itself whenever libvirt runs it.
 const HOOK: &str = "/etc/libvirt/hooks/qemu.d/tresor";

@@ -10,8 +10,7 @@ use std::fmt;
 
 use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::ids::PointId;
-
-use crate::extent::{Extent, align, normalise};
+use tresor_worker_host::extent::{Extent, align, normalise};
 
 /// An earlier point, and what had changed since then on the disks of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]

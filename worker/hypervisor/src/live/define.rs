@@ -12,6 +12,12 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::qemu::Secret;
+use tresor_worker_disk::sink::SinkError;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_lease::port::machine::MachineTarget;
+use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use super::definition::{RestoredVmSpec, as_it_ran, renew, target};
@@ -22,12 +28,6 @@ use super::instant_restore::InstantRestore;
 use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
-use crate::backup::attachments;
-use crate::blocking::blocking;
-use crate::error::WorkerError;
-use crate::port::machine::MachineTarget;
-use crate::qemu::Secret;
-use crate::sink::SinkError;
 
 /// A VM restore that has passed its checks, so its disks can be written.
 pub struct VmRestore {

@@ -9,6 +9,8 @@ use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_lease::port::machine::DiscoveredVm;
+use tresor_worker_lease::port::{CallError, Coordinator, Life};
 
 use super::MachineConfig;
 use super::bitmap_cleanup::{self, BitmapSelector, Cleanup};
@@ -18,8 +20,6 @@ use super::plan::left_out;
 use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{Bitmaps, LiveError, bitmaps, janitor, name, origin, storage_id};
-use crate::port::machine::DiscoveredVm;
-use crate::port::{CallError, Coordinator, Life};
 
 /// Minimum pause between scans.
 const EVERY: Duration = Duration::from_secs(30);

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::qemu::Secret;
+use tresor_worker_host::blocking::{blocking, lock};
 
 use super::encryption::{luks, secret_definition};
 use super::instant_restore::overlay::{self, Luks};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, define};
-use crate::blocking::{blocking, lock};
-use crate::qemu::Secret;
 
 /// A LUKS header costs seconds, so each VM reuses one while this process lives.
 static KEYS: Mutex<BTreeMap<MachineId, Arc<Luks>>> = Mutex::new(BTreeMap::new());
@@ -84,7 +84,8 @@ impl EncryptedScratch {
                 .ok_or_else(|| LiveError::NotBegun(format!("the size of disk {target} is unknown")))?;
             let key = Arc::clone(&key);
             blocking(move || {
-                write(&path, size, &key).map_err(|error| crate::sink::SinkError::from_io("write", &path, error))
+                write(&path, size, &key)
+                    .map_err(|error| tresor_worker_disk::sink::SinkError::from_io("write", &path, error))
             })
             .await?;
         }

@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::qemu::Secret;
+use tresor_worker_disk::sink::is_device;
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_disk::{qemu, source};
+use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::restore::{Existing, PlacedDisk, Target};
 
 use super::LiveError;
 use super::attached::RUNNING;
@@ -12,12 +19,6 @@ use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::secrets::{self, SECRETS, SecretFolders, VmSecrets};
 use super::xml::{Element, Node};
-use crate::backup::attachments;
-use crate::error::WorkerError;
-use crate::qemu::{self, Secret};
-use crate::restore::{Existing, PlacedDisk, Target};
-use crate::sink::is_device;
-use crate::source::{self, DiskFormat};
 
 /// Whether a point has the plain text of an encrypted disk. Earlier versions stored the LUKS container of a stopped VM.
 pub fn was_decrypted(point: &Manifest, domain: &Domain, disk: &str) -> bool {

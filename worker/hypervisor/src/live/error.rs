@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_disk::sink::SinkError;
+use tresor_worker_disk::source::SourceError;
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::domain::DomainError;
 use super::hypervisor::HypervisorError;
 use super::scratch_space::{EarlyEndReason, ScratchSpaceError};
-use crate::error::WorkerError;
-use crate::job_error::JobError;
-use crate::sink::SinkError;
-use crate::source::SourceError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LiveError {
@@ -115,7 +115,7 @@ impl From<LiveError> for WorkerError {
     }
 }
 
-crate::error::from_through!(JobError, WorkerError: LiveError);
+tresor_worker_pipeline::error::from_through!(JobError, WorkerError: LiveError);
 
 impl LiveError {
     pub fn kind(&self) -> Kind {
@@ -143,7 +143,7 @@ impl LiveError {
             // The next attempt runs where the VM is.
             Self::NotSource { .. } => Kind::Missing,
 Self::Room(_) => Kind::Full,
-            Self::Scratch { source, .. } | Self::Secret(source) => crate::source::io_kind(source),
+            Self::Scratch { source, .. } | Self::Secret(source) => tresor_worker_disk::source::io_kind(source),
             // The machine was started a moment ago.
             Self::Export {
                 source: SourceError::InUse { .. },

@@ -11,8 +11,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{ChildStderr, Command};
-
-use crate::qemu::tool::Output;
+use tresor_worker_disk::qemu::tool::Output;
 
 /// The default hook directory.
 pub const FOLDER: &str = "/etc/tresor/hooks";
@@ -108,8 +107,8 @@ mod tests {
     use std::os::unix::fs::{chown, symlink};
 
     use super::*;
-    use crate::qemu::tool::install;
     use tresor_vocabulary::ids::MachineId;
+    use tresor_worker_disk::qemu::tool::install;
 
     const LIMIT: Duration = Duration::from_secs(20);
 

@@ -11,12 +11,11 @@ use tresor_proto::v1::LabAddress;
 use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::qemu::{QemuError, Secret};
 
 use super::domain::DomainError;
 use super::xml::Element;
-pub use crate::port::guest::{PauseReason, VmRunState};
-use crate::qemu::QemuError;
-use crate::qemu::Secret;
+pub use tresor_worker_lease::port::guest::{PauseReason, VmRunState};
 
 /// A VM's current hypervisor job. A VM has at most one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +88,7 @@ impl HypervisorError {
             Self::Gone { .. } => Kind::Missing,
             Self::Refused { .. } | Self::Silent { .. } => Kind::Retry,
             Self::Program { source, .. } => source.kind(),
-            Self::File { source, .. } => crate::source::io_kind(source),
+            Self::File { source, .. } => tresor_worker_disk::source::io_kind(source),
             Self::Unreadable { .. } => Kind::Unsupported,
         }
     }

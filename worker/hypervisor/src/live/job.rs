@@ -17,6 +17,11 @@ use tracing::Instrument as _;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
+use tresor_worker_disk::source::{DiskSource, NbdSource};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_lease::port::machine::{MachineWork, VmLookupKey};
+use tresor_worker_pipeline::files;
 
 use super::attached::VmAttachments;
 use super::bitmap_cleanup::{self, BitmapSelector};
@@ -35,11 +40,6 @@ use super::snapshot::Snapshot;
 use super::vm_inspection::{Parent, look};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, bitmaps, janitor, libvirt_xml, name};
-use crate::blocking::blocking;
-use crate::extent::Extent;
-use crate::files;
-use crate::port::machine::{MachineWork, VmLookupKey};
-use crate::source::{DiskSource, NbdSource};
 
 /// Timeout of the query for free scratch space.
 const ROOM_MAX: Duration = Duration::from_secs(20);
@@ -231,7 +231,7 @@ impl PreparedVmBackup {
     ///
     /// If that fails, the job ends in the background. The next attempt waits for that.
     pub async fn release(mut self) -> Result<LiveJob, LiveError> {
-        let time = crate::home::now();
+        let time = tresor_worker_pipeline::home::now();
         let opened = match self.let_go().await {
             Ok(()) => match self.open_disks().await {
                 Err(error @ LiveError::Export { .. }) => Err(Box::pin(self.explain(error)).await),

@@ -3,12 +3,12 @@
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::restore::{Existing, PlacedDisk, spec_of};
 
 use super::attached::RUNNING;
 use super::domain::Domain;
 use super::encryption::was_decrypted;
-use crate::backup::attachments;
-use crate::restore::{Existing, PlacedDisk, spec_of};
 
 /// Warnings about restored disks. `defines_machine` says that the restore also defines their VM, which preserves the sector size.
 pub async fn losses(

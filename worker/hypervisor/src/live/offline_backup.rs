@@ -9,6 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tresor_vocabulary::causes::chain;
+use tresor_worker_disk::qemu::{Node, QemuError, QemuExport, Secret, contents};
+use tresor_worker_disk::source::{
+    self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec,
+};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_host::extent::Extent;
 
 use tresor_vocabulary::ids::MachineId;
 
@@ -21,10 +27,6 @@ use super::plan::{CurrentVmState, DiskReadMode, FullReadReason, left_out, plan};
 use super::snapshot::NetworkDisks;
 use super::vm_inspection::Parent;
 use super::{LiveError, MachineConfig, name, saved};
-use crate::blocking::blocking;
-use crate::extent::Extent;
-use crate::qemu::{Node, QemuError, QemuExport, Secret, contents};
-use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
 
 pub struct OfflineDisk {
     pub source: Arc<dyn DiskSource>,

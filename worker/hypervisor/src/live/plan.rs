@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::domain::{Domain, DomainDisk, Medium, is_same_disk};
 use super::name;
-pub use crate::port::guest::FullReadReason;
+pub use tresor_worker_lease::port::guest::FullReadReason;
 
 /// The VM as the parent point recorded it.
 #[derive(Debug, Clone)]

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_pipeline::restore::PlacedDisk;
 
 use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::xml::Element;
 use super::{LiveError, bitmap_cleanup};
-use crate::restore::PlacedDisk;
 
 /// Fails with [`LiveError::Saved`] if a saved VM uses a target. If libvirt does not answer, the restore continues: it may be repairing this host.
 pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[PlacedDisk<'_>]) -> Result<(), LiveError> {

@@ -14,15 +14,15 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 use tresor_vocabulary::{durable, human};
+use tresor_worker_disk::qemu::{self, Secret};
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::domain::Domain;
 use super::plan::left_out;
 use super::{LiveError, MachineConfig};
-use crate::backup::attachments;
-use crate::blocking::lock;
-use crate::error::WorkerError;
-use crate::qemu::{self, Secret};
-use crate::source::DiskFormat;
 
 pub const FOLDER: &str = "/etc/tresor/secrets";
 /// The attachment with [`VmSecrets`].

@@ -40,7 +40,7 @@ impl LiveJob {
             is_off: false,
             disks,
             attached,
-            time: crate::home::now(),
+            time: tresor_worker_pipeline::home::now(),
             consistency: Consistency::Crash,
             less: less.to_owned(),
             is_still: true,

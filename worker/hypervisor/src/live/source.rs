@@ -9,15 +9,14 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::chunk::Fingerprinter;
 use tresor_storage::recipe::{Child, Leaf, Tree, diff};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_disk::source::{DiskSource, NbdSource, SourceError, buffer};
+use tresor_worker_host::blocking::{blocking, lock};
+use tresor_worker_host::extent::{self, Extent};
+use tresor_worker_nbd::{NbdClient, NbdError, NbdOptions};
 
 use super::guard::steps::HANG_UP_MAX;
 use super::name;
 use super::trust::{UntrustedRanges, last_clean, windows};
-use crate::blocking::{blocking, lock};
-use crate::extent::{self, Extent};
-use crate::nbd::{NbdClient, NbdError, NbdOptions};
-
-use crate::source::{DiskSource, NbdSource, SourceError, buffer};
 
 /// NBD request timeout. The guest competes for the same disk.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);

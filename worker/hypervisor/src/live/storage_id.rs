@@ -10,13 +10,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rustix::fs::{major, minor};
+use tresor_worker_host::blocking::lock;
 
 use super::bitmap_cleanup;
 use super::domain::Domain;
 use super::hypervisor::Hypervisor;
 use super::plan::left_out;
 use super::xml::Element;
-use crate::blocking::lock;
 
 /// How long a file system may take to describe an image.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,9 +9,9 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_host::blocking::lock;
 
 use super::hypervisor::{Hypervisor, HypervisorError};
-use crate::blocking::lock;
 
 const POLL: Duration = Duration::from_millis(100);
 const POLLS: u32 = 300;

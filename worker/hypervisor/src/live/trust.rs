@@ -7,8 +7,7 @@
 use std::ops::Range;
 
 use tresor_storage::bounds::{GRAIN, SEGMENT};
-
-use crate::extent::{self, Extent};
+use tresor_worker_host::extent::{self, Extent};
 
 /// The percentage and the maximum number of unchanged segments to compare. Six of seven backups detect a bitmap that misses 3 % of a large disk.
 const SAMPLES_PERCENT: usize = 3;

@@ -17,6 +17,7 @@ use tresor_proto::drill::is_drill;
 use tresor_proto::v1::LabAddress;
 use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::qemu::{PrivateFolder, QemuError, Secret, tool};
 
 use super::domain::{Domain, DomainError};
 use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmAction, VmRunState};
@@ -24,9 +25,6 @@ use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
 use super::{addresses, pull};
-use crate::qemu::Secret;
-use crate::qemu::tool;
-use crate::qemu::{PrivateFolder, QemuError};
 
 const READING: &str = "read the VM's definition";
 const LOOKING: &str = "ask for the VM's job";

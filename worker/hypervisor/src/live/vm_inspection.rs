@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_pipeline::backup::attachments;
 
 use tresor_storage::manifest::Manifest;
 use tresor_vocabulary::causes::chain;
@@ -19,7 +20,6 @@ use super::nodes::Nodes;
 use super::plan::{CurrentVmState, FullReadReason, ParentVmState};
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
-use crate::backup::attachments;
 
 /// A machine as it is now, and as the parent point has it.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use tresor_proto::v1;
 use tresor_storage::ids::{ClusterId, ListId};
 use tresor_storage::sweep::CondemnedTotals;
 use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_worker_pipeline::control::lists::{KnownList, LogLists};
 
 use super::super::port::LeaseId;
 use super::super::port::sweep::{
     DeletionTotals, ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork,
 };
 use super::some_id;
-use crate::control::lists::{KnownList, LogLists};
 
 /// Step results per run: those of its own jobs, and those of an earlier run.
 const PAPERS_MAX: usize = 1 << 14;

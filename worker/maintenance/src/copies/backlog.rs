@@ -8,12 +8,12 @@ use tresor_storage::copy::{CopyOutcome, NeededPacks, Sources};
 use tresor_storage::ids::PackId;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::store::LeaseBacklogRow;
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{Copier, OBJECTS, PACKS};
-use crate::control::manifests::read_logged;
-use crate::error::WorkerError;
-use crate::port::LoggedPoint;
-use crate::port::store::LeaseBacklogRow;
 
 /// Most rows between two progress reports.
 const ROWS: usize = 64;

@@ -20,15 +20,15 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_disk::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
+use tresor_worker_host::extent::Extent;
+use tresor_worker_pipeline::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session, manifests};
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
 
 use super::{Copier, CopyError, names_in};
-use crate::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
-use crate::control::catalogue::read_newest;
-use crate::control::{Commit, Control, ControlError, OpenSession, Session, manifests};
-use crate::error::WorkerError;
-use crate::extent::Extent;
-use crate::point_disk::{Piece, PointDisk};
-use crate::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
 use crate::sweep::deleting::delete_all;
 use crate::sweep::{ManifestProbe, read_found};
 

@@ -20,16 +20,16 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::sweep::ItemShare;
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::fenced;
+use tresor_worker_pipeline::control::manifests::{read, read_logged};
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::backlog::PACKS_A_STEP;
 use super::{Copier, CopyError, LOOKS, OBJECTS, names_in};
-use crate::control::catalogue::read_newest;
-use crate::control::fenced;
-use crate::control::manifests::{read, read_logged};
-use crate::control::stores::is_there;
-use crate::error::WorkerError;
-use crate::port::LoggedPoint;
-use crate::port::sweep::ItemShare;
 use crate::sweep::{ManifestProbe, read_found};
 
 /// Maximum rounds of verify and repair.

@@ -12,15 +12,15 @@ use tresor_storage::sweep::{List, Moved, PackStatus, VaultListing, read_moved, r
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::sweep::ItemShare;
+use tresor_worker_pipeline::backup::writer_of;
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::control::{ControlError, manifests};
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{Copier, LOOKS, names_in};
-use crate::backup::writer_of;
-use crate::control::catalogue::read_newest;
-use crate::control::stores::is_there;
-use crate::control::{ControlError, manifests};
-use crate::error::WorkerError;
-use crate::port::LoggedPoint;
-use crate::port::sweep::ItemShare;
 use crate::sweep::deleting::{
     BATCH, DeletionTarget, RedirectContext, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
 };

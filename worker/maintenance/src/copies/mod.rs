@@ -38,18 +38,18 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::store::{CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, VaultStore};
+use tresor_worker_lease::port::sweep::ItemShare;
+use tresor_worker_lease::port::{AdoptedPoint, LoggedPoint};
+use tresor_worker_pipeline::backup::Steering;
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::lists::{KnownList, read_or_any_before, read_or_before, was_let_go};
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::control::{ControlError, Session, fenced};
+use tresor_worker_pipeline::damage::{by_pack, is_in, whole};
+use tresor_worker_pipeline::error::{WorkerError, cause};
+use tresor_worker_pipeline::home::{PROGRAM, now};
 
-use crate::backup::Steering;
-use crate::control::catalogue::read_newest;
-use crate::control::lists::{KnownList, read_or_any_before, read_or_before, was_let_go};
-use crate::control::stores::is_there;
-use crate::control::{ControlError, Session, fenced};
-use crate::damage::{by_pack, is_in, whole};
-use crate::error::{WorkerError, cause};
-use crate::home::{PROGRAM, now};
-use crate::port::store::{CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, VaultStore};
-use crate::port::sweep::ItemShare;
-use crate::port::{AdoptedPoint, LoggedPoint};
 use point_damage::DamagedPointSet;
 
 /// Number of shards in which a vault's points are read, so that a worker never has all of three million in memory.

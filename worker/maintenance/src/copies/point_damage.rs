@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_lease::port::store::{CopyJobResult, ReplicaProgress};
+use tresor_worker_pipeline::control::ControlError;
 
 use super::{CopyError, CopyPort};
-use crate::control::ControlError;
-use crate::port::store::{CopyJobResult, ReplicaProgress};
 
 /// Points per report, limited by the size of one log entry.
 const REPORTED_MAX: usize = 10_000;
@@ -84,9 +84,9 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::port::store::LeaseBacklogRow;
-    use crate::port::sweep::ItemShare;
-    use crate::port::{AdoptedPoint, LoggedPoint};
+    use tresor_worker_lease::port::store::LeaseBacklogRow;
+    use tresor_worker_lease::port::sweep::ItemShare;
+    use tresor_worker_lease::port::{AdoptedPoint, LoggedPoint};
 
     /// A log that hears reports, and nothing else.
     #[derive(Default)]

@@ -4,10 +4,10 @@ use tresor_storage::catalogue::Catalogue;
 use tresor_storage::ids::Writer;
 use tresor_storage::{Error, Result};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_lease::port::AdoptedPoint;
+use tresor_worker_pipeline::control::catalogue::is_damage;
+use tresor_worker_pipeline::control::manifests::{self, has_times};
 
-use crate::control::catalogue::is_damage;
-use crate::control::manifests::{self, has_times};
-use crate::port::AdoptedPoint;
 use tresor_storage::vault::Vault;
 
 /// The result of reading a manifest.

@@ -20,12 +20,12 @@ use tresor_storage::sweep::{MarkSet, Moved, PackNeeds, StepResult, StepResultWri
 use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_lease::port::sweep::{ItemShare, SweepJobResult, SweepWork};
+use tresor_worker_pipeline::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
+use tresor_worker_pipeline::cores::Cores;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{PreviousList, SweepEngine, in_place, mark, names};
-use crate::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
-use crate::cores::Cores;
-use crate::error::WorkerError;
-use crate::port::sweep::{ItemShare, SweepJobResult, SweepWork};
 
 /// Most pieces that one job moves, at about 300 bytes of memory each. Further packs wait for the next run.
 const PIECES_MAX: usize = 1 << 18;

@@ -17,19 +17,19 @@ use tresor_storage::index::slot::GROUPS;
 use tresor_storage::sweep::{List, PackStatus, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
+use tresor_worker_pipeline::backup::writer_of;
+use tresor_worker_pipeline::control::lists::read_or_before;
+use tresor_worker_pipeline::control::{ControlError, manifests};
+use tresor_worker_pipeline::damage::by_pack;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::deleting::{
     BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, delete_packs, gone, lead_on, objects, outdated,
     segments, still_needed,
 };
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
-use crate::backup::writer_of;
-use crate::control::lists::read_or_before;
-use crate::control::{ControlError, manifests};
-use crate::damage::by_pack;
-use crate::error::WorkerError;
-use crate::port::LoggedPoint;
-use crate::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
 
 /// The main store, in which garbage collection deletes.
 pub(super) struct MainStoreTarget<'a> {

@@ -12,11 +12,11 @@ use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
+use tresor_worker_pipeline::control::{ControlError, catalogue};
+use tresor_worker_pipeline::damage::frame_of;
+use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::SweepError;
-use crate::control::{ControlError, catalogue};
-use crate::damage::frame_of;
-use crate::error::{WorkerError, cause};
 
 /// Objects deleted between two claim checks. An object store accepts this many in one request.
 pub const BATCH: usize = 1000;

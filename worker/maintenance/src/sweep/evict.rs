@@ -19,14 +19,14 @@ use tresor_storage::ids::PackId;
 use tresor_storage::sweep::{PackStatus, VaultListing, read_names};
 use tresor_storage::vault::names;
 use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_worker_lease::port::sweep::{ItemShare, SweepStep, SweepWork};
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::damage::{is_in, of_packs};
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::delete::MainStoreTarget;
 use super::deleting::{DeletionTarget as _, delete_all, delete_packs, still_needed};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError, in_place, mark};
-use crate::control::ControlError;
-use crate::damage::{is_in, of_packs};
-use crate::error::WorkerError;
-use crate::port::sweep::{ItemShare, SweepStep, SweepWork};
 
 /// Packs of one round, the largest first. The log records 1024 damaged ranges exactly, and would merge any more.
 const PACKS_MAX: usize = 500;

@@ -13,12 +13,14 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::SessionId;
+use tresor_worker_lease::port::sweep::{
+    ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork,
+};
+use tresor_worker_pipeline::backup::Steering;
+use tresor_worker_pipeline::damage::is_in;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{PreviousList, SweepEngine, copy, in_place, mark, names};
-use crate::backup::Steering;
-use crate::damage::is_in;
-use crate::error::WorkerError;
-use crate::port::sweep::{ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// The results of the earlier steps.
 struct ListInputs {

@@ -13,14 +13,14 @@ use tresor_storage::sweep::{MarkOptions, MarkSet, Marker, PackStatus, Relocation
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
+use tresor_worker_pipeline::backup::KnownDamage;
+use tresor_worker_pipeline::control::manifests;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{LOOKS, PreviousList, SweepEngine};
-use crate::backup::KnownDamage;
-use crate::blocking::blocking;
-use crate::control::manifests;
-use crate::error::WorkerError;
-use crate::port::LoggedPoint;
-use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// Memory for marks. The rest spills to disk.
 const MEMORY: usize = 64 << 20;

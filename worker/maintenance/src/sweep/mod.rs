@@ -33,14 +33,13 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
-
-use crate::backup::{Effort, Steering};
-use crate::control::lists::{KnownList, read_or_any_before, read_or_before};
-use crate::control::{ControlError, Session};
-use crate::error::WorkerError;
-use crate::home::{PROGRAM, now};
-use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
-use crate::port::{AdoptedPoint, LoggedPoint};
+use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
+use tresor_worker_lease::port::{AdoptedPoint, LoggedPoint};
+use tresor_worker_pipeline::backup::{Effort, Steering};
+use tresor_worker_pipeline::control::lists::{KnownList, read_or_any_before, read_or_before};
+use tresor_worker_pipeline::control::{ControlError, Session};
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::home::{PROGRAM, now};
 
 pub use adoption::ManifestProbe;
 pub use adoption::read as read_found;

@@ -10,15 +10,15 @@ use tresor_storage::vault::claim::list_claims;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::AdoptedPoint;
+use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::adoption::{self, ManifestProbe};
 use super::deleting::objects;
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
-use crate::control::catalogue::read_newest;
-use crate::control::stores::is_there;
-use crate::error::WorkerError;
-use crate::port::AdoptedPoint;
-use crate::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 
 /// Packs in one step result: a few megabytes.
 const PACKS_A_PAPER: usize = 1 << 20;

@@ -7,12 +7,12 @@ use tresor_storage::vault::{Vault, names};
 use tresor_storage::{Error, ErrorContext as _, Result};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_pipeline::control::catalogue::is_damage;
+use tresor_worker_pipeline::control::lists::read_or_before;
+use tresor_worker_pipeline::control::manifests;
 
 use super::adoption::{self, ManifestProbe};
-use crate::control::catalogue::is_damage;
-use crate::control::lists::read_or_before;
-use crate::control::manifests;
-use crate::port::LoggedPoint;
 
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;

@@ -3,11 +3,11 @@
 use std::io;
 
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_disk::qemu::QemuError;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::path::{GuestPath, PathError};
 use super::wire::ProtocolError;
-use crate::error::WorkerError;
-use crate::qemu::QemuError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
@@ -96,7 +96,7 @@ impl FilesError {
             Self::Ended(_) | Self::Silent | Self::NotOpen | Self::Unreachable(_) => Kind::Retry,
             Self::Incomplete(_) | Self::OnlyWindows(_) => Kind::Corrupt,
             Self::Full { .. } => Kind::Full,
-            Self::Write { source, .. } | Self::Host(source) => crate::source::io_kind(source),
+            Self::Write { source, .. } | Self::Host(source) => tresor_worker_disk::source::io_kind(source),
             Self::Worker { kind, .. } => *kind,
             Self::ProtocolError(_)
             | Self::Disks(_)

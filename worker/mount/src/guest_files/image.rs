@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tresor_worker_disk::qemu::{QemuError, tool};
+
 use super::error::FilesError;
 use super::vm::PROGRAM;
-use crate::qemu::{QemuError, tool};
 
 /// Where the package installs the image.
 const FOLDER: &str = "/usr/lib/tresor/files-image";

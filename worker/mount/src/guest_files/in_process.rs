@@ -13,12 +13,12 @@ use tresor_proto::v1::files_server::FilesServer;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::{JobId, PointId, random_bytes};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::port::detached::TicketSecret;
 
 use super::Image;
 use super::open_points::{AccessAudit, BrowseSession, IDLE_MAX, PointRegistration, PointRegistry};
 use super::service::FilesService;
-use crate::blocking::lock;
-use crate::port::detached::TicketSecret;
 
 /// Lifetime of a ticket.
 const HOUR_MS: u64 = 60 * 60 * 1000;

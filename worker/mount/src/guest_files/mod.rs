@@ -34,6 +34,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_nbd::server::Exported;
 use zeroize::Zeroizing;
 
 pub use error::FilesError;
@@ -56,7 +57,6 @@ use port::{ImageRequest, ImageResponse, Ports, said, unreadable};
 use vm::Memory;
 use wire::{Device, FileStat, Listing, TEXT_MAX, devices};
 
-use crate::nbd::server::Exported;
 use crate::served;
 
 /// Most disks that the image accepts.

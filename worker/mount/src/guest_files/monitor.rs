@@ -3,8 +3,7 @@
 use serde_json::{Value, json};
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
-
-use crate::detached::lines;
+use tresor_worker_lease::detached::lines;
 
 /// Why QEMU paused the VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

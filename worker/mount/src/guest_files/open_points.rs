@@ -14,10 +14,10 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::port::detached::TicketSecret;
 
 use super::{FilesError, Image, OpenPoint, Passphrases};
-use crate::blocking::lock;
-use crate::port::detached::TicketSecret;
 
 /// Most images that run on this host at once. Each takes 0.5 or 2 GB of memory, which a hypervisor host may not have to spare.
 const IMAGES_MAX: usize = 4;

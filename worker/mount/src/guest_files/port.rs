@@ -10,14 +10,14 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tresor_vocabulary::escaped::escaped;
 use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_nbd::server::Exported;
 use zeroize::Zeroizing;
 
 use super::error::FilesError;
 use super::image::Image;
 use super::vm::{Memory, PORTS, QemuAccelerator, Vm};
 use super::wire::{End, Piece, ProtocolError, Reply, TEXT_MAX, word};
-use crate::blocking::lock;
-use crate::nbd::server::Exported;
 
 /// Timeout for output from the image. It may search millions of files before it finds a match.
 const SILENT_MAX: Duration = Duration::from_secs(15 * 60);
@@ -101,7 +101,7 @@ impl Ports {
         disks: &[Arc<dyn Exported>],
         memory: Memory,
     ) -> Result<Arc<Self>, FilesError> {
-        let runner = crate::blocking::blocking(QemuAccelerator::next).await;
+        let runner = tresor_worker_host::blocking::blocking(QemuAccelerator::next).await;
         match Self::boot(image, disks, (memory, runner)).await {
             Err(error @ (FilesError::Ended(_) | FilesError::Silent)) if runner == QemuAccelerator::Processor => {
                 tracing::warn!(%error, "trying again without KVM");

@@ -21,12 +21,12 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 use tresor_vocabulary::escaped::escaped;
 use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_pipeline::path_guard::{PathGuard, Write};
+use tresor_worker_pipeline::restore::{Existing, free};
 
 use super::archive::{Archive, Kind, Member, Piece};
 use super::error::FilesError;
-use crate::blocking::blocking;
-use crate::path_guard::{PathGuard, Write};
-use crate::restore::{Existing, free};
 
 /// Most archive buffers queued for the writer.
 const PIECES: usize = 16;

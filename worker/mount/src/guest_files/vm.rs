@@ -17,14 +17,14 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
+use tresor_worker_disk::qemu::{PrivateFolder, QemuError, SandboxUser, Server};
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_host::blocking::{blocking, lock};
+use tresor_worker_nbd::server::{self, Export, Exported, Listener, ServerLimits};
 
 use super::error::FilesError;
 use super::image::Image;
 use super::monitor::{Halt, halted};
-use crate::blocking::{blocking, lock};
-use crate::nbd::server::{self, Export, Exported, Listener, ServerLimits};
-use crate::qemu::{PrivateFolder, QemuError, SandboxUser, Server};
-use crate::source::DiskFormat;
 
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
 const KVM: &str = "/dev/kvm";
@@ -198,7 +198,7 @@ impl Vm {
         let (folder, images) = (PrivateFolder::new()?, PrivateFolder::on_disk()?);
         for (number, disk) in disks.iter().enumerate() {
             let overlay = images.0.join(format!("{number}.qcow2"));
-            crate::qemu::create(&overlay, DiskFormat::Qcow2, disk.size(), None).await?;
+            tresor_worker_disk::qemu::create(&overlay, DiskFormat::Qcow2, disk.size(), None).await?;
         }
         let sector_sizes: Vec<_> = disks.iter().map(|disk| disk.sector_size()).collect();
         let exports = disks.into_iter().enumerate();

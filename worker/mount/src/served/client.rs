@@ -7,12 +7,12 @@ use serde::Serialize;
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tresor_worker_hypervisor::processes::{ProcessCommand, is_dead};
+use tresor_worker_lease::detached::{DetachedLauncher, lines};
 
 use super::Served;
 use super::orders::{Answer, Orders};
 use super::worker_requests::{ExportRequest, WorkerReply};
-use crate::detached::{DetachedLauncher, lines};
-use crate::processes::{ProcessCommand, is_dead};
 
 /// A connection to an export process. Dropping it does not end the process.
 pub struct Client {

@@ -14,13 +14,13 @@ use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
+use tresor_worker_host::blocking::{blocking, lock};
+use tresor_worker_nbd::server::{ExportError, Exported};
+use tresor_worker_pipeline::point_disk::{Piece, PointDisk, Stretch};
 
 use super::read_ahead::ReadAheadPlanner;
 use super::trace::{self, Recording, Replay};
 use super::worker_requests::WorkerRequests;
-use crate::blocking::{blocking, lock};
-use crate::nbd::server::{ExportError, Exported};
-use crate::point_disk::{Piece, PointDisk, Stretch};
 
 /// Concurrent prefetches.
 const FETCHES: usize = 16;

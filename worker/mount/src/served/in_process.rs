@@ -8,16 +8,16 @@ use tokio_util::sync::CancellationToken;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::ids::{JobId, PointId};
+use tresor_worker_disk::qemu::PrivateFolder;
+use tresor_worker_hypervisor::processes::Processes;
+use tresor_worker_nbd::server::{Listener, Server};
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::files;
 
 use super::disk::ServedDisk;
 use super::process::{Process, bind, take};
 use super::{ExportEndpoint, Served};
-use crate::control::ControlError;
-use crate::error::WorkerError;
-use crate::files;
-use crate::nbd::server::{Listener, Server};
-use crate::processes::Processes;
-use crate::qemu::PrivateFolder;
 
 /// The socket's name in a private directory.
 const SOCKET: &str = "nbd";

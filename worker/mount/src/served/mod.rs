@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader};
+use tresor_worker_nbd::server::{Export, Exported, Server, ServerLimits};
+use tresor_worker_pipeline::restore::choose_disks;
 
-use crate::nbd::server::{Export, Exported, Server, ServerLimits};
-use crate::restore::choose_disks;
 use disk::ServedDisk;
 pub use in_process::InProcessExport;
 use worker_requests::WorkerRequests;

@@ -26,22 +26,22 @@ use tresor_storage::vault::revisions::open_keys;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_hypervisor::live::guard::lock::Lock;
+use tresor_worker_hypervisor::processes::{ProcessCommand, need_in};
+use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::listener::bind as bind_port;
+use tresor_worker_lease::revoked::Revoked;
+use tresor_worker_nbd::server::{Listener, Server};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::home::Stores;
+use tresor_worker_pipeline::objects::Objects;
 
 use super::disk::ServedDisk;
 use super::orders::{Access, Answer, Listen, Orders};
 use super::worker_requests::{WorkerReply, WorkerRequests};
 use super::{ExportEndpoint, Served};
-use crate::blocking::blocking;
-use crate::control::manifests::read_logged;
-use crate::detached::lines;
-use crate::files;
-use crate::home::Stores;
-use crate::listener::bind as bind_port;
-use crate::live::guard::lock::Lock;
-use crate::nbd::server::{Listener, Server};
-use crate::objects::Objects;
-use crate::processes::{ProcessCommand, need_in};
-use crate::revoked::Revoked;
 
 /// Timeout for the worker's orders.
 const ORDERS_MAX: Duration = Duration::from_secs(20);

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_lease::detached::lines;
 
 use super::orders::Access;
-use crate::detached::lines;
 
 /// How long a client waits for an answer, and how long the answer is cached.
 const ANSWER_MAX: Duration = Duration::from_secs(20);

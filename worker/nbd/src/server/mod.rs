@@ -27,8 +27,8 @@ use tracing::Instrument as _;
 use tresor_proto::tls::Upgrade;
 use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_host::blocking::lock;
 
-use crate::blocking::lock;
 use negotiation::NegotiationOutcome;
 use unauthenticated::{PoolEntry, UnauthenticatedPool};
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tresor_worker_host::extent::Extent;
 
 use super::*;
-use crate::extent::Extent;
 use crate::wire::{self as client, ClientOption};
 use crate::{NbdClient, NbdOptions};
 

@@ -9,8 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 /// The pool of unauthenticated connections.
 pub(super) struct UnauthenticatedPool {

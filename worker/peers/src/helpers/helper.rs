@@ -13,15 +13,15 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_storage::backend::Copies;
 use tresor_storage::ids::ClusterId;
 use tresor_vocabulary::ids::{JobId, SessionId};
+use tresor_worker_host::progress::Progress;
+use tresor_worker_lease::port::LeaseId;
+use tresor_worker_lease::wire::some_id;
+use tresor_worker_lease::wire::store::placed_of;
+use tresor_worker_pipeline::backup::{Helper, HelperError, RangeOrder, RangeResult};
+use tresor_worker_pipeline::limits::Limits;
 
 use super::wire;
-use crate::backup::{Helper, HelperError, RangeOrder, RangeResult};
-use crate::limits::Limits;
-use crate::port::LeaseId;
-use crate::progress::Progress;
 use crate::slots::{Routed, wire as slots};
-use crate::wire::some_id;
-use crate::wire::store::placed_of;
 
 /// Timeout between a helper's messages. It reports progress every two seconds.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -188,7 +188,7 @@ mod tests {
     use tresor_storage::throttle::Rates;
 
     use super::*;
-    use crate::limits::LimitsUpdate;
+    use tresor_worker_pipeline::limits::LimitsUpdate;
 
     #[test]
     fn what_is_done_of_a_range_that_comes_back_is_not_counted_twice() {

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 #[derive(Debug, Default)]
 struct State {

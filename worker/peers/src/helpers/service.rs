@@ -15,20 +15,22 @@ use tresor_storage::backend::AttemptPlacement;
 use tresor_storage::index::IndexSession;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::WorkerId;
+use tresor_worker_disk::source;
+use tresor_worker_host::progress::{Progress, ProgressSnapshot};
+use tresor_worker_lease::paths::source_spec;
+use tresor_worker_lease::port::LeaseVault;
+use tresor_worker_lease::revoked::{Revoked, refused};
+use tresor_worker_pipeline::backup::{
+    self, BackupDisk, Changes, RangeEngine, RangeRequest, RangeResult, Shares, Steering,
+};
+use tresor_worker_pipeline::limits::paced_source;
 
 use super::limited;
 use super::permits::RangePermit;
 use super::wire::{self, LEAVES};
-use crate::backup::{self, BackupDisk, Changes, RangeEngine, RangeRequest, RangeResult, Shares, Steering};
-use crate::limits::paced_source;
-use crate::paths::source_spec;
-use crate::port::LeaseVault;
-use crate::progress::{Progress, ProgressSnapshot};
-use crate::revoked::{Revoked, refused};
 use crate::slots::peers::Peers;
 use crate::slots::view::SlotMapWatch;
 use crate::slots::{Routed, SharedResources, SlotReliance};
-use crate::source;
 
 /// Interval of progress reports to the caller.
 const TELL: Duration = Duration::from_secs(2);

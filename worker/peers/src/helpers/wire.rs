@@ -8,11 +8,11 @@ use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::index::slot::{SLOTS, SlotSet};
 use tresor_storage::recipe::{Child, RangeLeaf, Root};
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_lease::port::LeaseId;
+use tresor_worker_lease::wire::{id_of, store};
 
-use crate::port::LeaseId;
 use crate::slots::SlotReliance;
 use crate::slots::wire::{self as slots, Malformed};
-use crate::wire::{id_of, store};
 
 /// Segments of one message.
 pub(super) const LEAVES: usize = 4096;

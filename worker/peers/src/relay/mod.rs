@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tresor_storage::backend::{FlightBounds, OpenStore, StoreConfig};
 use tresor_vocabulary::ids::WorkerId;
+use tresor_worker_lease::port::LeaseId;
+use tresor_worker_lease::port::store::VaultStore;
 
 use self::remote::RemoteRelay;
-use crate::port::LeaseId;
-use crate::port::store::VaultStore;
 use crate::slots::peers::TlsDial;
 
 pub(crate) use service::RelayService;

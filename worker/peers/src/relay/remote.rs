@@ -12,10 +12,10 @@ use tresor_proto::trace;
 use tresor_proto::v1;
 use tresor_proto::v1::objects_client::ObjectsClient;
 use tresor_storage::backend::{BackendError, ListedObject, Relay, RelayRead, RelayedBody};
+use tresor_worker_lease::port::LeaseId;
+use tresor_worker_lease::wire::some_id;
 
 use super::found;
-use crate::port::LeaseId;
-use crate::wire::some_id;
 
 /// The workers that relay one store for a lease. Clones share their state.
 #[derive(Clone)]

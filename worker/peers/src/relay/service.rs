@@ -17,15 +17,15 @@ use tresor_storage::backend::{Backend, BackendError, OpenStore};
 use tresor_storage::bounds::PACK_MAX;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::WorkerId;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::port::LeaseId;
+use tresor_worker_lease::revoked::{Revoked, refused};
+use tresor_worker_lease::wire::id_of;
 
 use super::found;
-use crate::blocking::lock;
 use crate::helpers::keep_for_next;
-use crate::port::LeaseId;
-use crate::revoked::{Revoked, refused};
 use crate::slots::SharedResources;
 use crate::slots::view::SlotMapWatch;
-use crate::wire::id_of;
 
 /// How long the coordinators' answer about a lease is cached. Nothing is written, so a stale answer does no harm.
 const BELIEVED: Duration = Duration::from_secs(30);

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use crate::blocking::lock;
-use crate::control::ControlError;
-use crate::files;
-use crate::port::Life;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::port::Life;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::files;
 
 /// A file with the incarnation. It is written only after every writable database in the directory has that incarnation.
 #[derive(Debug)]

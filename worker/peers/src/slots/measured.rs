@@ -12,6 +12,7 @@ use tresor_storage::ids::ChunkId;
 use tresor_storage::index::slot::{SLOTS, SlotSet};
 use tresor_storage::index::{IndexSession, LookupResult, RocksIndex};
 use tresor_vocabulary::ids::{SessionId, VaultId};
+use tresor_worker_pipeline::index::LocalIndex;
 
 use super::lists::Lists;
 use super::map::{SlotMap, SlotOwner};
@@ -20,7 +21,6 @@ use super::peers::{Dial as _, TlsDial};
 use super::revoked::Revoked;
 use super::serve::{self, Listen};
 use super::wire::GrantedChunkId;
-use crate::index::LocalIndex;
 use crate::slots::peer::SlotPeer;
 
 /// The grant of all slots.

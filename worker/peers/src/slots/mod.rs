@@ -51,6 +51,10 @@ use tresor_proto::v1::objects_server::ObjectsServer;
 use tresor_proto::v1::parts_server::PartsServer;
 use tresor_storage::ids::ClusterId;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_lease::job_error::NoMap;
+use tresor_worker_lease::port::{Coordinator, Life};
+use tresor_worker_pipeline::backup::Effort;
 
 pub use map::IndexUse;
 pub use numbers::{IndexNumbers, Numbers};
@@ -58,11 +62,7 @@ pub use router::{Routed, SlotReliance};
 pub use serve::ServeError;
 pub use serve::{Listen, PORT, own_host};
 
-use crate::backup::Effort;
-use crate::blocking::lock;
 use crate::helpers::{PermitPool, RangeService};
-use crate::job_error::NoMap;
-use crate::port::{Coordinator, Life};
 use crate::relay::RelayService;
 use crate::vaults::Vaults;
 use keeper::{Keeper, KeeperContext};
@@ -131,7 +131,7 @@ impl Slots {
         let kept = Arc::new(LastIncarnation::open(&folder));
         let mut serves = None;
         if let Some(listen) = &config.listen {
-            crate::files::make_folder(&folder).map_err(ServeError::Folder)?;
+            tresor_worker_pipeline::files::make_folder(&folder).map_err(ServeError::Folder)?;
             let ranges = RangeService {
                 works: works.clone(),
                 peers: Arc::clone(&peers),

@@ -22,6 +22,7 @@ use tresor_storage::index::slot::{SLOTS, SlotSet, slot_of};
 use tresor_storage::index::{ChunkIndex as _, IndexError, IndexSession, LookupResult};
 use tresor_storage::tasks::finished;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_pipeline::index::{InsertOutcome, LocalIndex};
 
 use super::IndexNumbers;
 use super::map::{Grant, SlotMap};
@@ -29,7 +30,6 @@ use super::numbers::{Counts, Numbers};
 use super::peer::{Answers, Changes, Damaged, Entries, PeerError, SlotPeer};
 use super::reservations::Reservations;
 use super::wire::{ChangeOutcome, GrantedChunkId};
-use crate::index::{InsertOutcome, LocalIndex};
 
 /// Concurrent calls, including abandoned ones: 64 inserts of a pack take a few megabytes.
 const CALLS_MAX: usize = 64;

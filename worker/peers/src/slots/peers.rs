@@ -8,13 +8,13 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tresor_proto::tls::{Connector, PeerName, Role, SharedIdentity, Trust};
 use tresor_vocabulary::ids::WorkerId;
+use tresor_worker_host::blocking::lock;
 
 use super::map::SlotOwner;
 use super::owner::Owner;
 use super::peer::SlotPeer;
 use super::remote::Remote;
 use super::revoked::Revoked;
-use crate::blocking::lock;
 
 /// Backoff after an owner did not answer; its ids count as new meanwhile. It doubles with each failure, up to the length of a lease.
 const SUSPENDED: Duration = Duration::from_secs(3);

@@ -13,15 +13,15 @@ use tresor_storage::index::rocks::SlotRebuild;
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_worker_pipeline::damage::frame_of;
+use tresor_worker_pipeline::error::cause;
+use tresor_worker_pipeline::index;
 
 use super::keeper::AGAIN;
 use super::lists::Lists;
 use super::map::SlotMap;
 use super::owner::OwnedVault;
 use super::peers::Peers;
-use crate::damage::frame_of;
-use crate::error::cause;
-use crate::index;
 use crate::vaults::SlotVault;
 
 /// One rebuild of a vault's slots.

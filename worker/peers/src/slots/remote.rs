@@ -12,11 +12,11 @@ use tresor_storage::ids::{ClusterId, Location};
 use tresor_storage::index::IndexSession;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_lease::client::{self, request};
+use tresor_worker_lease::port::CallError;
 
 use super::peer::{Answers, Changes, Damaged, Entries, PeerError, SlotPeer};
 use super::wire::{self, GrantedChunkId, Malformed};
-use crate::client::{self, request};
-use crate::port::CallError;
 
 /// Timeout for a lookup of 512 ids, a thousand times the usual latency. After it the caller stores the chunks as new.
 const LOOKUP: Duration = Duration::from_secs(3);

@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tresor_storage::ids::ChunkId;
 use tresor_storage::index::LookupResult;
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 /// A session uploads a pack when it has 32 MiB of new data. At 1 MB/s of new data that takes half a minute.
 const LIFETIME: Duration = Duration::from_secs(60);

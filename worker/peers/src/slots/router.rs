@@ -20,6 +20,8 @@ use tresor_storage::index::slot::{SlotSet, slot_of};
 use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{VaultId, WorkerId, random_bytes};
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::backup::Shares;
 
 use super::batch::Batcher;
 use super::map::IndexUse;
@@ -28,8 +30,6 @@ use super::peer::{PeerError, SlotPeer};
 use super::peers::Peers;
 use super::view::SlotMapWatch;
 use super::wire::{ChangeOutcome, EPOCHS_MAX, GrantedChunkId, IDS_MAX};
-use crate::backup::Shares;
-use crate::blocking::lock;
 
 /// Timeouts for all owners, including this process, whose disk may hang too. Unit tests count duplicates, so a stall must not time out there.
 const LOOKUP: Duration = Duration::from_secs(if cfg!(test) { 180 } else { 3 });

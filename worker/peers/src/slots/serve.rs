@@ -10,13 +10,13 @@ use tonic::service::Routes;
 use tresor_proto::tls::{Acceptor, SharedIdentity, VerifyError, http2};
 use tresor_proto::trace;
 use tresor_proto::v1::slots_server::SlotsServer;
+use tresor_worker_lease::listener::bind;
+use tresor_worker_pipeline::control::ControlError;
 
 use super::owner::Owner;
 use super::revoked::Revoked;
 use super::service::SlotService;
 use super::wire::MESSAGE_MAX;
-use crate::control::ControlError;
-use crate::listener::bind;
 
 /// The default port for calls between workers.
 pub const PORT: u16 = 7422;

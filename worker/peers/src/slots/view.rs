@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tresor_worker_lease::port::Life;
 
 use super::map::SlotMap;
-use crate::port::Life;
 
 #[derive(Debug, Clone)]
 pub struct SlotMapView {

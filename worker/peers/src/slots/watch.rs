@@ -7,12 +7,12 @@ use tokio::sync::watch::Sender;
 use tokio::time::sleep;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
+use tresor_worker_lease::calls::PAUSES;
+use tresor_worker_lease::port::{CallError, Coordinator, Life, WatchUpdate};
+use tresor_worker_pipeline::limits::Limits;
 
 use super::revoked::Revoked;
 use super::view::SlotMapView;
-use crate::calls::PAUSES;
-use crate::limits::Limits;
-use crate::port::{CallError, Coordinator, Life, WatchUpdate};
 
 /// Watches the cluster until this incarnation is fenced. Applies limits, and passes the rest of each update to `heard`.
 pub async fn follow(coordinator: Arc<dyn Coordinator>, life: Life, limits: Arc<Limits>, heard: impl Fn(WatchUpdate)) {

@@ -11,7 +11,7 @@ use tresor_storage::chunk::{Fingerprint, Fingerprinter};
 const PIECE: usize = 128 << 10;
 
 thread_local! {
-    static BUFFER: RefCell<BytesMut> = RefCell::new(crate::source::buffer(PIECE));
+    static BUFFER: RefCell<BytesMut> = RefCell::new(tresor_worker_disk::source::buffer(PIECE));
 }
 
 /// Fingerprints a segment of `length` bytes that is zero outside of `reads`. Returns `None` if `read` could not fill a buffer.

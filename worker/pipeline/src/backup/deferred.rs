@@ -167,7 +167,10 @@ impl Deferrals {
     async fn read_again(&mut self, context: &DiskContext, offset: u64, runs: &mut [Run]) -> Result<(), ReadError> {
         let length = length_of(runs);
         let there = length.min((context.source.size() - offset) as usize);
-        let read = context.source.read(offset, crate::source::buffer(there)).await;
+        let read = context
+            .source
+            .read(offset, tresor_worker_disk::source::buffer(there))
+            .await;
         let mut rest = read.map_err(|source| context.source_error(source))?;
         self.counts.bytes_read += there as u64;
         context.progress.add_read(there as u64);

@@ -14,13 +14,13 @@ use tresor_storage::ids::ChunkId;
 use tresor_storage::pack::PiecesBuilder;
 use tresor_storage::seal::{Compressed, FrameKind, compress_into, compressed_room};
 use tresor_storage::vault::UploadPressure;
+use tresor_worker_host::progress::Progress;
 
 use super::Effort;
 use super::flight::Flight;
 use super::level::LevelChooser;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
-use crate::progress::Progress;
 
 /// Length of the packer's queue of frames and segments: enough to keep all cores compressing, while memory stays small.
 /// The packer takes frames in order, so at most this many are compressed while it waits for the first.

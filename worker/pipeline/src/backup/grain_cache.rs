@@ -13,9 +13,8 @@ use tresor_storage::bounds::SEGMENT_GRAINS;
 use tresor_storage::chunk::IdKeys;
 use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::ids::ItemId;
-
-use crate::blocking::blocking;
-use crate::sink::has_room;
+use tresor_worker_disk::sink::has_room;
+use tresor_worker_host::blocking::blocking;
 
 const RECORD: u64 = SEGMENT_GRAINS as u64 * 16 + 32;
 /// 4 GiB of records cover 1 TiB of segments that change.

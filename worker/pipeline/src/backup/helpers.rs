@@ -20,16 +20,16 @@ use tresor_storage::index::ChunkIndex;
 use tresor_storage::recipe::{LeafRun, NodeSource, RangeLeaf, Root, Tree};
 use tresor_storage::vault::{ParentNodes, Uploads, Vault, VaultReader};
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::progress::Progress;
 
 use super::ranges::Ranges;
 use super::read::Lane;
 use super::unfinished::UnfinishedCheck;
 use super::write_pipeline::WritePipeline;
 use super::{BackupDisk, Effort, Shares, Steering};
-use crate::blocking::lock;
 use crate::control::Session;
 use crate::error::WorkerError;
-use crate::progress::Progress;
 
 /// Backoff after a helper reported that it is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(10);

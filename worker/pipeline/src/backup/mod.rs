@@ -41,6 +41,9 @@ mod write_pipeline;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tresor_vocabulary::lineage::Lineage;
+use tresor_worker_disk::source::DiskSource;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_host::progress::Progress;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -57,9 +60,6 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 
 use crate::control::Control;
 use crate::error::WorkerError;
-use crate::extent::Extent;
-use crate::progress::Progress;
-use crate::source::DiskSource;
 
 pub use damage::KnownDamage;
 pub use helpers::{Helper, HelperError, RangeEngine, RangeOrder, RangeRequest, RangeResult, run_range};

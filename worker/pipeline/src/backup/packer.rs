@@ -10,11 +10,11 @@ use tresor_storage::pack::PlacedFrame;
 use tresor_storage::recipe::{Entry, Leaf, LeafSink, RangeLeaf};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{PackWriteTotals, PackWriter, UploadPressure};
+use tresor_worker_host::progress::{Progress, Stage};
 
 use super::frames::ToPacker;
 use super::step::{Run, Step};
 use crate::error::WorkerError;
-use crate::progress::{Progress, Stage};
 
 struct DiskQueue<L: LeafSink> {
     /// Its recipe, or the leaves of a range. Taken when the disk is complete.

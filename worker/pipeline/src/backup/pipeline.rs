@@ -12,6 +12,7 @@ use tresor_storage::recipe::{NodeSource, Tree, TreeBuilder};
 use tresor_storage::vault::{ParentNodes, Uploads};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_disk::source::SourceKind;
 
 use super::damage::KnownDamage;
 use super::grain_cache::GrainCache;
@@ -26,7 +27,6 @@ use crate::control::stores::put_manifest;
 use crate::control::{Commit, ControlError, OpenSession, Session};
 use crate::disk_attributes;
 use crate::error::WorkerError;
-use crate::source::SourceKind;
 
 /// How long a failed backup waits for running pack uploads, so that the next one can reuse them.
 pub(super) const LAST_PACKS: Duration = Duration::from_secs(5);

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use tresor_storage::bounds::{GRAIN, SEGMENT};
+use tresor_worker_host::extent::Extent;
 
 use super::Changes;
-use crate::extent::Extent;
 
 /// Unallocated gaps shorter than this are read through: one long read is cheaper than two short ones.
 const GAP_READ_THROUGH: u64 = 64 << 10;
@@ -86,7 +86,7 @@ pub(super) fn plan_changed(changed: &[Extent], segment: u64, length: u64, parent
 /// The changed extents, if they are known and there is a parent to apply them to.
 pub(super) fn usable_changes(changes: &Changes, has_parent: bool) -> Option<Vec<Extent>> {
     match changes {
-        Changes::Only(extents) if has_parent => Some(crate::extent::normalise(extents.clone())),
+        Changes::Only(extents) if has_parent => Some(tresor_worker_host::extent::normalise(extents.clone())),
         _ => None,
     }
 }

@@ -11,6 +11,8 @@ use tracing::Instrument as _;
 use tresor_storage::bounds::{DISKS_AT_ONCE, SEGMENT};
 use tresor_storage::tasks::finished;
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_disk::source::{DiskSource, SourceError};
+use tresor_worker_host::extent::Extent;
 
 use super::deferred::Deferrals;
 use super::flight::Flight;
@@ -21,8 +23,6 @@ use super::segment::DiskContext;
 use super::step::Step;
 use super::unfinished::UnfinishedCheck;
 use crate::error::WorkerError;
-use crate::extent::Extent;
-use crate::source::{DiskSource, SourceError};
 
 /// Segments planned at once: one query for allocated extents per GiB.
 const WINDOW: u64 = 256;
@@ -226,7 +226,7 @@ async fn plan_window(
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::source::{self, SourceSpec};
+    use tresor_worker_disk::source::{self, SourceSpec};
 
     #[tokio::test]
     async fn a_gibibyte_with_nothing_in_it_is_one_step() {

@@ -19,6 +19,9 @@ use tresor_storage::vault::{Vault, VaultReader};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_disk::source::DiskSource;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_host::progress::{Lookups, Progress, Stage};
 
 use self::patching::Patched;
 use super::cached_fingerprint;
@@ -28,9 +31,6 @@ use super::plan::SegmentAction;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::extent::Extent;
-use crate::progress::{Lookups, Progress, Stage};
-use crate::source::DiskSource;
 
 /// Reusable segment buffers. Fresh ones would fault on every page.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub(super) struct BufferPool {
 impl BufferPool {
     fn take(self: &Arc<Self>, length: usize) -> Pooled {
         let buffer = self.free.lock().expect("no panic while held").pop();
-        let mut buffer = buffer.unwrap_or_else(|| crate::source::buffer(SEGMENT as usize));
+        let mut buffer = buffer.unwrap_or_else(|| tresor_worker_disk::source::buffer(SEGMENT as usize));
         buffer.resize(SEGMENT as usize, 0);
         Pooled {
             buffer,
@@ -183,7 +183,7 @@ impl DiskContext {
         Step::Stored(leaf)
     }
 
-    pub(super) fn source_error(&self, source: crate::source::SourceError) -> WorkerError {
+    pub(super) fn source_error(&self, source: tresor_worker_disk::source::SourceError) -> WorkerError {
         WorkerError::Source {
             disk: self.disk.clone(),
             source,
@@ -374,7 +374,7 @@ impl DiskContext {
         let there = want.min((self.source.size() - offset) as usize);
         let mut buffer = self
             .source
-            .read(offset, crate::source::buffer(there))
+            .read(offset, tresor_worker_disk::source::buffer(there))
             .await
             .map_err(|e| self.source_error(e))?;
         counts.bytes_read += there as u64;

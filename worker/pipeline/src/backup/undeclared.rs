@@ -10,11 +10,11 @@
 use std::sync::Arc;
 
 use tresor_storage::recipe::{NodeSource, Root, Tree};
+use tresor_worker_disk::source::{DiskFormat, FormatHint, SourceError};
 
 use super::pipeline::parents_disk;
 use super::{BackupDisk, BackupRequest, Engine};
 use crate::error::WorkerError;
-use crate::source::{DiskFormat, FormatHint, SourceError};
 
 /// Refuses disks whose format the user must declare. Returns warnings for doubtful disks that are stored anyway.
 pub(super) async fn check(engine: &Engine, request: &BackupRequest) -> Result<Vec<String>, WorkerError> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, try_join_all};
 use tresor_storage::chunk::IdKeys;
+use tresor_worker_disk::source::{DiskSource, SourceError, buffer};
+use tresor_worker_disk::unfinished::{HEAD, Mark, SECTOR, TAIL, are_blank};
 
 use super::BackupDisk;
 use crate::error::WorkerError;
-use crate::source::{DiskSource, SourceError, buffer};
-use crate::unfinished::{HEAD, Mark, SECTOR, TAIL, are_blank};
 
 /// The check whether a restore has left a disk unfinished. Clones share one check.
 pub(super) type UnfinishedCheck = Shared<BoxFuture<'static, Option<Mark>>>;

@@ -13,6 +13,7 @@ use tresor_storage::recipe::LeafSink;
 use tresor_storage::tasks::finished;
 use tresor_storage::vault::{PackWriteTotals, PackWriter, Uploads, Vault, VaultReader};
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_disk::source::ReadStability;
 
 use super::damage::KnownDamage;
 use super::frames::{Frames, queue};
@@ -22,7 +23,6 @@ use super::segment::{BufferPool, DiskContext};
 use super::{BackupDisk, Effort, Steering};
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::source::ReadStability;
 
 /// A writer id for a session, with a random part id so that its pack names are unique.
 pub fn writer_of(session: IndexSession) -> Writer {

@@ -37,10 +37,10 @@ use tresor_storage::vault::naming::check_vault_name;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_manager::ManagedKey;
 
-pub use crate::clock::now;
 use crate::control::ControlError;
 use crate::files;
 use lock::{Holder, Lock};
+pub use tresor_worker_host::clock::now;
 
 pub use claim::{enter_claim, kept_claim};
 pub use entry::VaultEntry;

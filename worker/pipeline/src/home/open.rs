@@ -19,6 +19,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_host::blocking::{blocking, lock};
 
 use super::claim::{HomeClaim, Identity};
 use super::counter::SessionCounter;
@@ -27,7 +28,6 @@ use super::points::{Points, load_points};
 use super::stores::Stores;
 use super::unlock::{UnlockSource, unlock};
 use super::{Home, HomeError, VaultEntry};
-use crate::blocking::{blocking, lock};
 use crate::control::{ControlError, fenced};
 use crate::index::{self, IndexState};
 use crate::objects::Objects;

@@ -7,12 +7,12 @@ use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::{Revisions, open_keys, open_with_any, read_revisions};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_host::blocking::blocking;
 use zeroize::Zeroizing;
 
 use super::open::OpenVault;
 use super::stores::Stores;
 use super::{Home, HomeError, VaultEntry};
-use crate::blocking::blocking;
 use crate::control::ControlError;
 use crate::error::cause;
 

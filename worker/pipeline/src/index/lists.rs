@@ -12,9 +12,9 @@ use tresor_storage::ids::ListId;
 use tresor_storage::index::ActivePackList;
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_host::blocking::lock;
 
 use super::LocalIndex;
-use crate::blocking::lock;
 use crate::control::lists::KnownList;
 
 #[derive(Default)]

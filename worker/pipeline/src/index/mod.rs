@@ -32,8 +32,8 @@ use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::names;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_host::blocking::blocking;
 
-use crate::blocking::blocking;
 use crate::control::ControlError;
 use crate::files;
 

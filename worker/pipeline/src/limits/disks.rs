@@ -5,10 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tresor_storage::throttle::{Direction, ThrottleChain};
-
-use crate::extent::Extent;
-use crate::sink::{DiskSink, SinkError};
-use crate::source::{DiskAttributes, DiskSource, ReadStability, SourceDescription, SourceError};
+use tresor_worker_disk::sink::{DiskSink, SinkError};
+use tresor_worker_disk::source::{DiskAttributes, DiskSource, ReadStability, SourceDescription, SourceError};
+use tresor_worker_host::extent::Extent;
 
 /// Throttled reads are split at multiples of this, to stay aligned to sectors and pages.
 const GRAIN: usize = 4096;
@@ -155,7 +154,7 @@ mod tests {
     use tresor_storage::throttle::{Rates, Throttle};
 
     use super::*;
-    use crate::source::{self, SourceSpec};
+    use tresor_worker_disk::source::{self, SourceSpec};
 
     #[tokio::test]
     async fn no_read_from_the_cache_gets_past_a_limit() {

@@ -21,12 +21,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::ids::{Epoch, JobId};
+use tresor_worker_host::blocking::lock;
 
 pub use disks::{paced_sink, paced_source};
 pub use memory::{JOB_MEMORY, job_memory, permits_within};
 use uses::{LimitedResource, Use, Uses};
-
-use crate::blocking::lock;
 
 /// A whole limit. Shares are in millionths.
 pub const WHOLE: u32 = 1_000_000;

@@ -19,9 +19,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::sink::SinkError;
 use layout::{Layout, Owner};
 use mounts::Mounts;
+use tresor_worker_disk::sink::SinkError;
 
 /// The paths that this process depends on. They are global, so that no writer can be left without them.
 static IN_USE: Mutex<BTreeSet<(PathBuf, Owner)>> = Mutex::new(BTreeSet::new());

@@ -12,13 +12,13 @@ use tresor_storage::bounds::{DISKS_AT_ONCE, GRAIN, SEGMENT};
 use tresor_storage::chunk::{Fingerprinter, IdKeys, is_zero};
 use tresor_storage::recipe::{Child, Entry, NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::source::{self, SourceSpec, buffer};
+use tresor_worker_host::blocking::lock;
 
 use super::RestoreRequest;
 use super::place::PlacedDisk;
-use crate::blocking::lock;
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::source::{self, SourceSpec, buffer};
 
 /// Segments that are read from the target at once.
 const SEGMENTS_AT_ONCE: usize = 16;

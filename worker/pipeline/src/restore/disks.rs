@@ -15,21 +15,21 @@ use tresor_storage::bounds::DISKS_AT_ONCE;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::sink::{self, DiskSink};
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_disk::unfinished::UnfinishedDisks;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_host::progress::Progress;
 
 use super::compare::{Differences, differences};
 use super::in_place::{self, CloneReservations, InPlaceMode, InPlaceTarget, compare_again};
 use super::pipeline::{finish, settle, write};
 use super::place::{Existing, PlacedDisk, open_target};
 use super::{RestoreOutcome, RestoreRequest, space_check};
-use crate::blocking::blocking;
 use crate::cores::Cores;
 use crate::disk_attributes;
 use crate::error::WorkerError;
 use crate::limits::paced_sink;
-use crate::progress::Progress;
-use crate::sink::{self, DiskSink};
-use crate::source::DiskFormat;
-use crate::unfinished::UnfinishedDisks;
 
 #[derive(Debug)]
 pub struct DisksRequest<'a> {

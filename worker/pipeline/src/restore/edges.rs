@@ -1,9 +1,8 @@
 //! The edges (head and tail) of a disk, which an in-place restore writes last. Pure.
 
 use bytes::Bytes;
-
-use crate::extent::Extent;
-use crate::unfinished::{HEAD, SECTOR, TAIL};
+use tresor_worker_disk::unfinished::{HEAD, SECTOR, TAIL};
+use tresor_worker_host::extent::Extent;
 
 /// Buffers the final content of a disk's edges.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! ◆ Each step is durable before the next one begins:
 //! 1. Add the disk to the list of unfinished disks, with its original edges.
-//! 2. Write the mark ([`crate::unfinished`]) to the first sector, and zero the rest of the edges.
+//! 2. Write the mark ([`tresor_worker_disk::unfinished`]) to the first sector, and zero the rest of the edges.
 //! 3. Write everything else.
 //! 4. Write the edges, except the first sector.
 //! 5. Write the first sector, and remove the disk from the list.
@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::RwLock;
+use tresor_worker_disk::sink::{DiskSink, SinkError};
+use tresor_worker_disk::source::buffer;
+use tresor_worker_disk::unfinished::{Entry, Mark, SECTOR, UnfinishedDisks};
+use tresor_worker_host::blocking::{blocking, lock};
+use tresor_worker_host::extent::Extent;
 
 use super::edges::Edges;
-use crate::blocking::{blocking, lock};
-use crate::extent::Extent;
-use crate::sink::{DiskSink, SinkError};
-use crate::source::buffer;
-use crate::unfinished::{Entry, Mark, SECTOR, UnfinishedDisks};
 
 /// The disk's entry for the list of unfinished disks.
 #[derive(Debug, Clone)]
@@ -255,7 +255,7 @@ mod tests {
     use tresor_vocabulary::ids::PointId;
 
     use super::*;
-    use crate::unfinished::{HEAD, TAIL};
+    use tresor_worker_disk::unfinished::{HEAD, TAIL};
 
     const SIZE: usize = 512 << 10;
     const MIDDLE: std::ops::Range<usize> = HEAD as usize..SIZE - TAIL as usize;

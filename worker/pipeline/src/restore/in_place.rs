@@ -12,16 +12,16 @@ use std::sync::Arc;
 use tresor_storage::chunk::IdKeys;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::sink::{self, DiskSink, SinkError};
+use tresor_worker_disk::unfinished::{Entry, Mark, UnfinishedDisks};
+use tresor_worker_host::blocking::blocking;
 
 use super::RestoreRequest;
 use super::compare::{Differences, differences};
 use super::guarded::{Note, guarded};
 use super::place::{PlacedDisk, spec_of};
-use crate::blocking::blocking;
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::sink::{self, DiskSink, SinkError};
-use crate::unfinished::{Entry, Mark, UnfinishedDisks};
 
 /// An open in-place target.
 pub(super) struct InPlaceTarget {

@@ -25,9 +25,8 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use tresor_storage::recipe::Root;
-
-use crate::progress::Progress;
-use crate::sink::DiskSink;
+use tresor_worker_disk::sink::DiskSink;
+use tresor_worker_host::progress::Progress;
 
 pub use disks::{DisksRequest, run_disks, run_disks_into};
 pub use pipeline::run;

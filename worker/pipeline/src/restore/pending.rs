@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc::{OwnedPermit, Sender};
 use tresor_storage::ids::{Location, PackId};
+use tresor_worker_host::blocking::lock;
 
 use super::plan::{FrameRead, PackRead};
-use crate::blocking::lock;
 
 /// Verified data with their disk offsets, or a frame whose chunks must be tried one by one.
 pub(super) type Decoded = Result<Vec<(u64, Bytes)>, FrameRead>;

@@ -21,6 +21,9 @@ use tresor_storage::tasks::finished;
 use tresor_storage::vault::{VaultReader, check_chunk, open_pieces_in};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_disk::sink::SinkError;
+use tresor_worker_host::extent::Extent;
+use tresor_worker_host::progress::Stage;
 
 use super::compare::Differences;
 use super::lost;
@@ -30,9 +33,6 @@ use super::share::{FRAMES_AT_ONCE, INBOX_FRAMES, LEAVES_IN_FLIGHT, Share};
 use super::{Damage, RestoreOutcome, RestoreRequest};
 use crate::cores::Cores;
 use crate::error::WorkerError;
-use crate::extent::Extent;
-use crate::progress::Stage;
-use crate::sink::SinkError;
 
 /// Segments whose nodes are read at once: 16 GiB.
 const SEGMENTS_AT_ONCE: u64 = 4096;
@@ -371,7 +371,7 @@ impl Job {
         entries: &[Entry],
         wants: &mut Vec<WantedChunk>,
     ) -> Result<(), WorkerError> {
-        let buffer = crate::source::buffer(length as usize);
+        let buffer = tresor_worker_disk::source::buffer(length as usize);
         let mut there = self
             .request
             .sink

@@ -9,13 +9,13 @@ use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::{VaultError, VaultReader};
 use tresor_storage::{ErrorContext as _, Result};
 use tresor_worker_disk::qemu::Secret;
+use tresor_worker_disk::sink::{self, DiskSink, SinkError, SinkSpec};
+use tresor_worker_disk::source::{DiskFormat, FormatHint, examine, other_by_name};
 
 use super::targets::{DestinationKind, Target, plan_targets};
 use super::{MERGE_GAP_LOCAL, MERGE_GAP_REMOTE};
 use crate::error::WorkerError;
 use crate::path_guard::{self, Write};
-use crate::sink::{self, DiskSink, SinkError, SinkSpec};
-use crate::source::{DiskFormat, FormatHint, examine, other_by_name};
 
 /// What to do with an existing target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,16 +13,16 @@ use tresor_storage::ids::PackId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_disk::sink::{self, SinkError};
+use tresor_worker_disk::source::in_use;
+use tresor_worker_host::blocking::blocking;
 
 use super::compare::{Sample, sample};
 use super::in_place::CloneReservations;
 use super::place::{Existing, PlacedDisk, refuse_missing_folder, refuse_wrong_names, refuse_wrong_targets};
 use super::scan::{RecipeScan, measure};
 use super::space_check;
-use crate::blocking::blocking;
 use crate::error::WorkerError;
-use crate::sink::{self, SinkError};
-use crate::source::in_use;
 
 /// Time budget for reading recipes. The rest of a larger disk is extrapolated.
 const READS_MAX: Duration = Duration::from_secs(12);

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::sink::{self, SinkError};
+use tresor_worker_host::blocking::blocking;
 
 use super::place::{Existing, PlacedDisk};
 use super::scan::preview;
-use crate::blocking::blocking;
 use crate::error::WorkerError;
-use crate::sink::{self, SinkError};
 
 /// File systems that neither compress nor share data, by their numbers in statfs(2): ext2 to ext4, XFS and tmpfs.
 const PLAIN: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];

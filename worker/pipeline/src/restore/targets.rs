@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::targets::{NAME_MAX, plain_name};
-
-use crate::source::DiskFormat;
+use tresor_worker_disk::source::DiskFormat;
 
 /// What exists at the restore's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_host::extent::{self, Extent};
 
-use crate::extent::{self, Extent};
 use crate::protocol::{ProviderError, Result};
 
 const CAPS: &str = "use a Ceph user with the capabilities mon 'allow r' osd 'profile rbd pool=POOL'";

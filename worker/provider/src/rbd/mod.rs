@@ -12,9 +12,9 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_vocabulary::provider::parse_mark;
+use tresor_worker_host::extent::Extent;
 
 use crate::check::RESTORED;
-use crate::extent::Extent;
 use crate::protocol::{Action, NewDisk, Parent, ProviderError, RANGES_MAX, RangeKind, Request, Result, VERSION};
 use ceph::{Ceph, Running, Snap};
 

@@ -11,6 +11,16 @@ use tresor_storage::vault::naming::{check_disk_name, check_item_name};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{PointId, WorkerId};
+use tresor_worker_disk::source::{self, SourceSpec};
+use tresor_worker_peers::helpers::{HelperContext, RemoteHelper};
+use tresor_worker_peers::slots::Routed;
+use tresor_worker_pipeline::backup::{
+    self, BackupDisk, BackupOutcome, BackupRequest, Changes, Engine, Helper, Shares, Steering, UNAIDED,
+};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::control::stores::can_inherit;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::limits::paced_source;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
@@ -19,16 +29,6 @@ use crate::agent::paths::source_spec;
 use crate::agent::port::BackupWork;
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::backup::{
-    self, BackupDisk, BackupOutcome, BackupRequest, Changes, Engine, Helper, Shares, Steering, UNAIDED,
-};
-use crate::control::manifests::read_logged;
-use crate::control::stores::can_inherit;
-use crate::error::WorkerError;
-use crate::helpers::{HelperContext, RemoteHelper};
-use crate::limits::paced_source;
-use crate::slots::Routed;
-use crate::source::{self, SourceSpec};
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("backup", Mode::Fenced);
 
@@ -80,7 +80,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
         item_name: work.item_name.clone(),
         disks,
         parent,
-        time: crate::home::now(),
+        time: tresor_worker_pipeline::home::now(),
         keep_until: work.keep_until.clone(),
         consistency: Consistency::Crash,
         consistency_reason: String::from(UNAIDED),
@@ -205,9 +205,9 @@ pub(super) async fn parent(work: &BackupWork, vault: &JobVault) -> Result<(Optio
 mod tests {
     use super::*;
     use crate::agent::port::WorkDisk;
-    use crate::source::DiskFormat;
     use tresor_vocabulary::failure::Kind;
     use tresor_vocabulary::ids::ItemId;
+    use tresor_worker_disk::source::DiskFormat;
 
     fn work(disks: &[(&str, &str, &str)]) -> BackupWork {
         let disk = |(name, path, format): &(&str, &str, &str)| WorkDisk {

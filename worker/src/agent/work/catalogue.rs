@@ -15,6 +15,10 @@ use tresor_storage::vault::{Vault, names};
 use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::control::catalogue::{list_with_parts, superseded, unneeded};
+use tresor_worker_pipeline::control::stores::{beside_main, check_claims};
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{AttemptSuccess, JobProfile, Mode, dates};
 use crate::agent::attempt_client::AttemptClient;
@@ -22,10 +26,6 @@ use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 use crate::agent::progress::Stage;
-use crate::control::ControlError;
-use crate::control::catalogue::{list_with_parts, superseded, unneeded};
-use crate::control::stores::{beside_main, check_claims};
-use crate::error::WorkerError;
 
 /// The largest cluster state that is stored inline: enough for some ten thousand points. The catalogue stays small even with the maximum
 /// of soft-deleted and held points.

@@ -15,6 +15,9 @@ use tresor_storage::verify::{self, Options, Report, Scope, Target};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::hex;
 use tresor_vocabulary::level::Level;
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::damage::is_in;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::store::refuse_empty_folder;
 use super::{AttemptSuccess, verify as verifying};
@@ -23,9 +26,6 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::store::{LeaseStoreState, VaultStore};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::control::stores::is_there;
-use crate::damage::is_in;
-use crate::error::WorkerError;
 
 /// The report names the points that the store cannot restore.
 pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess, JobError> {

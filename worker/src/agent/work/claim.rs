@@ -26,6 +26,11 @@ use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_maintenance::sweep::{ManifestProbe, given_up_by_former, list_of_former, points_of_former};
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::damage;
+use tresor_worker_pipeline::error::cause;
+use tresor_worker_pipeline::home::{PROGRAM, now};
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
@@ -33,11 +38,6 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, FirstSlot, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::control::catalogue::read_newest;
-use crate::damage;
-use crate::error::cause;
-use crate::home::{PROGRAM, now};
-use crate::sweep::{ManifestProbe, given_up_by_former, list_of_former, points_of_former};
 
 /// The name of the key slot whose secret a cluster keeps.
 const CLUSTER_SLOT: &str = "cluster";
@@ -105,7 +105,7 @@ async fn claim(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<Attempt
 
 pub(in crate::agent) fn vault_error(error: &JobError) -> Option<&VaultError> {
     match error {
-        JobError::Worker(crate::error::WorkerError::Storage(error)) => match cause(error) {
+        JobError::Worker(tresor_worker_pipeline::error::WorkerError::Storage(error)) => match cause(error) {
             Error::Vault(error) => Some(error),
             _ => None,
         },

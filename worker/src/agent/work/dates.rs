@@ -3,11 +3,11 @@
 use futures::{StreamExt as _, stream};
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_pipeline::control::manifests::{has_times, read_logged};
 
 use crate::agent::attempt_client::AttemptClient;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{AdoptedPoint, LoggedPoint};
-use crate::control::manifests::{has_times, read_logged};
 
 /// Concurrent manifest reads. Manifests are small, and the store bounds the requests in flight.
 const READS: usize = 24;

@@ -1,4 +1,4 @@
-//! Boots a point in a lab, checks its guest, verifies its recipes, and records the result. See [`crate::drill`].
+//! Boots a point in a lab, checks its guest, verifies its recipes, and records the result. See [`tresor_worker_drill`].
 //!
 //! The job is done only if the drill passed. Otherwise it fails, which notifies people and has damage verified.
 
@@ -13,6 +13,8 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::level::Level;
+use tresor_worker_drill::{Drill, DrillError, DrillRequest};
+use tresor_worker_pipeline::control::manifests::read_logged;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
@@ -22,8 +24,6 @@ use crate::agent::port::{LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 use crate::agent::wire::detached::point_read;
-use crate::control::manifests::read_logged;
-use crate::drill::{Drill, DrillError, DrillRequest};
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("drill", Mode::Reader);
 

@@ -10,6 +10,9 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_mount::guest_files::{self, AccessAudit, BrowseSession, FileAccess};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
@@ -17,9 +20,6 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::detached::FilesWork;
 use crate::agent::port::{Coordinator, LeaseId, Outcome};
 use crate::agent::progress::Stage;
-use crate::control::manifests::read_logged;
-use crate::error::WorkerError;
-use crate::guest_files::{self, AccessAudit, BrowseSession, FileAccess};
 
 /// How often to check whether the point is still in use.
 const LOOK: Duration = Duration::from_secs(5);

@@ -31,7 +31,7 @@ pub(super) fn draft(
     let stamp = Stamp {
         writer: Writer::new(claim.cluster, job.lease.session, PartId::random()),
         claim: claim.number,
-        now: crate::home::now(),
+        now: tresor_worker_pipeline::home::now(),
     };
     let change = change(&vault.keys, work, asked).map_err(JobError::Lease)?;
     let checked = vault.keys.change(&stamp, &change).and_then(|draft| {

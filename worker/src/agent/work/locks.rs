@@ -10,13 +10,13 @@ use tresor_storage::vault::claim::check_standing;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::lock::StoreTime;
+use tresor_worker_maintenance::locks;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
-use crate::locks;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("locks", Mode::NeedsLease);
 

@@ -12,6 +12,30 @@ use bytes::Bytes;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use tresor_vocabulary::lineage::Lineage;
+use tresor_worker_disk::source::DiskSource;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_host::extent;
+use tresor_worker_hypervisor::live::attached::{ADDRESSES, PAST, STAMPS};
+use tresor_worker_hypervisor::live::bare_qemu::BareQemu;
+use tresor_worker_hypervisor::live::carried_changes::CarriedChanges;
+use tresor_worker_hypervisor::live::domain::Domain;
+use tresor_worker_hypervisor::live::job::{
+    JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec,
+};
+use tresor_worker_hypervisor::live::plan::FullReadReason;
+use tresor_worker_hypervisor::live::snapshot::Snapshot;
+use tresor_worker_hypervisor::live::source::IncrementalRanges;
+use tresor_worker_hypervisor::live::vm_inspection::{Parent, definition, past};
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
+use tresor_worker_peers::slots::Routed;
+use tresor_worker_pipeline::backup::{
+    self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments,
+};
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::limits::paced_source;
+use tresor_worker_provider::backup::BackupSpec;
+use tresor_worker_provider::libvirt::RbdDisks;
+use tresor_worker_provider::trust::{RECORD, Record};
 
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
@@ -36,27 +60,7 @@ use crate::agent::port::BackupWork;
 use crate::agent::port::machine::{MachineWork, VmLookupKey};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::backup::{self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments};
-use crate::blocking::lock;
-use crate::error::WorkerError;
-use crate::extent;
-use crate::limits::paced_source;
-use crate::live::attached::{ADDRESSES, PAST, STAMPS};
-use crate::live::bare_qemu::BareQemu;
-use crate::live::carried_changes::CarriedChanges;
-use crate::live::domain::Domain;
-use crate::live::job::{JobSupervision, LiveDisk, LiveJob, PreparedVmBackup, TrackedChanges, VmBackupSpec};
-use crate::live::plan::FullReadReason;
-use crate::live::snapshot::Snapshot;
-use crate::live::source::IncrementalRanges;
-use crate::live::vm_inspection::{Parent, definition, past};
-use crate::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
 use crate::metrics::CHANGES;
-use crate::provider::backup::BackupSpec;
-use crate::provider::libvirt::RbdDisks;
-use crate::provider::trust::{RECORD, Record};
-use crate::slots::Routed;
-use crate::source::DiskSource;
 
 /// The state of one VM's backup.
 struct Machine {
@@ -174,7 +178,7 @@ impl Machine {
             let reader = VaultReader::new(Arc::clone(&vault.vault), Some(Arc::clone(&index)));
             let reader = Arc::new(reader.led_by(Arc::clone(moves)));
             let (before, past) = match &parent {
-                Some(parent) => match crate::site::started_from(job.vaults.worker(), work.item, parent.point) {
+                Some(parent) => match tresor_worker_site::started_from(job.vaults.worker(), work.item, parent.point) {
                     // A failover gave the VM new images, and a bitmap that starts at this point.
                     Some(domain) => (Some(domain), None),
                     None => (definition(&reader, parent).await, past(&reader, parent).await),
@@ -252,7 +256,7 @@ impl Machine {
             let file = attachments::read(&self.reader, parent, RECORD).await.ok().flatten();
             spec.parent = Some((parent.point, Record::parse(&file.unwrap_or_default())));
         }
-        crate::provider::backup::begin(host, spec).await
+        tresor_worker_provider::backup::begin(host, spec).await
     }
 
     fn failure(&self, job: &Job, error: &JobError) -> Failure {

@@ -9,6 +9,19 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::MachineId;
 use tresor_vocabulary::provider::TARGET;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_hypervisor::live::attached::RUNNING;
+use tresor_worker_hypervisor::live::define::{VmRestore, definition};
+use tresor_worker_hypervisor::live::encryption::was_decrypted;
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
+use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::limits::paced_sink;
+use tresor_worker_pipeline::restore::{Existing, PlacedDisk, Target};
+use tresor_worker_provider::config::Config;
+use tresor_worker_provider::libvirt::CephAccess;
+use tresor_worker_provider::protocol::{NewDisk, ProviderError};
+use tresor_worker_provider::restore::NewMachine;
+use tresor_worker_provider::trust::FILES;
 
 use super::AttemptSuccess;
 use super::restore::write;
@@ -17,19 +30,6 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::RestoreWork;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::vaults::JobVault;
-use crate::backup::attachments;
-use crate::limits::paced_sink;
-use crate::live::attached::RUNNING;
-use crate::live::define::{VmRestore, definition};
-use crate::live::encryption::was_decrypted;
-use crate::live::{LiveConfig, LiveError};
-use crate::provider::config::Config;
-use crate::provider::libvirt::CephAccess;
-use crate::provider::protocol::{NewDisk, ProviderError};
-use crate::provider::restore::NewMachine;
-use crate::provider::trust::FILES;
-use crate::restore::{Existing, PlacedDisk, Target};
-use crate::source::DiskFormat;
 
 /// A restore that has passed the checks which need no provider process.
 pub(in crate::agent) struct ProviderRestore<'a> {

@@ -13,6 +13,17 @@ use tresor_storage::sweep::RelocationResolver;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_disk::sink::DiskSink;
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_hypervisor::live::define::VmRestore;
+use tresor_worker_hypervisor::live::encryption::Passphrase;
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError, saved};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::restore::{
+    self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
+    place_disks, refuse_wrong_names, refuse_wrong_targets,
+};
 
 use super::{AttemptSuccess, JobProfile, Mode, ProviderRestore};
 use crate::agent::job::{INDEX_PATIENCE, Job};
@@ -21,17 +32,6 @@ use crate::agent::paths::{disk_format, host_path};
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::control::manifests::read_logged;
-use crate::error::WorkerError;
-use crate::live::define::VmRestore;
-use crate::live::encryption::Passphrase;
-use crate::live::{LiveConfig, LiveError, saved};
-use crate::restore::{
-    self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
-    place_disks, refuse_wrong_names, refuse_wrong_targets,
-};
-use crate::sink::DiskSink;
-use crate::source::DiskFormat;
 
 /// Damaged ranges that a failure names.
 const DAMAGE_NAMED: usize = 3;
@@ -116,7 +116,8 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
             Some(job.unless_stopped(Box::pin(anew)).await?)
         }
     };
-    let mut warnings = crate::live::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
+    let mut warnings =
+        tresor_worker_hypervisor::live::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let first = placed.first().map_or("", |placed| placed.disk.name.as_str());
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;

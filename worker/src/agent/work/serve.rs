@@ -1,4 +1,4 @@
-//! Exports a point's disks for a lease, in a process ([`crate::served::process`]) that outlives this worker. The next attempt reconnects to it.
+//! Exports a point's disks for a lease, in a process ([`tresor_worker_mount::served::process`]) that outlives this worker. The next attempt reconnects to it.
 
 use std::io;
 use std::pin::pin;
@@ -9,6 +9,15 @@ use tokio::time::Instant;
 use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::causes::chain;
+use tresor_worker_hypervisor::processes::{Process, ProcessCommand};
+use tresor_worker_mount::served::client::Client;
+use tresor_worker_mount::served::orders::{Access, Listen, Orders};
+use tresor_worker_mount::served::process::{LOAN_END, REMOVED};
+use tresor_worker_mount::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::restore::choose_disks;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
@@ -18,15 +27,6 @@ use crate::agent::port::LeaseVault;
 use crate::agent::port::detached::{PointRead, ServeWork};
 use crate::agent::progress::{Stage, StopCause};
 use crate::agent::vaults::JobVault;
-use crate::control::manifests::read_logged;
-use crate::error::WorkerError;
-use crate::files;
-use crate::processes::{Process, ProcessCommand};
-use crate::restore::choose_disks;
-use crate::served::client::Client;
-use crate::served::orders::{Access, Listen, Orders};
-use crate::served::process::{LOAN_END, REMOVED};
-use crate::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
 
 /// The attempt fails after this many processes in a row exit within `LIFE_MIN`. The next attempt starts after a delay.
 const SHORT_MAX: u32 = 5;

@@ -1,8 +1,11 @@
-//! Runs one task of a recovery plan. [`crate::site`] does the work on this host, and `standby` the work in the stores.
+//! Runs one task of a recovery plan. [`tresor_worker_site`] does the work on this host, and `standby` the work in the stores.
 
 use futures::FutureExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use tresor_worker_hypervisor::live::{LiveError, hooks};
+use tresor_worker_pipeline::backup::{self, Engine, Shares, Steering};
+use tresor_worker_site::{Promotion, SiteHost, Vm, run_hook};
 
 use tresor_proto::site::SiteTask;
 use tresor_proto::v1;
@@ -12,9 +15,6 @@ use super::{AttemptSuccess, JobProfile, Mode, catalogue, standby, start};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
-use crate::backup::{self, Engine, Shares, Steering};
-use crate::live::{LiveError, hooks};
-use crate::site::{Promotion, SiteHost, Vm, run_hook};
 
 pub(super) fn profile(work: &v1::SiteWork) -> JobProfile {
     JobProfile::new(
@@ -118,7 +118,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
             report
                 .problems
                 .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
-            report.memory = crate::drill::host::memory("MemAvailable").unwrap_or(0);
+            report.memory = tresor_worker_drill::host::memory("MemAvailable").unwrap_or(0);
             if !vms.is_empty() {
                 Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await;
             }
@@ -126,7 +126,9 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
         SiteTask::Autostart => {
             let host = host(job, work)?;
             let waiting = host.take_autostart(vms).await?;
-            report.warnings.extend(crate::site::guests_service(Path::new("/")));
+            report
+                .warnings
+                .extend(tresor_worker_site::guests_service(Path::new("/")));
             if !waiting.is_empty() {
                 let stores = standby::survey(job, &job.open_vault().await?, &work.stores).await;
                 let stores = stores.into_iter().map(|(mut store, term)| {

@@ -13,14 +13,14 @@ use tresor_storage::sweep::List;
 use tresor_storage::vault::claim::{ClaimStatus, check_standing, claim_for_site, decide, list_claims};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_maintenance::sweep::{ManifestProbe, list_of_former, read_found};
+use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest};
 
 use super::claim::{BATCH, claimant};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, Outcome};
 use crate::agent::vaults::JobVault;
-use crate::control::catalogue::{NewestCatalogue, read_newest};
-use crate::sweep::{ManifestProbe, list_of_former, read_found};
 
 /// A store that takes longer counts as silent.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -218,7 +218,7 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork) -> Result<Outcome, Job
             claim,
             header: vault.header_hash,
             points_unreadable: 0,
-            damage: crate::damage::of_catalogue(&newest.catalogue),
+            damage: tresor_worker_pipeline::damage::of_catalogue(&newest.catalogue),
             list,
             stores: Vec::new(),
         }),

@@ -1,5 +1,5 @@
 //! Instant recovery: starts a VM on disks backed by an exported point. The lease ends when the disks no longer need the point.
-//! See [`crate::live::instant_restore`]. On a host without libvirt, the user starts QEMU with these disks and a QMP socket beside them.
+//! See [`tresor_worker_hypervisor::live::instant_restore`]. On a host without libvirt, the user starts QEMU with these disks and a QMP socket beside them.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -12,6 +12,21 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_hypervisor::live::bare_qemu::BareQemu;
+use tresor_worker_hypervisor::live::define::VmRestore;
+use tresor_worker_hypervisor::live::encryption::Passphrase;
+use tresor_worker_hypervisor::live::hypervisor::Hypervisor;
+use tresor_worker_hypervisor::live::instant_restore::{InstantRestore, NOTES, Step};
+use tresor_worker_hypervisor::live::{
+    LiveConfig, LiveError, MachineConfig, define, encryption, instant_restore, losses,
+};
+use tresor_worker_hypervisor::processes::{Process, ProcessCommand};
+use tresor_worker_mount::served::orders::Listen;
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::restore::{Existing, PlacedDisk, choose_disks, lacking, place_disks};
+use tresor_worker_site::Promotion;
 
 use super::serve::PointServer;
 use super::{AttemptSuccess, JobProfile, Mode, place_of};
@@ -21,20 +36,6 @@ use crate::agent::port::detached::PointRead;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::StopCause;
-use crate::control::manifests::read_logged;
-use crate::error::WorkerError;
-use crate::live::bare_qemu::BareQemu;
-use crate::live::define::{self, VmRestore};
-use crate::live::encryption::{self, Passphrase};
-use crate::live::hypervisor::Hypervisor;
-use crate::live::instant_restore::{self, InstantRestore, NOTES, Step};
-use crate::live::losses;
-use crate::live::{LiveConfig, LiveError, MachineConfig};
-use crate::processes::{Process, ProcessCommand};
-use crate::restore::{Existing, PlacedDisk, choose_disks, lacking, place_disks};
-use crate::served::orders::Listen;
-use crate::site::Promotion;
-use crate::source::DiskFormat;
 
 /// The QMP socket of a manually started QEMU, in the directory with its disks.
 const QMP: &str = "qmp";

@@ -17,6 +17,12 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_maintenance::copies::{CopyEngine, CopyError, CopyPort, run_copy};
+use tresor_worker_pipeline::backup::Steering;
+use tresor_worker_pipeline::control::lists::was_let_go;
+use tresor_worker_pipeline::control::stores::is_there;
+use tresor_worker_pipeline::control::{ControlError, Session};
+use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
@@ -30,12 +36,6 @@ use crate::agent::port::sweep::ItemShare;
 use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::backup::Steering;
-use crate::control::lists::was_let_go;
-use crate::control::stores::is_there;
-use crate::control::{ControlError, Session};
-use crate::copies::{CopyEngine, CopyError, CopyPort, run_copy};
-use crate::error::{WorkerError, cause};
 
 pub(super) fn profile(work: &StoreWork) -> JobProfile {
     // ◆ Two copy jobs may copy the same objects, but only one may delete.

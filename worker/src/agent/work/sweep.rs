@@ -13,6 +13,14 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_maintenance::sweep::{self, Evictor, SweepEngine, SweepPort};
+use tresor_worker_peers::slots::Routed;
+use tresor_worker_pipeline::backup::{Shares as _, Steering};
+use tresor_worker_pipeline::control::ControlError;
+use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::stores::check_all_claims;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{AttemptSuccess, JobProfile, Mode, catalogue};
 use crate::agent::attempt_client::AttemptClient;
@@ -23,15 +31,7 @@ use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::store_reports::StoreReports;
 use crate::agent::vaults::JobVault;
-use crate::backup::{Shares as _, Steering};
-use crate::blocking::blocking;
-use crate::control::ControlError;
-use crate::control::catalogue::read_newest;
-use crate::control::stores::check_all_claims;
-use crate::error::WorkerError;
 use crate::metrics::{FileSystemSpace, room_of};
-use crate::slots::Routed;
-use crate::sweep::{self, Evictor, SweepEngine, SweepPort};
 
 /// A store is full if less than 1/`FULL` of it is free. The leader uses the same threshold.
 const FULL: u64 = 100;

@@ -12,6 +12,8 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
+use tresor_worker_pipeline::damage;
+use tresor_worker_pipeline::error::WorkerError;
 
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
@@ -19,8 +21,6 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
-use crate::damage;
-use crate::error::WorkerError;
 
 /// Findings that the log records as text.
 const FINDINGS_NAMED: usize = 20;

@@ -3,16 +3,16 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_state::State;
+use tresor_coordinator_view::foreign_hosts::{ForeignHosts, texts};
+use tresor_coordinator_view::scope::Holdings;
+use tresor_coordinator_view::tenant::{self, Tenant};
 use tresor_proto::v1;
 
-use crate::lead::capabilities::Capabilities;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::view::foreign_hosts::{ForeignHosts, texts};
-use crate::view::scope::Holdings;
-use crate::view::tenant::{self, Tenant};
 
 /// These bytes of a stored key depend on the caller's key and the kind of change. The other six also depend on the request.
 const KEY_BYTES: usize = 10;
@@ -91,7 +91,7 @@ impl Services {
     pub(super) async fn settle(&self, caller: &Caller, request: &mut v1::StartRestoreRequest) -> Answer<()> {
         let presence = self.presence();
         self.look(|state: &State| {
-            Ok(crate::view::own_target::settle(
+            Ok(tresor_coordinator_view::own_target::settle(
                 state,
                 &presence,
                 &caller.scope,

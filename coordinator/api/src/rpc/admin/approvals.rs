@@ -1,15 +1,15 @@
 //! The two-person rule, and its requests.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::approvals::{ApprovalChange, ApprovalRule, DEFAULT_DELAY};
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_view::{fields, intruder};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::TokenId;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::approvals::{ApprovalChange, ApprovalRule, DEFAULT_DELAY};
-use crate::state::command::{Command, CommandKind as Kind};
-use crate::view::{fields, intruder};
 
 fn person(state: &State, name: &str) -> Answer<TokenId> {
     let named = state
@@ -29,7 +29,7 @@ fn person(state: &State, name: &str) -> Answer<TokenId> {
 impl Services {
     /// Whether a command would only leave a request now.
     pub(super) fn lacks_approval(&self, state: &State, caller: &Caller, command: Command) -> bool {
-        state.lacks_approval(&crate::state::entry::Entry {
+        state.lacks_approval(&tresor_coordinator_state::entry::Entry {
             now: self.now(state),
             actor: caller.actor.clone(),
             key: None,

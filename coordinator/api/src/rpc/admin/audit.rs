@@ -1,13 +1,13 @@
 //! Lists the audit trail, and verifies its hash chain.
 
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_view::convert;
 use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::Command;
-use crate::view::convert;
 
 /// Maximum length of the search text, in bytes.
 const CONTAINS_MAX: usize = 512;

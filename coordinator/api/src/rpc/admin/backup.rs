@@ -1,4 +1,4 @@
-//! Streams a backup of the cluster's state. [`crate::state::archive`] describes the format.
+//! Streams a backup of the cluster's state. [`tresor_coordinator_state::archive`] describes the format.
 //!
 //! Secrets in it are encrypted with the cluster key, which is in neither the log nor the backup. Names, paths and policies
 //! are plaintext, so the operator should encrypt the backup. The audit trail records each backup and its caller.
@@ -8,13 +8,13 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
+use tresor_coordinator_state::archive::Archive;
+use tresor_coordinator_state::command::Command;
 use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{MessageStream, Services};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::archive::Archive;
-use crate::state::command::Command;
 
 /// Streams a consistent snapshot of all rows. The state is locked only for the in-memory copy, not while the caller reads.
 pub(super) async fn backup_cluster(

@@ -3,24 +3,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tresor_coordinator_notify::decide::compile;
+use tresor_coordinator_notify::mail::{Server, is_address};
+use tresor_coordinator_notify::secret::Secret;
+use tresor_coordinator_notify::send::{OutgoingMessage, send};
+use tresor_coordinator_notify::task::letterhead;
+use tresor_coordinator_schedule::Schedule;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::{Cause, Channel, ChannelSpec, DigestSpec, Message, Target};
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 
-use crate::notify::decide::compile;
-use crate::notify::mail::{Server, is_address};
-use crate::notify::secret::Secret;
-use crate::notify::send::{OutgoingMessage, send};
-use crate::notify::task::letterhead;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::schedule::Schedule;
-use crate::state::State;
-use crate::state::channels::{Cause, Channel, ChannelSpec, DigestSpec, Message, Target};
-use crate::state::command::Command;
-use crate::state::command::CommandKind as Kind;
-use crate::state::entry::Actor;
-use crate::view::error::found;
-use crate::view::{convert, fields, resolve};
 
 /// Maximum length of a URL or secret, in bytes. Tokens have a few hundred.
 const SECRET_BYTES_MAX: usize = 4096;

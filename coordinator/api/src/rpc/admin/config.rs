@@ -1,19 +1,19 @@
 //! Exports the configuration, and previews a configuration file.
 
 use tokio::sync::Semaphore;
+use tresor_coordinator_notify::secret::Secret;
+use tresor_coordinator_security::Permission;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::channels::ChannelSpec;
+use tresor_coordinator_view::RequestError;
+use tresor_coordinator_view::config::{Channels, Planner, export};
+use tresor_coordinator_view::expiry::NewRetention;
 use tresor_proto::v1;
 
-use crate::notify::secret::Secret;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::permissions::Access;
 use crate::rpc::refused::{Answer, Refused};
-use crate::security::Permission;
-use crate::state::State;
-use crate::state::channels::ChannelSpec;
-use crate::view::RequestError;
-use crate::view::config::{Channels, Planner, export};
-use crate::view::expiry::NewRetention;
 
 /// A preview copies the configuration, or reads all points of a policy. Any reader may ask for one, so the others wait.
 static PREVIEWS: Semaphore = Semaphore::const_new(2);

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::placement;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::rows::Worker;
+use tresor_coordinator_state::work::{FilesJob, ServeJob};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId, WorkerId};
 
 use super::jobs::vault_of_point;
 use super::points::point_named;
-use crate::lead::placement;
-use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::refused::{Answer, Refused};
 use crate::rpc::tickets;
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::rows::Worker;
-use crate::state::work::{FilesJob, ServeJob};
-use crate::view::error::found;
-use crate::view::{convert, fields, resolve};
 
 /// Allowed values of `listen` for an NBD export.
 const LISTENS: [&str; 1] = ["tls"];

@@ -1,19 +1,19 @@
 //! Starts drills, and changes the drill settings of items.
 
+use tresor_coordinator_leader::drills::choose_host;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, CommandKind, Work};
+use tresor_coordinator_state::work::DrillJob;
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, drills, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
 use super::jobs::vault_of_point;
 use super::points::point_named;
-use crate::lead::drills::choose_host;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::{Command, CommandKind, Work};
-use crate::state::work::DrillJob;
-use crate::view::error::found;
-use crate::view::{convert, drills, fields, resolve};
 
 impl Services {
     pub(crate) async fn start_drill(&self, caller: &Caller, message: v1::StartDrillRequest) -> Answer<v1::Job> {

@@ -3,28 +3,27 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_leader::placement::unreached;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::rules::machines_of_files;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_state::rows::Worker;
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::compliance::{ComplianceEvaluator, ItemState};
+use tresor_coordinator_view::error::{found, shown};
+use tresor_coordinator_view::machine::machine_at;
+use tresor_coordinator_view::status::has_labels;
+use tresor_coordinator_view::{convert, field_mask, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
 
 use super::machines::{ProtectMachineArgs, changed_machine};
 use super::search::is_search;
-use crate::lead::placement::unreached;
-use crate::lead::presence::Presence;
-use crate::lead::rules::machines_of_files;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
 use crate::rpc::host_probe::DISKS_PATIENCE;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::Command;
-use crate::state::command::CommandKind as Kind;
-use crate::state::rows::Worker;
-use crate::state::{State, Subject};
-use crate::view::compliance::{ComplianceEvaluator, ItemState};
-use crate::view::error::{found, shown};
-use crate::view::machine::machine_at;
-use crate::view::status::has_labels;
-use crate::view::{convert, field_mask, fields, resolve};
 
 /// The policy for items that are protected without one, if a policy of this name exists.
 pub const DEFAULT_POLICY: &str = "default";
@@ -122,7 +121,7 @@ impl Services {
         self.with_plans(|state, plans| {
             let board = ComplianceEvaluator::new(state, plans, self.now(state));
             Some(v1::Item {
-                key_access: crate::view::keys::item_access(state, &presence, id).unwrap_or_default(),
+                key_access: tresor_coordinator_view::keys::item_access(state, &presence, id).unwrap_or_default(),
                 changes_since: state
                     .changes_since(id)
                     .map(|point| point.to_string())

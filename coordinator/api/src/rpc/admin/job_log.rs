@@ -1,16 +1,16 @@
 //! Returns the workers' logs of a job's attempts. The logs are only on disk. If one is missing, the response says what is known instead.
 
+use tresor_coordinator_leader::presence::LastProgress;
+use tresor_coordinator_state::logs;
+use tresor_coordinator_view::convert;
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::explain::why_no_log;
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
-use crate::lead::presence::LastProgress;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::logs;
-use crate::view::convert;
-use crate::view::error::found;
-use crate::view::explain::why_no_log;
 
 /// An attempt from the state, with the explanation to give if its log is missing.
 struct AttemptLogInfo {

@@ -1,5 +1,20 @@
 //! Starts, shows, cancels and retries jobs.
 
+use tresor_coordinator_leader::detached::who_ends;
+use tresor_coordinator_leader::placement::provider_worker;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_security::Permission;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, ItemSpec, RestoreTarget, Work};
+use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::rows::{Attempt, Job, JobState};
+use tresor_coordinator_state::work::{
+    BackupJob, InstantRestoreJob, MachineRestoreJob, OfferJob, RestoreJob, VerifyJob,
+};
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::scope::has_job;
+use tresor_coordinator_view::status::has_word;
+use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
@@ -9,25 +24,11 @@ use super::items::vault_for;
 use super::machines::ProtectMachineArgs;
 use super::points::point_named;
 use super::search::TEXT_MAX;
-use crate::lead::detached::who_ends;
-use crate::lead::placement::provider_worker;
-use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::page::Page;
 use crate::rpc::permissions::Access;
 use crate::rpc::refused::{Answer, Refused};
-use crate::security::Permission;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, ItemSpec, RestoreTarget, Work};
-use crate::state::entry::{IdempotencyKey, Time};
-use crate::state::rows::{Attempt, Job, JobState};
-use crate::state::work::{BackupJob, InstantRestoreJob, MachineRestoreJob, OfferJob, RestoreJob, VerifyJob};
-use crate::state::{State, Subject};
-use crate::view::error::found;
-use crate::view::scope::has_job;
-use crate::view::status::has_word;
-use crate::view::{RequestError, convert, fields, machine, resolve};
 
 /// The default verify level, which checks everything except the decrypted contents.
 const LEVEL_DEFAULT: Level = Level::Checks;

@@ -3,23 +3,23 @@
 //! Every call to a key manager comes before the log entry. So a program that fails, hangs or lies changes no key.
 
 use bytes::Bytes;
+use tresor_coordinator_leader::capabilities::{self, Capabilities};
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, VaultOrigin, VaultSpec, Work};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
+use tresor_coordinator_state::key_slots::{CHECK, KeyChange, SlotSecret};
+use tresor_coordinator_state::reply::Refusal;
+use tresor_coordinator_state::work::KeysJob;
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::{fields, keys, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
 use tresor_vocabulary::key_manager::{ManagedKey, Secret, secret_id};
 
 use super::lending::{secret, vault_id};
 use super::vaults::read_key_file;
-use crate::lead::capabilities::{self, Capabilities};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::{Command, CommandKind as Kind, VaultOrigin, VaultSpec, Work};
-use crate::state::entry::{Actor, IdempotencyKey};
-use crate::state::key_slots::{CHECK, KeyChange, SlotSecret};
-use crate::state::reply::Refusal;
-use crate::state::work::KeysJob;
-use crate::state::{State, Subject};
-use crate::view::{fields, keys, resolve};
 
 /// How many wrapped secrets of a store are tried.
 const CANDIDATES_MAX: usize = 4;

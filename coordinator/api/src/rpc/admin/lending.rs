@@ -3,6 +3,10 @@
 use futures::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{CommandKind as Kind, Work};
+use tresor_coordinator_state::work::KeysJob;
+use tresor_coordinator_view::fields;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use zeroize::Zeroizing;
@@ -12,11 +16,6 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::{MessageStream, Services, made_before};
 use crate::rpc::lent_keys::{NextKeys, Secret};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::Work;
-use crate::state::work::KeysJob;
-use crate::view::fields;
 
 /// Maximum length of a key change's name or description, in bytes.
 const LINE_MAX: usize = 255;

@@ -1,20 +1,19 @@
 //! Sets, removes and lists resource limits. The list also shows the values in effect now.
 
+use tresor_coordinator_leader::limits::LimitPlans;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, JobSpec, Work};
+use tresor_coordinator_state::entry::IdempotencyKey;
+use tresor_coordinator_state::limits::{LimitRule, LimitSubject, check_rule};
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::fields;
+use tresor_coordinator_view::limits::{read_rule, read_windows, row, subject};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::lead::limits::LimitPlans;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, JobSpec, Work};
-use crate::state::entry::IdempotencyKey;
-use crate::state::limits::{LimitRule, LimitSubject, check_rule};
-use crate::state::{State, Subject};
-use crate::view::fields;
-use crate::view::limits::{read_rule, read_windows, row, subject};
 
 impl Services {
     pub(crate) async fn set_limit(&self, caller: &Caller, message: v1::SetLimitRequest) -> Answer<v1::LimitRow> {

@@ -1,5 +1,13 @@
 //! Sets the object locks of stores and points, and starts their jobs.
 
+use tresor_coordinator_leader::capabilities::{Capabilities, unready};
+use tresor_coordinator_leader::locks::open_round;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::locks::{LockTask, StoreLocks};
+use tresor_coordinator_state::work::LocksJob;
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::{fields, intruder, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::lock::LockPolicy;
@@ -7,17 +15,9 @@ use tresor_vocabulary::lock::LockPolicy;
 use super::jobs::vault_of_point;
 use super::points::point_named;
 use super::sweeps::check_ready;
-use crate::lead::capabilities::{Capabilities, unready};
-use crate::lead::locks::open_round;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::{Command, CommandKind as Kind, Work};
-use crate::state::entry::Time;
-use crate::state::locks::{LockTask, StoreLocks};
-use crate::state::work::LocksJob;
-use crate::state::{State, Subject};
-use crate::view::{fields, intruder, resolve};
 
 const YEAR_MS: i64 = 366 * 24 * 3600 * 1000;
 

@@ -1,23 +1,22 @@
 //! Protects VMs, manually or by rules, and lists the VMs that workers report.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_leader::placement::machine_of;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::sources::Activity;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, ItemSpec, MachineSpec, VmLocator};
+use tresor_coordinator_state::entry::IdempotencyKey;
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, WorkerId};
 
 use super::items::{give_policy, vault_for};
-use crate::lead::placement::machine_of;
-use crate::lead::presence::Presence;
-use crate::lead::sources::Activity;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, ItemSpec, MachineSpec, VmLocator};
-use crate::state::entry::IdempotencyKey;
-use crate::state::{State, Subject};
-use crate::view::error::found;
-use crate::view::{RequestError, convert, fields, machine, resolve};
 
 /// The protection states of listed VMs.
 const STANDINGS: [&str; 4] = ["new", "protected", "unprotected", "gone"];

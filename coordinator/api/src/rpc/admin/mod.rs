@@ -45,6 +45,9 @@ use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_view::convert;
+use tresor_coordinator_view::fields::time_text;
 use tresor_proto::v1;
 use tresor_proto::v1::admin_server::Admin;
 use tresor_vocabulary::ids::hex;
@@ -53,9 +56,6 @@ use super::caller::Caller;
 use super::context::{MessageStream, Services, opened};
 use super::permissions;
 use super::refused::Answer;
-use crate::state::entry::Actor;
-use crate::view::convert;
-use crate::view::fields::time_text;
 
 #[derive(Clone)]
 pub(crate) struct AdminService {
@@ -164,7 +164,11 @@ impl Services {
                 expires: time_text(expires),
                 coordinators: convert::coordinators(state),
                 denied: permissions::denied(&caller.role, caller.scope.is_limited()),
-                scope: Some(crate::view::scope::message(state, &caller.role, &caller.scope)),
+                scope: Some(tresor_coordinator_view::scope::message(
+                    state,
+                    &caller.role,
+                    &caller.scope,
+                )),
             })
         })
         .await

@@ -3,21 +3,20 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::node::handle::{Leadership, Membership, NodeStatus};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_view::convert::{ItemsByHost, SlotCounts};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 
-use crate::lead::presence::Presence;
-use crate::node::handle::{Leadership, Membership, NodeStatus};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::command::CommandKind as Kind;
-use crate::view::convert::{ItemsByHost, SlotCounts};
-use crate::view::error::found;
-use crate::view::{convert, fields, resolve};
 
 /// The timeout of a leadership transfer. The transfer message is lost during a reconnect, and the caller then retries.
 const HAND_OVER: Duration = Duration::from_secs(2);

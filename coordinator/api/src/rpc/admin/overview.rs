@@ -1,18 +1,18 @@
-//! Cluster-wide status and explanations, which [`crate::view`] computes.
+//! Cluster-wide status and explanations, which [`tresor_coordinator_view`] computes.
 
 use std::sync::Arc;
 
+use tresor_coordinator_node::node::clock::DIFFERENCE_MS;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_view::explain::explain;
+use tresor_coordinator_view::status::{CLOCK_MS, Census, ClusterView};
 use tresor_proto::v1;
 use tresor_vocabulary::zone;
 
 use super::detached;
-use crate::node::clock::DIFFERENCE_MS;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::Answer;
-use crate::state::access::Scope;
-use crate::view::explain::explain;
-use crate::view::status::{CLOCK_MS, Census, ClusterView};
 
 // A leader ignores a wall clock that is too far off. The status must report each such clock.
 const _: () = assert!(CLOCK_MS <= DIFFERENCE_MS);

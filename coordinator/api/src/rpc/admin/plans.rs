@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tresor_coordinator_leader::presence::LastHeartbeat;
+use tresor_coordinator_view::convert;
+use tresor_coordinator_view::error::{found, shown};
 use tresor_proto::v1;
 
 use super::jobs::{restore_target, restore_worker, vault_of_point};
 use super::points::point_named;
-use crate::lead::presence::LastHeartbeat;
 use crate::rpc::agent::lease;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::host_probe::PLAN_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
-use crate::view::convert;
-use crate::view::error::{found, shown};
 
 /// How long to retry, because a new leader learns its workers' capabilities only when they poll for work.
 const NEW_LEADER: Duration = Duration::from_secs(4);
@@ -81,14 +81,14 @@ impl Services {
             .plan
             .ok_or_else(|| Refused::held(shown(&answer.message), shown(&answer.hint)))?;
         self.handle.read(|state| {
-            let failures = crate::view::keys::failures(state, &self.known(), vault);
+            let failures = tresor_coordinator_view::keys::failures(state, &self.known(), vault);
             if state.managed_keys(vault).is_some() && plan.key_access.is_empty() || !failures.is_empty() {
                 plan.key_access = String::from(if failures.is_empty() { "OK" } else { "WARNING" });
             }
             plan.warnings.extend(failures.iter().map(ToString::to_string));
             let point = super::points::point_named(state, &named).ok();
             plan.warnings
-                .extend(point.and_then(|point| crate::view::intruder::suspect_point(state, point)));
+                .extend(point.and_then(|point| tresor_coordinator_view::intruder::suspect_point(state, point)));
         });
         Ok(within(plan, message.limit.and_then(|limit| limit.download)))
     }

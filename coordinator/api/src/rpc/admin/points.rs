@@ -2,6 +2,12 @@
 
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{RequestError, convert, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
@@ -9,13 +15,6 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::page::Page;
 use crate::rpc::refused::Answer;
-use crate::state::State;
-use crate::state::command::Command;
-use crate::state::command::CommandKind as Kind;
-use crate::state::entry::{Actor, Time};
-use crate::state::observations::OBSERVATIONS_FORM;
-use crate::view::error::found;
-use crate::view::{RequestError, convert, resolve};
 
 /// The page cursor for points: by item name, then newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +59,7 @@ impl Services {
                 let row = state.items().get(&item);
                 of.is_none_or(|of| row.is_some_and(|item| item.spec.vault == of))
             };
-            let items = items.filter(|item| crate::view::scope::has_item(state, &caller.scope, *item));
+            let items = items.filter(|item| tresor_coordinator_view::scope::has_item(state, &caller.scope, *item));
             let rows = items.flat_map(|item| rows_of(state, item, after, in_vault(item)));
             let (points, next_page_token) = page.fill(rows, |_, row| {
                 // An item without matching points also counts as a row, because each page scans a limited number of rows.

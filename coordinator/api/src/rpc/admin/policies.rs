@@ -1,5 +1,12 @@
 //! Creates, updates and previews policies.
 
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, PolicySpec};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
+use tresor_coordinator_view::scope::Holdings;
+use tresor_coordinator_view::{convert, drills, expiry, field_mask, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PolicyId;
 
@@ -8,14 +15,6 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, PolicySpec};
-use crate::state::entry::Time;
-use crate::state::{State, Subject};
-use crate::view::error::found;
-use crate::view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
-use crate::view::scope::Holdings;
-use crate::view::{convert, drills, expiry, field_mask, fields, resolve};
 
 /// A preview covers at most this many of an item's newest points, which gives a response of about a megabyte.
 const POINTS_MAX: usize = 5000;

@@ -5,22 +5,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tresor_coordinator_leader::placement::has_worker;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, StoreFinding, StoreTask, Work};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
+use tresor_coordinator_state::rows::{Job, JobState};
+use tresor_coordinator_state::work::StoreJob;
+use tresor_coordinator_state::{BATCH_MAX, State};
+use tresor_coordinator_view::convert;
+use tresor_coordinator_view::error::found;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 
 use super::stores::key_for;
-use crate::lead::placement::has_worker;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, StoreFinding, StoreTask, Work};
-use crate::state::entry::{Actor, IdempotencyKey};
-use crate::state::rows::{Job, JobState};
-use crate::state::work::StoreJob;
-use crate::state::{BATCH_MAX, State};
-use crate::view::convert;
-use crate::view::error::found;
 
 /// How many times, and at what interval, a call polls its checks. After that, the caller must retry.
 const POLLS: u32 = 150;

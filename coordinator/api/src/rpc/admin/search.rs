@@ -1,6 +1,10 @@
 //! Searches, sorts and counts items, for console pages.
 
 use serde::Serialize;
+use tresor_coordinator_view::compliance::{ComplianceEvaluator, ItemState};
+use tresor_coordinator_view::machine::machine_at;
+use tresor_coordinator_view::status::{ItemStateFilter, Order, Search};
+use tresor_coordinator_view::{convert, resolve};
 use tresor_proto::v1;
 
 use super::overview::RECENT_MS;
@@ -8,10 +12,6 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::view::compliance::{ComplianceEvaluator, ItemState};
-use crate::view::machine::machine_at;
-use crate::view::status::{ItemStateFilter, Order, Search};
-use crate::view::{convert, resolve};
 
 /// Maximum length of the search text, in bytes.
 pub(super) const TEXT_MAX: usize = 512;

@@ -1,17 +1,16 @@
 //! Signs browsers in and out. Each gets a session token that lasts 12 hours, with the role of the caller's token.
 
+use tresor_coordinator_security::TokenHash;
+use tresor_coordinator_state::Subject;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, SignInSpec};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_view::fields;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
-use crate::security::TokenHash;
-use crate::state::Subject;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, SignInSpec};
-use crate::state::entry::Actor;
-use crate::view::fields;
 
 const SESSION_MS: i64 = 12 * 3600 * 1000;
 /// The field that sign-in and sign-out errors name.

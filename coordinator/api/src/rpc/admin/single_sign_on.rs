@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use tresor_coordinator_security::{Purpose, Role, TokenHash, oidc};
+use tresor_coordinator_state::access::{AccessChange, Grant, Provider, TokenAccess};
+use tresor_coordinator_state::command::{ApiTokenSpec, Command, CommandKind as Kind};
+use tresor_coordinator_view::error::shown;
+use tresor_coordinator_view::{fields, scope};
 use tresor_proto::input_limits::json;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
@@ -14,11 +19,6 @@ use url::{Url, form_urlencoded};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused, denied};
-use crate::security::{Purpose, Role, TokenHash, oidc};
-use crate::state::access::{AccessChange, Grant, Provider, TokenAccess};
-use crate::state::command::{ApiTokenSpec, Command, CommandKind as Kind};
-use crate::view::error::shown;
-use crate::view::{fields, scope};
 
 const VALID_MS: i64 = 8 * 3600 * 1000;
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,5 +1,13 @@
 //! Standby vaults, recovery plans and their runs.
 
+use tresor_coordinator_leader::sites::members;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, CommandKind, VaultOrigin, VaultSpec, Work};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::site::{RunKind, RunOptions, SiteChange, SiteTask};
+use tresor_coordinator_state::work::SiteJob;
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, drills, fields, plan_file, resolve, sites};
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{VaultId, random_bytes};
@@ -9,14 +17,6 @@ use super::super::caller::Caller;
 use super::super::context::{Services, changed};
 use super::super::refused::{Answer, Refused};
 use super::vaults::read_key_file;
-use crate::lead::sites::members;
-use crate::state::State;
-use crate::state::command::{Command, CommandKind, VaultOrigin, VaultSpec, Work};
-use crate::state::entry::Time;
-use crate::state::site::{RunKind, RunOptions, SiteChange, SiteTask};
-use crate::state::work::SiteJob;
-use crate::view::error::found;
-use crate::view::{convert, drills, fields, plan_file, resolve, sites};
 
 fn options() -> RunOptions {
     RunOptions {

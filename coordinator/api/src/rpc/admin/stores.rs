@@ -1,25 +1,24 @@
 //! Adds, changes and removes a vault's stores, and fails over between them.
 
+use tresor_coordinator_leader::copies;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, StoreChange, StoreSpec, StoreTask, Work};
+use tresor_coordinator_state::entry::IdempotencyKey;
+use tresor_coordinator_state::rows::{Job, VaultState};
+use tresor_coordinator_state::stores::{Store, Stores};
+use tresor_coordinator_state::work::StoreJob;
+use tresor_coordinator_view::error::{found, shown};
+use tresor_coordinator_view::{convert, fields, resolve, stores};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::level::Level;
 
 use super::removal_checks::StoreChecks;
 use super::sweeps::check_ready;
-use crate::lead::copies;
-use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, StoreChange, StoreSpec, StoreTask, Work};
-use crate::state::entry::IdempotencyKey;
-use crate::state::rows::{Job, VaultState};
-use crate::state::stores::{Store, Stores};
-use crate::state::work::StoreJob;
-use crate::view::error::{found, shown};
-use crate::view::{convert, fields, resolve, stores};
 
 /// Maximum length of a region label, in bytes.
 const REGION_MAX: usize = 64;
@@ -69,7 +68,7 @@ impl Services {
             }
             let replaces = resolve::named(&message.replaces, |name| resolve::store(state, vault, name))?;
             let spec = StoreSpec {
-                follows: role.unwrap_or_else(|| crate::view::stores::follows(state, vault, &url, &region)),
+                follows: role.unwrap_or_else(|| tresor_coordinator_view::stores::follows(state, vault, &url, &region)),
                 url: url.clone(),
                 region,
                 replaces,

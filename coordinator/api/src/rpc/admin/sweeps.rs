@@ -1,17 +1,16 @@
 //! Starts, dry-runs, pauses and resumes a vault's garbage collection.
 
+use tresor_coordinator_leader::{checks, pass, sweeps};
+use tresor_coordinator_state::Reply;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, SweepKind};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_view::{fields, resolve, sweep};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::lead::{checks, pass, sweeps};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::Reply;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, SweepKind};
-use crate::state::entry::Actor;
-use crate::view::{fields, resolve, sweep};
 
 /// ◆ A feature starts only once all nodes support it. If a node lacks pack lists, indexes would return packs that are about to be deleted.
 pub(super) fn check_ready(unready: &[String], what: &str) -> Answer<()> {

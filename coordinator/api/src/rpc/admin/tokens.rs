@@ -4,23 +4,22 @@
 //! is derived from the idempotency key, the caller and the cluster key. Others cannot compute it, and a retry gets the same token.
 
 use serde::{Deserialize, Serialize};
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_security::{Role, TokenHash};
+use tresor_coordinator_state::access::{AccessChange, TokenAccess};
+use tresor_coordinator_state::command::{ApiTokenSpec, Command, CommandKind as Kind, JoinTokenSpec};
+use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::{State, Subject};
+use tresor_coordinator_view::{convert, fields, resolve, scope};
 use tresor_proto::tls::Fingerprint;
 use tresor_proto::token::{ApiToken, JoinToken, Secret};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::TokenId;
 
-use crate::lead::capabilities::Capabilities;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::security::{Role, TokenHash};
-use crate::state::access::{AccessChange, TokenAccess};
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{ApiTokenSpec, Command, JoinTokenSpec};
-use crate::state::entry::{IdempotencyKey, Time};
-use crate::state::{State, Subject};
-use crate::view::{convert, fields, resolve, scope};
 
 /// Default lifetime of a join token.
 const JOIN_VALID_MS: i64 = 5 * 24 * 3600 * 1000;

@@ -1,5 +1,14 @@
 //! Adds, shows and removes vaults. A worker's job creates or claims a new vault.
 
+use tresor_coordinator_leader::pass;
+use tresor_coordinator_security::Purpose;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::access::AccessChange;
+use tresor_coordinator_state::command::{Command, CommandKind as Kind, VaultOrigin, VaultSpec, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::{Vault, VaultState};
+use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_file;
@@ -7,20 +16,10 @@ use zeroize::Zeroizing;
 
 use super::keys;
 use super::lending;
-use crate::lead::pass;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-use crate::security::Purpose;
-use crate::state::State;
-use crate::state::access::AccessChange;
-use crate::state::command::CommandKind as Kind;
-use crate::state::command::{Command, VaultOrigin, VaultSpec, Work};
-use crate::state::entry::Actor;
-use crate::state::rows::{Vault, VaultState};
-use crate::view::error::found;
-use crate::view::{convert, fields, resolve};
 
 /// Maximum length of a region label, in bytes.
 const REGION_MAX: usize = 64;

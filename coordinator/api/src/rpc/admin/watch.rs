@@ -7,14 +7,14 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tonic::Status;
+use tresor_coordinator_node::node::{Leadership, NodeError};
+use tresor_coordinator_view::foreign_hosts::texts;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
 
-use crate::node::{Leadership, NodeError};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{MessageStream, Services};
 use crate::rpc::refused::{Answer, Refused};
-use crate::view::foreign_hosts::texts;
 
 /// Maximum concurrent watchers per coordinator. Each polls one job at most ten times a second, and costs a few kilobytes.
 pub(super) const WATCHES_MAX: usize = 1000;

@@ -1,17 +1,17 @@
 //! Handles workers' reports about store conditions. Only changes are written to the log.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::stores::{FIRST_STORE, Store};
+use tresor_coordinator_state::work::{StoreJob, VerifyJob};
+use tresor_coordinator_view::resolve;
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, report_parsing};
-use crate::state::State;
-use crate::state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
-use crate::state::entry::Actor;
-use crate::state::stores::{FIRST_STORE, Store};
-use crate::state::work::{StoreJob, VerifyJob};
-use crate::view::resolve;
 
 impl AgentService {
     pub(super) async fn report_store(

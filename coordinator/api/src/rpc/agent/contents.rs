@@ -5,6 +5,13 @@ use std::ops::Bound;
 
 use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;
+use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, StoreTask, SweepPart, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::work::{StoreJob, SweepJob};
+use tresor_coordinator_view::catalogue::{Catalogue, Encoder};
+use tresor_coordinator_view::error::found;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
@@ -12,13 +19,6 @@ pub(super) use super::super::context::MessageStream;
 use super::super::refused::{Answer, Refused};
 use super::lease::list_name;
 use super::{AgentService, denied, fenced, own_attempt, report_parsing, stores};
-use crate::node::Handle;
-use crate::state::State;
-use crate::state::command::{Command, StoreTask, SweepPart, Work};
-use crate::state::entry::Actor;
-use crate::state::work::{StoreJob, SweepJob};
-use crate::view::catalogue::{Catalogue, Encoder};
-use crate::view::error::found;
 
 /// Points per stream message: about 0.1 MB at 80 bytes each.
 const POINTS_A_MESSAGE: usize = 1000;

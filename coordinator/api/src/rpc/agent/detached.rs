@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::detached::{DetachedJobStatus, standing};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::work::FilesJob;
+use tresor_coordinator_view::fields::line;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, own_attempt, report_parsing};
-use crate::lead::detached::{DetachedJobStatus, standing};
-use crate::state::State;
-use crate::state::command::{Command, Work};
-use crate::state::entry::Actor;
-use crate::state::work::FilesJob;
-use crate::view::fields::line;
 
 /// Maximum length of a file reader's name, in bytes.
 const BY_MAX: usize = 255;

@@ -1,16 +1,16 @@
 //! Builds the lease message, which gives a worker only what its job needs.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::rows::{Job, Vault, VaultState};
+use tresor_coordinator_state::sweeps::ListRow;
+use tresor_coordinator_state::work::Grant;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId};
 
 use super::stores;
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::rows::{Job, Vault, VaultState};
-use crate::state::sweeps::ListRow;
-use crate::state::work::Grant;
-pub use crate::state::work::LeaseError;
+pub use tresor_coordinator_state::work::LeaseError;
 
 /// The lease of a running attempt, without the vault's key. Fails if the attempt has ended.
 pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Result<v1::Lease, LeaseError> {

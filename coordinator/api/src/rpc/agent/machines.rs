@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tresor_coordinator_leader::group_barrier::{BarrierAction, BarrierStep, Group, MEET_MS};
+use tresor_coordinator_leader::inventory::{PowerState, ReportedVm};
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::work::GroupBackupJob;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, own_attempt, report_parsing};
-use crate::lead::group_barrier::{BarrierAction, BarrierStep, Group, MEET_MS};
-use crate::lead::inventory::{PowerState, ReportedVm};
-use crate::node::NodeError;
-use crate::state::command::Work;
-use crate::state::work::GroupBackupJob;
 
 /// Maximum VMs in one worker's report, which is more than any host runs.
 const MACHINES_MAX: usize = 10_000;

@@ -41,6 +41,12 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::rows::{Attempt, Job};
+use tresor_coordinator_view::error::found;
 use tresor_proto::v1;
 use tresor_proto::v1::agent_server::Agent;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
@@ -49,12 +55,6 @@ use zeroize::Zeroizing;
 use super::context::{MessageStream, Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, denied, fenced};
-use crate::lead::capabilities::Capabilities;
-use crate::security::ClusterKey;
-use crate::state::State;
-use crate::state::entry::Actor;
-use crate::state::rows::{Attempt, Job};
-use crate::view::error::found;
 
 /// The tracing target for events that the job's requester also receives. A command that coordinates its own job filters them from its output.
 pub const ASKED: &str = "tresor_coordinator::asked";

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::registration::{Admission, Applicant};
+use tresor_coordinator_leader::sources::{VmCopies, VmCopy};
+use tresor_coordinator_leader::{registration, sources};
+use tresor_coordinator_state::BATCH_MAX;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::locations::StorageId;
+use tresor_coordinator_state::observations::{HostIdentity, OBSERVATIONS_FORM, Observation};
+use tresor_coordinator_view::{convert, machine};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, fenced, own_attempt, report_parsing};
-use crate::lead::registration::{self, Admission, Applicant};
-use crate::lead::sources::{self, VmCopies, VmCopy};
-use crate::state::BATCH_MAX;
-use crate::state::command::Command;
-use crate::state::entry::Actor;
-use crate::state::locations::StorageId;
-use crate::state::observations::{HostIdentity, OBSERVATIONS_FORM, Observation};
-use crate::view::{convert, machine};
 
 /// The longest id of a host that is kept, in characters.
 const ID_MAX: usize = 64;

@@ -1,16 +1,16 @@
 //! Handles workers' reports of providers and their VMs.
 
+use tresor_coordinator_leader::inventory::{Listing, PowerState};
+use tresor_coordinator_leader::providers::{PROVIDER_KEY, is_obsolete};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::machines::{MachineSpec, VmLocator, check_machine_spec};
+use tresor_coordinator_state::texts::cleaned;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::provider::{MACHINES_MAX, machine_id};
 
 use super::super::refused::Answer;
 use super::{AgentService, machines, report_parsing};
-use crate::lead::inventory::{Listing, PowerState};
-use crate::lead::providers::{PROVIDER_KEY, is_obsolete};
-use crate::state::State;
-use crate::state::machines::{MachineSpec, VmLocator, check_machine_spec};
-use crate::state::texts::cleaned;
 
 /// The most providers of one worker.
 const PROVIDERS_MAX: usize = 256;

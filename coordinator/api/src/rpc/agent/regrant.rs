@@ -3,15 +3,15 @@
 //! ◆ Later commits rely on the database's old answers. So the log grants the slots to the same worker again, and rejects commits that rely on
 //! the former grants. The slots' data is no longer continuous.
 
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::reply::Refusal;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, report_parsing};
-use crate::node::NodeError;
-use crate::state::command::Command;
-use crate::state::entry::Actor;
-use crate::state::reply::Refusal;
 
 /// Attempts at the grant. The leader may make another grant in between, at most every two seconds.
 const TRIES: usize = 5;

@@ -2,6 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::capacity::VaultSpace;
+use tresor_coordinator_leader::presence::{JobProgress, ReportedLease};
+use tresor_coordinator_leader::shares::{ReportedShare, ShareGrant, WHOLE};
+use tresor_coordinator_leader::unfinished::{DISKS_MAX, UnfinishedDisk};
+use tresor_coordinator_raft::store::ENTRY_BYTES_MAX;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{
+    AdoptedPoint, Adoption, CommittedPoint, Completion, CondemnedBatch, DrillReport, Failure, FreedTotals,
+    GroupBackupResult, ListName, MachinePoint, Outcome, PackListSummary, PointNote, SweepPartResult, VaultClaim,
+    VerifyOutcome, WorkerCapabilities,
+};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::key_slots::{ListedSlot, SlotListing};
+use tresor_coordinator_state::limits::LimitSubject;
+use tresor_coordinator_view::fields::{line, path};
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
 use tresor_proto::drill::DrillResult;
 use tresor_proto::v1;
@@ -12,22 +28,6 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 
 use super::super::refused::{Answer, Refused};
 use super::stores;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::capacity::VaultSpace;
-use crate::lead::presence::{JobProgress, ReportedLease};
-use crate::lead::shares::{ReportedShare, ShareGrant, WHOLE};
-use crate::lead::unfinished::{DISKS_MAX, UnfinishedDisk};
-use crate::state::State;
-use crate::state::command::{
-    AdoptedPoint, Adoption, CommittedPoint, Completion, CondemnedBatch, DrillReport, Failure, FreedTotals,
-    GroupBackupResult, ListName, MachinePoint, Outcome, PackListSummary, PointNote, SweepPartResult, VaultClaim,
-    VerifyOutcome, WorkerCapabilities,
-};
-use crate::state::entry::Time;
-use crate::state::key_slots::{ListedSlot, SlotListing};
-use crate::state::limits::LimitSubject;
-use crate::store::ENTRY_BYTES_MAX;
-use crate::view::fields::{line, path};
 
 /// Maximum length of a name, version, stage or label, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
@@ -368,7 +368,7 @@ pub(super) fn failure(request: &v1::FailRequest) -> Failure {
 pub(super) fn held(points: &[v1::AdoptedPoint]) -> Answer<Vec<(PointId, String)>> {
     let held = points.iter().filter(|point| !point.held.is_empty());
     // The site that made a failover releases its hold with the commit.
-    let held = held.filter(|point| point.held != crate::state::site::FAILOVER_HOLD);
+    let held = held.filter(|point| point.held != tresor_coordinator_state::site::FAILOVER_HOLD);
     let read = |point: &v1::AdoptedPoint| {
         let mut reason: String = point
             .held
@@ -518,7 +518,7 @@ fn claim(claimed: v1::Claimed) -> Answer<Outcome> {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::view::RequestError;
+    use tresor_coordinator_view::RequestError;
 
     #[test]
     fn a_long_or_odd_text_of_a_failure_is_cleaned_and_not_refused() {

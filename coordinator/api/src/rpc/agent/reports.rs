@@ -4,6 +4,16 @@
 //! retry gets the same response. If the worker revises its report after a rejection, the log decides again.
 
 use prost::Message;
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::retries;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
+use tresor_coordinator_state::locks::LockResult;
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::signal::Sample;
+use tresor_coordinator_state::work::{StoreJob, SweepJob};
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -11,16 +21,6 @@ use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId
 
 use super::super::refused::{Answer, Refused, fenced};
 use super::{ASKED, AgentService, own_attempt, report_parsing, stores};
-use crate::lead::capabilities::Capabilities;
-use crate::lead::retries;
-use crate::node::NodeError;
-use crate::state::State;
-use crate::state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
-use crate::state::entry::{Actor, IdempotencyKey, Time};
-use crate::state::locks::LockResult;
-use crate::state::reply::Reply;
-use crate::state::signal::Sample;
-use crate::state::work::{StoreJob, SweepJob};
 
 /// Points that one entry of the log adopts.
 const ADOPT_AN_ENTRY: usize = 500;

@@ -1,11 +1,11 @@
 //! Converts the report of a recovery task to its result in the log.
 
+use tresor_coordinator_state::site::{HostResult, MachineResult, Record, SiteResult, StoreView};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::super::refused::{Answer, Refused};
 use super::report_parsing::fixed;
-use crate::state::site::{HostResult, MachineResult, Record, SiteResult, StoreView};
 
 fn line(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(400).collect()

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::rows::Slot;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
-
-use crate::state::State;
-use crate::state::rows::Slot;
 
 /// The slot map and the open sessions, from the same log index. Adjacent slots that were granted together form one run.
 pub(super) fn message(state: &State) -> v1::SlotMap {
@@ -55,8 +54,8 @@ pub(super) fn message(state: &State) -> v1::SlotMap {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::state::command::Command;
-    use crate::testing::{Acts as _, MAIN, Story, serves};
+    use tresor_coordinator_state::command::Command;
+    use tresor_coordinator_state::testing::{Acts as _, MAIN, Story, serves};
 
     #[test]
     fn neighbours_that_were_granted_together_are_one_run() {
@@ -114,7 +113,7 @@ mod tests {
             worker: a,
             life: [8; 16],
             facts,
-            kept_life: Some(crate::testing::LIFE),
+            kept_life: Some(tresor_coordinator_state::testing::LIFE),
         });
         story.makes(Command::GrantSlots {
             seen,

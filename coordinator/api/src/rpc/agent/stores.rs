@@ -2,18 +2,20 @@
 
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::backlog::BacklogRow;
+use tresor_coordinator_state::command::{
+    Command, CopyProgress, ObjectPlacement, PackName, PackRun, PartUpload, StoreSpec,
+};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::stores::{ReplicaState, Store, Stores};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::contents::{MessageStream, point_message};
 use super::{AgentService, own_attempt, report_parsing};
-use crate::node::NodeError;
-use crate::state::State;
-use crate::state::backlog::BacklogRow;
-use crate::state::command::{Command, CopyProgress, ObjectPlacement, PackName, PackRun, PartUpload, StoreSpec};
-use crate::state::entry::Actor;
-use crate::state::stores::{ReplicaState, Store, Stores};
 
 /// A backlog response ends after the row that reaches this size. The largest row has about 2 MB.
 const OWED_BYTES: usize = 1 << 20;

@@ -5,27 +5,26 @@ use std::time::Duration;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status};
-use tresor_proto::v1;
-use tresor_proto::v1::ErrorInfo;
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::Purpose;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, JobSpec, RestoreTarget, VaultOrigin, VaultSpec, Work};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::rows::{Job, JobState};
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN};
+use tresor_coordinator_state::work::{BackupJob, RestoreJob, ServeJob, VerifyJob};
+use tresor_coordinator_view::catalogue::decode;
 use tresor_proto::v1::agent_server::Agent;
 use tresor_proto::v1::complete_request::Outcome;
 use tresor_proto::v1::lease::Work as WorkMessage;
+use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, VaultId, WorkerId};
 
 use super::super::caller::Caller;
 use super::super::testing::Cluster;
 use super::AgentService;
-use crate::node::NodeError;
-use crate::node::testing::TestNode;
-use crate::security::Purpose;
-use crate::state::State;
-use crate::state::command::{Command, JobSpec, RestoreTarget, VaultOrigin, VaultSpec, Work};
-use crate::state::entry::{Actor, Time};
-use crate::state::rows::{Job, JobState};
-use crate::state::work::{BackupJob, RestoreJob, ServeJob, VerifyJob};
-use crate::testing::{Acts as _, LIFE, MAIN};
-use crate::view::catalogue::decode;
 
 mod damage;
 mod dates;
@@ -184,7 +183,7 @@ impl Story {
 
     /// A backup of an item that is protected if need be, leased to `w1`.
     async fn backup(&mut self, name: &str) -> v1::Lease {
-        let item = crate::testing::item_id(name, MAIN);
+        let item = tresor_coordinator_state::testing::item_id(name, MAIN);
         if !self.node.read(|state| state.items().contains(&item)) {
             self.node.protects(name, MAIN, None);
         }
@@ -369,7 +368,7 @@ async fn leases_of_restores_verifies_and_catalogues_say_what_they_are_about() {
     let Some(WorkMessage::Verify(work)) = lease.work else {
         panic!("{lease:?}");
     };
-    let item = crate::testing::item_id("web", MAIN);
+    let item = tresor_coordinator_state::testing::item_id("web", MAIN);
     assert_eq!(
         (work.level.as_str(), work.item.as_ref()),
         ("contents", item.0.as_slice())
@@ -481,7 +480,7 @@ async fn a_job_whose_point_is_gone_fails_and_is_not_offered_for_ever() {
         points: vec![point],
         by_retention: false,
     });
-    story.node.advance(crate::state::UNDO_MS + 1);
+    story.node.advance(tresor_coordinator_state::UNDO_MS + 1);
     story.node.does(Command::GiveUpPoints { points: vec![point] });
     assert!(!story.node.read(|state| state.points().contains(&point)));
     assert_eq!(story.next(story.w1).await.unwrap(), None);

@@ -3,6 +3,19 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::presence::ReportedLease;
+use tresor_coordinator_leader::registration::Applicant;
+use tresor_coordinator_leader::{placement, relays};
+use tresor_coordinator_node::node::NodeError;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, Work};
+use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::rows::{Vault, Worker};
+use tresor_coordinator_view::convert;
+use tresor_coordinator_view::own_target::displaced_machine;
+use tresor_coordinator_view::scope::over_quota;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 
@@ -11,20 +24,6 @@ use super::super::refused::{Answer, Refused};
 use super::super::tickets;
 use super::observations::host_identity;
 use super::{AgentService, REGISTRATION_LOCKS, denied, detached, fenced, lease, report_parsing};
-use crate::lead::capabilities::Capabilities;
-use crate::lead::placement;
-use crate::lead::presence::ReportedLease;
-use crate::lead::registration::Applicant;
-use crate::lead::relays;
-use crate::node::NodeError;
-use crate::state::State;
-use crate::state::command::{Command, Work};
-use crate::state::entry::Actor;
-use crate::state::reply::Reply;
-use crate::state::rows::{Vault, Worker};
-use crate::view::convert;
-use crate::view::own_target::displaced_machine;
-use crate::view::scope::over_quota;
 
 /// Maximum duration of a long poll for work. It is below the idle timeouts that proxies and firewalls may have.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -449,7 +448,7 @@ impl AgentService {
         // The worker may have registered while a coordinator had an older version.
         self.record_host(worker, request.host_ids.as_ref()).await?;
         let claim_checks = self.services.handle.read(|state| match request.checks_claims {
-            true => crate::lead::checks::claim_checks(state, &mut self.services.known(), worker, now),
+            true => tresor_coordinator_leader::checks::claim_checks(state, &mut self.services.known(), worker, now),
             false => Vec::new(),
         });
         let ids = |leases: Vec<(JobId, Epoch)>| {

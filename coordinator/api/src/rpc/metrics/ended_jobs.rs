@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use prometheus::{CounterVec, HistogramOpts, HistogramVec, Opts, Registry};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Job, JobState};
+use tresor_coordinator_state::work::WORDS;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
 
 use super::page::{float, registered, seconds};
-use crate::state::State;
-use crate::state::command::Work;
-use crate::state::entry::Time;
-use crate::state::rows::{Job, JobState};
-use crate::state::work::WORDS;
 
 /// Maximum jobs counted per poll, which holds the state lock. The rest wait for the next poll.
 const JOBS: usize = 10_000;
@@ -190,7 +190,7 @@ impl EndedJobMetrics {
 mod tests {
     use super::*;
     use crate::rpc::metrics::page::encode;
-    use crate::testing::Story;
+    use tresor_coordinator_state::testing::Story;
 
     struct Watched {
         registry: Registry,

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
+use tresor_coordinator_node::node::Leadership;
+use tresor_coordinator_node::node::handle::NodeStatus;
 use tresor_vocabulary::ids::MemberId;
 
 use super::fleet::{Fleet, FleetScan};
 use super::{DirectoryUsage, Metrics, MetricsContext, ScrapeInput, locked};
-use crate::node::Leadership;
-use crate::node::handle::NodeStatus;
 use crate::rpc::context::Services;
 use crate::rpc::http::Monitored;
 

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::node::handle::{NodeStatus, RaftMemberStatus};
+use tresor_coordinator_state::command::PackListSummary;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Vault, VaultState, Worker};
+use tresor_coordinator_state::sweeps::Sweep;
+use tresor_coordinator_state::{
+    GIVEN_UP_MAX, ITEMS_MAX, OPEN_JOBS_MAX, SLOTS, State, TOKENS_MAX, VAULT_POINTS_MAX, VAULTS_MAX,
+};
+use tresor_coordinator_view::{convert, machine};
 use tresor_vocabulary::ids::{MemberId, VaultId, WorkerId};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
 use super::stores::show_stores;
-use crate::lead::presence::Presence;
-use crate::node::handle::{NodeStatus, RaftMemberStatus};
-use crate::state::command::PackListSummary;
-use crate::state::entry::Time;
-use crate::state::rows::{Vault, VaultState, Worker};
-use crate::state::sweeps::Sweep;
-use crate::state::{GIVEN_UP_MAX, ITEMS_MAX, OPEN_JOBS_MAX, SLOTS, State, TOKENS_MAX, VAULT_POINTS_MAX, VAULTS_MAX};
-use crate::view::{convert, machine};
 
 /// Maximum vaults with their own series, seventeen each.
 const VAULT_SERIES_MAX: usize = 300;
@@ -456,13 +458,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::lead::capacity::VaultSpace;
-    use crate::node::handle::RaftMemberStatus;
-    use crate::state::command::{
+    use tresor_coordinator_leader::capacity::VaultSpace;
+    use tresor_coordinator_node::node::handle::RaftMemberStatus;
+    use tresor_coordinator_state::command::{
         Command, CondemnedBatch, JobSpec, Outcome, SweepPart, SweepPartResult, SweepSpec, Work,
     };
-    use crate::state::work::SweepJob;
-    use crate::testing::{Acts as _, MAIN, Story};
+    use tresor_coordinator_state::testing::{Acts as _, MAIN, Story};
+    use tresor_coordinator_state::work::SweepJob;
     use tresor_vocabulary::counts::Counts;
     use tresor_vocabulary::ids::{JobId, MemberId};
 
@@ -514,7 +516,7 @@ mod tests {
             .next()
             .map(|(name, id)| (name.to_owned(), id))
             .expect("a story has one");
-        presence.hear(id, crate::testing::LIFE, -2000, 1000);
+        presence.hear(id, tresor_coordinator_state::testing::LIFE, -2000, 1000);
         presence.note_certificate(id, Some(1_800_000_000));
         let text = shown(|page| show_workers(page, &story.state, &presence, 2000));
         for line in [
@@ -591,7 +593,7 @@ mod tests {
         let mut story = Story::new();
         let web = story.protect("web", None);
         story.backs_up(web);
-        for command in crate::lead::pass::catalogues_due(&story.state, &BTreeSet::new(), story.now) {
+        for command in tresor_coordinator_leader::pass::catalogues_due(&story.state, &BTreeSet::new(), story.now) {
             story.does(command);
         }
         let later = story.now.plus(5000);

@@ -1,13 +1,13 @@
 //! Replication lag metrics for each store of a vault. They exist even if no copy job ever ran. A vault's only store has no lag.
 
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::backlog::ReplicationLag;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::stores::FIRST_STORE;
+use tresor_coordinator_view::stores::state_text;
 use tresor_vocabulary::ids::VaultId;
 
 use super::page::{Page, float, seconds};
-use crate::state::State;
-use crate::state::backlog::ReplicationLag;
-use crate::state::entry::Time;
-use crate::state::stores::FIRST_STORE;
-use crate::view::stores::state_text;
 
 struct Row<'s> {
     vault: &'s str,
@@ -81,8 +81,8 @@ pub(super) fn show_stores(page: &Page, state: &State, vaults: &[(&str, VaultId)]
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{Command, StoreSpec};
-    use crate::testing::{Acts as _, MAIN, Story};
+    use tresor_coordinator_state::command::{Command, StoreSpec};
+    use tresor_coordinator_state::testing::{Acts as _, MAIN, Story};
 
     #[test]
     fn a_store_shows_what_it_lacks_before_any_copy_job_ran() {

@@ -1,6 +1,8 @@
 //! Workers that were off for longer than a certificate lasts: through the real listeners of a leader and of a member that follows it.
 
 use tonic::{Code, Status};
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::testing::{Acts as _, LIFE};
 use tresor_proto::tls::{Identity, PrivateKey, Role, SharedIdentity};
 use tresor_proto::token::JoinToken;
 use tresor_proto::v1;
@@ -9,8 +11,6 @@ use tresor_proto::v1::join_client::JoinClient;
 
 use super::super::testing::Cluster;
 use super::forwarding::{Pair, info};
-use crate::state::command::Command;
-use crate::testing::{Acts as _, LIFE};
 
 async fn register(cluster: &Cluster, address: &str, identity: &SharedIdentity) -> Result<(), Status> {
     let request = v1::RegisterRequest {

@@ -7,23 +7,22 @@ use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::Purpose;
+use tresor_coordinator_state::command::{Command, MemberSpec};
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN};
 use tresor_proto::tls::{PeerInfo, Role, SharedIdentity};
 use tresor_proto::token::ApiToken;
-use tresor_proto::v1;
-use tresor_proto::v1::ErrorInfo;
 use tresor_proto::v1::admin_client::AdminClient;
 use tresor_proto::v1::agent_client::AgentClient;
 use tresor_proto::v1::peer_server::Peer;
+use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::ids::{JobId, MemberId, WorkerId};
 
 use super::super::forward::CertificateEnd;
 use super::super::metrics::Metrics;
 use super::super::server::{Listeners, ServerParts, serve};
 use super::super::testing::{Cluster, Stop, listener, now_seconds};
-use crate::node::testing::TestNode;
-use crate::security::Purpose;
-use crate::state::command::{Command, MemberSpec};
-use crate::testing::{Acts as _, LIFE, MAIN};
 
 /// Takes nothing, and says so when the stream ends.
 pub(super) struct NoPeer;
@@ -171,7 +170,7 @@ async fn a_member_that_follows_has_the_leader_answer_in_the_callers_name() {
     };
     pair.admin().create_join_token(with(&admin, request)).await.unwrap();
     let entry = pair.leader.entries().pop().unwrap();
-    assert_eq!(entry.actor, crate::state::entry::Actor::Token(admin.id));
+    assert_eq!(entry.actor, tresor_coordinator_state::entry::Actor::Token(admin.id));
 }
 
 #[tokio::test]
@@ -306,15 +305,17 @@ async fn streams_and_calls_that_wait_pass_through() {
     assert!(!wait.is_finished(), "there is no work yet");
     let secret = [9; 32];
     let key = pair.cluster.key.wrap_for_log(Purpose::VaultKey(MAIN), &secret).unwrap();
-    let job = pair.leader.makes(Command::AddVault(crate::state::command::VaultSpec {
-        vault: MAIN,
-        name: String::from("main"),
-        url: String::from("file:///srv/main"),
-        region: String::new(),
-        profile: String::new(),
-        origin: crate::state::command::VaultOrigin::Make,
-        key,
-    }));
+    let job = pair
+        .leader
+        .makes(Command::AddVault(tresor_coordinator_state::command::VaultSpec {
+            vault: MAIN,
+            name: String::from("main"),
+            url: String::from("file:///srv/main"),
+            region: String::new(),
+            profile: String::new(),
+            origin: tresor_coordinator_state::command::VaultOrigin::Make,
+            key,
+        }));
     let lease = wait.await.unwrap().unwrap().into_inner().lease.unwrap();
     assert_eq!(lease.id.unwrap().job, job);
     assert_eq!(lease.vault.unwrap().key.as_ref(), secret);

@@ -2,24 +2,23 @@
 
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tresor_coordinator_node::node::handle::Membership;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::TokenUse;
+use tresor_coordinator_state::testing::{Acts as _, LIFE};
 use tresor_proto::tls::{Identity, PeerName, PrivateKey, Role, SharedIdentity, first_contact};
 use tresor_proto::token::JoinToken;
-use tresor_proto::v1;
-use tresor_proto::v1::ErrorInfo;
 use tresor_proto::v1::agent_client::AgentClient;
 use tresor_proto::v1::join_client::JoinClient;
+use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::ids::{MemberId, WorkerId};
 
 use super::super::server::Listeners;
 use super::super::testing::{CLUSTER, Cluster, Stop, listener};
 use super::forwarding::member;
-use crate::node::handle::Membership;
-use crate::node::testing::TestNode;
-use crate::security::ClusterKey;
-use crate::state::command::Command;
-use crate::state::entry::Time;
-use crate::state::rows::TokenUse;
-use crate::testing::{Acts as _, LIFE};
 
 const LATER: Time = Time(i64::MAX);
 
@@ -198,7 +197,7 @@ async fn a_coordinator_that_joins_gets_the_cluster_key_and_becomes_a_member() {
 async fn a_coordinator_whose_leader_was_lost_in_between_becomes_a_member_before_the_next_one() {
     let mut served = served().await;
     let add = |name: &str, address: &str| {
-        Command::AddMember(crate::state::command::MemberSpec {
+        Command::AddMember(tresor_coordinator_state::command::MemberSpec {
             member: MemberId(0),
             name: name.to_owned(),
             address: address.to_owned(),

@@ -7,6 +7,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 use tonic::body::Body;
 use tower::ServiceExt as _;
+use tresor_coordinator_security::Permission;
+use tresor_coordinator_state::testing::LIFE;
 use tresor_proto::tls::{Role, local};
 use tresor_proto::v1;
 use tresor_proto::v1::agent_client::AgentClient;
@@ -16,8 +18,6 @@ use super::super::permissions::{Access, PERMISSIONS};
 use super::super::server::{Listeners, ServerParts, serve};
 use super::super::testing::{Cluster, listener};
 use super::forwarding::{NoPeer, member};
-use crate::security::Permission;
-use crate::testing::LIFE;
 
 /// One page over HTTP/1.1: its status and its text.
 async fn page(address: &str, path: &str) -> (u16, String) {
@@ -157,7 +157,8 @@ async fn long_a_stop_is_bounded_whoever_still_waits_for_something() {
     let mut peer = PeerClient::new(cluster.node(&address, cluster.identity(Role::Coordinator, 1)));
     let sending = tokio::spawn(async move { peer.messages(tokio_stream::pending()).await });
     let mut silent = tokio::net::TcpStream::connect(&pages).await.unwrap();
-    let job = crate::testing::Acts::adds_vault(&mut node, crate::testing::MAIN, "main");
+    let job =
+        tresor_coordinator_state::testing::Acts::adds_vault(&mut node, tresor_coordinator_state::testing::MAIN, "main");
     let mut watching = v1::admin_client::AdminClient::new(local::channel(&socket))
         .watch_job(v1::WatchJobRequest { id: job.0 })
         .await

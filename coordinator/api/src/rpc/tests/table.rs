@@ -12,6 +12,11 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::{Authority, Role as PersonRole};
+use tresor_coordinator_state::command::{Command, MemberSpec};
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::testing::Acts as _;
 use tresor_proto::tls::inside::{InProcessConnector, doorway};
 use tresor_proto::tls::{Role, SharedIdentity, local};
 use tresor_proto::token::ApiToken;
@@ -23,11 +28,6 @@ use super::super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::super::permissions::{Access, LOCAL, PERMISSIONS};
 use super::super::server::{Listeners, run};
 use super::super::testing::{Cluster, Stop, listener, stranger};
-use crate::node::testing::TestNode;
-use crate::security::{Authority, Role as PersonRole};
-use crate::state::command::{Command, MemberSpec};
-use crate::state::entry::Time;
-use crate::testing::Acts as _;
 
 const REACHED: &str = "test-reached";
 
@@ -439,7 +439,7 @@ async fn nobody_but_a_coordinator_says_for_whom_they_speak() {
     let worker = served.cluster.node(&served.address, identity);
     let program = served.cluster.program(&served.address);
     let caller = super::super::caller::Caller {
-        actor: crate::state::entry::Actor::Token(admin.id),
+        actor: tresor_coordinator_state::entry::Actor::Token(admin.id),
         name: String::from("admin token"),
         role: String::from("admin"),
         visit: None,
@@ -464,7 +464,7 @@ async fn nobody_but_a_coordinator_says_for_whom_they_speak() {
     // The role is the one of the row, whatever the one that hands on believes; and what was revoked is revoked.
     let auditor = served.cluster.token(&mut served.node, "auditor", None);
     let believed = super::super::caller::Caller {
-        actor: crate::state::entry::Actor::Token(auditor.id),
+        actor: tresor_coordinator_state::entry::Actor::Token(auditor.id),
         ..caller.clone()
     };
     let named = super::super::forward::testing::naming(&believed);
@@ -478,7 +478,10 @@ async fn nobody_but_a_coordinator_says_for_whom_they_speak() {
         matches!(outcome, Outcome::Refused(Code::Unauthenticated, ..)),
         "{outcome:?}"
     );
-    for actor in [crate::state::entry::Actor::Cluster, crate::state::entry::Actor::Founder] {
+    for actor in [
+        tresor_coordinator_state::entry::Actor::Cluster,
+        tresor_coordinator_state::entry::Actor::Founder,
+    ] {
         let nobody = super::super::caller::Caller {
             actor,
             ..caller.clone()

@@ -3,9 +3,9 @@
 mod rests;
 
 use super::*;
-use crate::store::memory::Memory;
-use crate::store::{Membership as Members, Stamp};
-use crate::testing::{Acts, MAIN, START, founding, item_id};
+use tresor_coordinator_raft::store::memory::Memory;
+use tresor_coordinator_raft::store::{Membership as Members, Stamp};
+use tresor_coordinator_state::testing::{Acts, MAIN, START, founding, item_id};
 use tresor_vocabulary::ids::{PointId, WorkerId};
 
 /// What the only member of a cluster knows of workers when it begins to lead.

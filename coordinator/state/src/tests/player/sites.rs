@@ -1,11 +1,12 @@
 //! Plausible commands for site recovery. They use their own vault, which changes between standby and primary.
 
+use tresor_coordinator_site::{
+    Action, Progress, Run, RunKind, RunMachine, RunOptions, Site, SiteChange, SiteResult, SiteTask, StepEvent, StepSlot,
+};
+
 use super::super::samples::{site_job, site_plan, tagged};
 use super::super::stores::store_spec;
 use super::*;
-use crate::site::{
-    Action, Progress, Run, RunKind, RunMachine, RunOptions, Site, SiteChange, SiteResult, SiteTask, StepEvent, StepSlot,
-};
 
 const SHOP: VaultId = VaultId([14; 16]);
 const VM: ItemId = ItemId([14; 16]);

@@ -1,11 +1,11 @@
 //! Samples of site recovery.
 
 use super::*;
-use crate::site::{
+use crate::work::SiteJob;
+use tresor_coordinator_site::{
     Group, HostResult, MachineResult, Member, Network, Plan, PlanStep, Record, RunKind, RunMachine, RunOptions,
     SiteChange, SiteResult, SiteTask, StepEvent, StepKind, StepSlot, StoreView,
 };
-use crate::work::SiteJob;
 use tresor_vocabulary::lineage::Lineage;
 
 /// A plan of the sites `eu` and `far`, with a fence hook. Its steps are a group, a manual step and a hook.

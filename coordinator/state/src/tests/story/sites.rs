@@ -1,12 +1,13 @@
 //! The story goes on with site recovery, which came in log version 14. A primary site becomes the standby, and fails back.
 
-use super::super::samples::{site_job, site_plan, tagged};
-use super::super::stores::store_spec;
-use super::*;
-use crate::site::{
+use tresor_coordinator_site::{
     Action, MachineResult, Progress, RunKind, RunMachine, RunOptions, Site, SiteChange, SiteResult, SiteTask,
     StepEvent, StepSlot,
 };
+
+use super::super::samples::{site_job, site_plan, tagged};
+use super::super::stores::store_spec;
+use super::*;
 
 const SHOP: VaultId = VaultId([14; 16]);
 const HOST: &str = "site";

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::rules::fits;
+use tresor_coordinator_state::command::Command;
 use tresor_proto::v1::{self, config_request::Request};
 
 use super::{Planned, Planner};
 use crate::config::export::{self, is_ours};
 use crate::config::file::{Entry, Item};
 use crate::error::found;
-use crate::lead::rules::fits;
-use crate::state::command::Command;
 use crate::{convert, limits, resolve};
 
 impl Planner<'_> {

@@ -9,16 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_schedule::Retention;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::approvals::keeps_less;
+use tresor_coordinator_state::command::PolicySpec;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, MachineId, PolicyId, VaultId};
 
 use super::Planner;
 use crate::expiry::{self, NewRetention};
 use crate::policy::spec_message;
-use crate::schedule::Retention;
-use crate::state::State;
-use crate::state::approvals::keeps_less;
-use crate::state::command::PolicySpec;
 
 /// An item that has points, as it was before the file. The trial knows no points.
 pub(super) struct ItemWithPoints {

@@ -1,14 +1,14 @@
 //! Compares the vaults of a configuration file, with their replicas.
 
+use tresor_coordinator_state::access::AccessChange;
+use tresor_coordinator_state::command::{Command, StoreChange, StoreSpec, VaultOrigin, VaultSpec};
+use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::VaultId;
 
 use super::{Planned, Planner};
 use crate::config::{export, file};
 use crate::error::RequestError;
-use crate::state::access::AccessChange;
-use crate::state::command::{Command, StoreChange, StoreSpec, VaultOrigin, VaultSpec};
-use crate::state::rows::VaultState;
 use crate::{fields, resolve, stores};
 
 impl Planner<'_> {

@@ -1,9 +1,9 @@
 use super::super::{Census, report};
 use super::*;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::state::command::Command;
-use crate::testing::{Acts as _, LIFE, MAIN, Story, item_id, item_spec};
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::testing::{Acts as _, LIFE, MAIN, Story, item_id, item_spec};
 use tresor_proto::v1::{Cause, StatusReport};
 
 const NOW_MS: u64 = 3_600_000;

@@ -1,7 +1,8 @@
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::testing::{Acts as _, MAIN, Story, item_id, item_spec};
+
 use super::*;
-use crate::lead::plans::Plans;
-use crate::state::command::Command;
-use crate::testing::{Acts as _, MAIN, Story, item_id, item_spec};
 
 fn protect(story: &mut Story, name: &str, host: &str, labels: &[(&str, &str)]) -> ItemId {
     let item = item_id(name, MAIN);

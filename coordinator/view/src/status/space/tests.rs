@@ -1,18 +1,18 @@
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::command::{
+    Command, CondemnedBatch, JobSpec, Outcome, PackListSummary, SweepPart, SweepPartResult, SweepSpec, Work,
+};
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story};
+use tresor_coordinator_state::work::SweepJob;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId};
 
 use super::super::report;
 use super::*;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::state::UNDO_MS;
-use crate::state::command::{
-    Command, CondemnedBatch, JobSpec, Outcome, PackListSummary, SweepPart, SweepPartResult, SweepSpec, Work,
-};
-use crate::state::work::SweepJob;
-use crate::testing::{Acts, LIFE, MAIN, Story};
 
 const DAY: i64 = 24 * 3600 * 1000;
 
@@ -138,7 +138,7 @@ fn a_backup_that_keeps_much_for_days_is_named() {
     let swept = SweepPartResult {
         counts: Counts::default(),
         list: None,
-        freed: Some(crate::state::command::FreedTotals::default()),
+        freed: Some(tresor_coordinator_state::command::FreedTotals::default()),
     };
     told.story.ends_well(delete, told.story.worker, Outcome::Swept(swept));
     assert_eq!(told.attention(), [""; 0]);

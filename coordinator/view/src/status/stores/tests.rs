@@ -1,17 +1,17 @@
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_state::command::{
+    Command, CommittedPoint, CopyProgress, FIRST_STORE, Failure, JobSpec, ObjectPlacement, Outcome, StoreChange,
+    StoreSpec, StoreTask, Work,
+};
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story};
+use tresor_coordinator_state::work::{KeysJob, StoreJob};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::JobId;
 
 use super::super::report;
 use super::*;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::plans::Plans;
-use crate::lead::presence::Presence;
-use crate::state::command::{
-    Command, CommittedPoint, CopyProgress, FIRST_STORE, Failure, JobSpec, ObjectPlacement, Outcome, StoreChange,
-    StoreSpec, StoreTask, Work,
-};
-use crate::state::work::{KeysJob, StoreJob};
-use crate::testing::{Acts, LIFE, MAIN, Story};
 
 const HOUR: i64 = 3600 * 1000;
 

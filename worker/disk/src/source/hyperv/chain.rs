@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FileType;
+use tresor_worker_host::extent::{self, Extent};
 
 use super::parent::Parent;
 use super::span::{PartialBlock, Span, SpanLocation};
 use super::{Image, WINDOW, parse};
-use crate::extent::{self, Extent};
 use crate::source::change_check::{WatchedFile, all_steady};
 use crate::source::header::{HeaderError, check_reach, read_up_to};
 use crate::source::image::{CHAIN_MAX, ReferencePolicy, named_error};

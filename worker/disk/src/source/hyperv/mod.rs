@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use rustix::fs::FileType;
 use tresor_vocabulary::ids::random_bytes;
+use tresor_worker_host::extent::Extent;
 
 use self::chain::Chain;
 use self::overlay::Overlay;
@@ -25,7 +26,6 @@ use self::parent::Parent;
 use self::span::{PartialBlock, Span, SpanLocation};
 use super::header::HeaderError;
 use super::{BlockingDiskSource, DiskAttributes, DiskFormat, DiskSource, SourceDescription, SourceError, SourceSpec};
-use crate::extent::Extent;
 use crate::qemu::VhdSize;
 
 /// Reads up to a number of bytes at a file offset, fewer at the end of the file.

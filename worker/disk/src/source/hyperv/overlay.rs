@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tresor_worker_host::extent::{self, Extent};
+
 use super::Read;
-use crate::extent::{self, Extent};
 use crate::source::header::HeaderError;
 
 /// The unit of a journal write.

@@ -1,7 +1,8 @@
 //! Describes where the bytes of a disk are. Pure.
 
+use tresor_worker_host::extent::Extent;
+
 use super::{Read, read_all};
-use crate::extent::Extent;
 use crate::source::header::HeaderError;
 
 /// A range of a disk with a single location.

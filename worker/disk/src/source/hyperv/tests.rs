@@ -6,11 +6,11 @@ use std::path::Path;
 
 use bytes::BytesMut;
 use proptest::prelude::*;
+use tresor_worker_host::extent::Extent;
 
 use super::overlay::{Change, PAGE};
 use super::vhd::build::{differencing, footer, known_as};
 use super::vhdx::build::{BLOCK, Block, Build, entry, put_journal};
-use crate::extent::Extent;
 use crate::source::{self, DiskFormat, ReadStability, SourceError, SourceSpec};
 
 const BASE: [u8; 16] = *b"the base's bytes";

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use bytes::{Bytes, BytesMut};
 use tresor_testkit::wait::limit;
+use tresor_worker_disk::source::DiskSource as _;
+use tresor_worker_nbd::{NbdClient, NbdOptions};
 
 use super::*;
 use crate::live::libvirt_xml;
 use crate::live::plan::{DiskPlan, DiskReadMode, FullReadReason, Plan};
 use crate::live::source;
-use crate::nbd::{NbdClient, NbdOptions};
-use crate::source::DiskSource as _;
 
 const SIZE: u64 = 16 << 20;
 

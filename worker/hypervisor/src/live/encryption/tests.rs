@@ -1,9 +1,11 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+use tresor_worker_disk::qemu::{Access, Node, QemuExport};
+use tresor_worker_disk::source::SourceSpec;
+use tresor_worker_disk::{qemu, source};
+
 use super::*;
 use crate::live::instant_restore::overlay::{self, Luks};
-use crate::qemu::{self, Access, Node, QemuExport};
-use crate::source::{self, SourceSpec};
 
 #[tokio::test]
 async fn an_encrypted_overlay_holds_no_plain_text_and_opens_only_with_its_secret() {

@@ -10,11 +10,11 @@ use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
+use tresor_worker_lease::detached::DetachedLauncher;
 
 use super::rescue::Rescue;
 use super::steps::GuardMessage;
 use super::wire::{self, GuardConfig, GuardRequest};
-use crate::detached::DetachedLauncher;
 use crate::live::MachineConfig;
 use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
 

@@ -15,8 +15,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tresor_storage::manifest;
-
-use crate::byte_locks::{self, ByteLockMode};
+use tresor_worker_host::byte_locks::{self, ByteLockMode};
 
 /// Held by the guard of a machine.
 #[derive(Debug)]

@@ -13,14 +13,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::MachineId;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::files;
 
 use super::lock::Lock;
 use super::steps::{
     Action, Event, GuardMessage, GuardStateMachine, HANG_UP_MAX, JobOwner, QuiesceFailure, QuiescePolicy,
 };
 use super::wire::{self, GuardConfig, GuardRequest};
-use crate::blocking::lock;
-use crate::files;
 use crate::live::bare_qemu::BareQemu;
 use crate::live::domain::Domain;
 use crate::live::hypervisor::{Hypervisor, HypervisorError, Job, VmRunState};

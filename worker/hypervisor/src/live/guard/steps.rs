@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::live::consistency::{QuiesceMethod, QuiesceOutcome};
 use crate::live::hypervisor::VmRunState;
 use crate::live::scratch_space::{self, BackupJobLimits, EarlyEndReason};
-pub use crate::port::guest::QuiescePolicy;
+pub use tresor_worker_lease::port::guest::QuiescePolicy;
 
 /// Longest freeze or pause of a guest. Windows thaws by itself after this time.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);

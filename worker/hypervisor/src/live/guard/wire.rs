@@ -10,7 +10,7 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::lock::GuardLockTarget;
 use super::steps::{Event, GuardParameters};
-pub use crate::detached::lines::{read, write};
+pub use tresor_worker_lease::detached::lines::{read, write};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuardHook {

@@ -23,19 +23,19 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{MachineId, PointId, hex};
+use tresor_worker_disk::qemu;
+use tresor_worker_disk::sink::make_file;
+use tresor_worker_disk::source::{BackingState, DiskFormat, SourceError, is_filled};
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::path_guard::{self, Write};
+use tresor_worker_pipeline::restore::PlacedDisk;
 
 use super::LiveError;
 use super::hypervisor::{Hypervisor, HypervisorError, StreamProgress, VmRunState};
 use super::secrets::{self, SecretFolders};
 use super::xml::Element;
 use super::{name, streams};
-use crate::blocking::blocking;
-use crate::error::WorkerError;
-use crate::path_guard::{self, Write};
-use crate::qemu;
-use crate::restore::PlacedDisk;
-use crate::sink::make_file;
-use crate::source::{BackingState, DiskFormat, SourceError, is_filled};
 use existing_images::{ExistingImage, ImageOwner};
 pub use plan::Step;
 use plan::{OverlayState, RestoreObservation};
@@ -139,10 +139,11 @@ impl InstantRestore {
     /// Loads the state that an earlier attempt saved, if any.
     pub async fn load(file: &Path, hypervisor: Arc<dyn Hypervisor>) -> Result<Option<Self>, WorkerError> {
         let path = file.to_owned();
-        let Some(text) = blocking(move || crate::files::read(&path)).await? else {
+        let Some(text) = blocking(move || tresor_worker_pipeline::files::read(&path)).await? else {
             return Ok(None);
         };
-        let notes = serde_json::from_str(&text).map_err(|error| crate::files::damaged(file, error.to_string()))?;
+        let notes = serde_json::from_str(&text)
+            .map_err(|error| tresor_worker_pipeline::files::damaged(file, error.to_string()))?;
         Ok(Some(Self::new(file, hypervisor, notes)))
     }
 
@@ -230,7 +231,7 @@ impl InstantRestore {
             let folder = durable::folder_of(&image.path);
             let found = std::fs::metadata(folder);
             self.notes.device = found
-                .map_err(|error| crate::files::trouble("could not look at", folder, error))?
+                .map_err(|error| tresor_worker_pipeline::files::trouble("could not look at", folder, error))?
                 .dev();
         }
         Ok(())
@@ -238,9 +239,9 @@ impl InstantRestore {
 
     /// Saves the state for later attempts.
     pub fn save(&self) -> Result<(), WorkerError> {
-        let notes =
-            serde_json::to_vec(&self.notes).map_err(|error| crate::files::damaged(&self.file, error.to_string()))?;
-        Ok(crate::files::replace(&self.file, &notes)?)
+        let notes = serde_json::to_vec(&self.notes)
+            .map_err(|error| tresor_worker_pipeline::files::damaged(&self.file, error.to_string()))?;
+        Ok(tresor_worker_pipeline::files::replace(&self.file, &notes)?)
     }
 
     pub fn machine(&self) -> MachineId {
@@ -282,7 +283,7 @@ impl InstantRestore {
         for image in &self.notes.images {
             let below = stands_on(&image.disk, &image.path).await?;
             if !image.was_there && below == Some(BackingState::Named(image.below.clone())) {
-                crate::files::remove(&image.path)?;
+                tresor_worker_pipeline::files::remove(&image.path)?;
             }
         }
         Ok(true)

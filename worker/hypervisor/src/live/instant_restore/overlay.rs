@@ -13,10 +13,10 @@ use serde_json::json;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::qemu::{self, Secret};
+use tresor_worker_disk::source::{BackingState, EXTENSION_FILLED, SourceError, look_below};
 
 use crate::live::LiveError;
-use crate::qemu::{self, Secret};
-use crate::source::{BackingState, EXTENSION_FILLED, SourceError, look_below};
 
 /// QEMU's default cluster size.
 const CLUSTER: u64 = 64 << 10;
@@ -226,7 +226,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::source::{DiskFormat, is_filled};
+    use tresor_worker_disk::source::{DiskFormat, is_filled};
 
     fn qemu_img(words: &[&str]) -> String {
         let output = Command::new("qemu-img").args(words).output().unwrap();
@@ -296,9 +296,9 @@ mod tests {
         let let_go = ["rebase", "-u", "-f", "qcow2", "-b", "", path];
         qemu_img(&let_go);
         assert_eq!(stands_on(&image).unwrap(), Some(BackingState::Torn));
-        let refused = crate::source::examine(&image, DiskFormat::Qcow2, false, false).unwrap_err();
+        let refused = tresor_worker_disk::source::examine(&image, DiskFormat::Qcow2, false, false).unwrap_err();
         assert!(refused.to_string().contains("before all data were moved"), "{refused}");
-        crate::qemu::stand_on(&image, &served, None).await.unwrap();
+        tresor_worker_disk::qemu::stand_on(&image, &served, None).await.unwrap();
         assert_eq!(stands_on(&image).unwrap(), stands);
 
         // It is complete as soon as the other half is there, also when it grows later.
@@ -313,7 +313,7 @@ mod tests {
             assert!(written.unwrap().status.success());
             assert_eq!(stands_on(&image).unwrap(), Some(found), "{order}");
         }
-        crate::qemu::stand_on(&image, &served, None).await.unwrap();
+        tresor_worker_disk::qemu::stand_on(&image, &served, None).await.unwrap();
         assert_eq!(stands_on(&image).unwrap(), stands);
         assert!(is_filled(&image).unwrap(), "it can let go now");
         qemu_img(&let_go);

@@ -13,11 +13,11 @@ use tresor_storage::ids::ChunkId;
 use tresor_storage::manifest::ManifestDisk;
 use tresor_storage::recipe::Root;
 use tresor_vocabulary::ids::JobId;
+use tresor_worker_pipeline::restore::place_disks;
 
 use super::*;
 use crate::live::bare_qemu::BareQemu;
 use crate::processes::Processes;
-use crate::restore::place_disks;
 
 const MIB: u64 = 1 << 20;
 const SIZE: u64 = 8 * MIB;

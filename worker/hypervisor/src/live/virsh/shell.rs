@@ -11,8 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tresor_vocabulary::ids::{hex, random_bytes};
-
-use crate::blocking::lock;
+use tresor_worker_host::blocking::lock;
 
 const QUERIES: [&str; 11] = [
     "backup-dumpxml",

@@ -13,12 +13,12 @@ use tresor_storage::index::IndexError;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_host::blocking::blocking;
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::{LeaseVault, Life};
+use tresor_worker_pipeline::index::{self, SlotsState};
 
 use super::{AGAIN, Keeper, KeeperError, OPENING, OPENING_AT_ONCE, OpenSlotDatabase, UPKEEP, stays_after};
-use crate::blocking::blocking;
-use crate::index::{self, SlotsState};
-use crate::job_error::JobError;
-use crate::port::{LeaseVault, Life};
 use crate::slots::checkpoints::Checkpoints;
 use crate::slots::owner::OwnedVault;
 use crate::vaults::{SlotVault, read_list};

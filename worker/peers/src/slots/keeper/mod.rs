@@ -33,6 +33,8 @@ use tresor_storage::index::Stamp;
 use tresor_storage::index::slot::SlotSet;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::{CallError, Life};
 
 pub(crate) use self::source::VaultSource;
 use super::checkpoints::{self, Checkpoints};
@@ -43,8 +45,6 @@ use super::owner::{OwnedVault, Owner};
 use super::peers::Peers;
 use super::rebuild::SlotRebuildTask;
 use super::view::{SlotMapView, SlotMapWatch};
-use crate::job_error::JobError;
-use crate::port::{CallError, Life};
 use crate::vaults::SlotVault;
 
 /// Retry delay after a failure.

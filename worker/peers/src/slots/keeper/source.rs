@@ -1,9 +1,9 @@
 //! Provides the vaults, and asks the log for new grants.
 
 use async_trait::async_trait;
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::{CallError, IndexVaults, LeaseVault, Life};
 
-use crate::job_error::JobError;
-use crate::port::{CallError, IndexVaults, LeaseVault, Life};
 use crate::slots::SharedResources;
 use crate::vaults::SlotVault;
 

@@ -29,18 +29,23 @@ use tresor_storage::verify::Marks;
 use tresor_testkit::wait::Wait;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId, WorkerId};
+use tresor_worker_disk::sink::SinkSpec;
+use tresor_worker_disk::source::SourceSpec;
+use tresor_worker_disk::{sink, source};
+use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::{CallError, IndexVaults, LeaseVault, Life};
+use tresor_worker_pipeline::backup::{
+    BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Shares, Steering,
+};
+use tresor_worker_pipeline::control::lists::{KnownList, LogLists};
+use tresor_worker_pipeline::damage::found;
+use tresor_worker_pipeline::error::WorkerError;
+use tresor_worker_pipeline::restore::RestoreRequest;
+use tresor_worker_pipeline::{backup, restore};
 
 use super::log::{CLUSTER, Granted, Log, LogControl};
 use super::net::Net;
 use super::store::Counted;
-use crate::backup::{self, BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Shares, Steering};
-use crate::control::lists::{KnownList, LogLists};
-use crate::damage::found;
-use crate::error::WorkerError;
-use crate::job_error::JobError;
-use crate::port::{CallError, IndexVaults, LeaseVault, Life};
-use crate::restore::{self, RestoreRequest};
-use crate::sink::{self, SinkSpec};
 use crate::slots::keeper::{Keeper, KeeperContext, VaultSource};
 use crate::slots::last_incarnation::LastIncarnation;
 use crate::slots::lists::Lists;
@@ -48,7 +53,6 @@ use crate::slots::owner::Owner;
 use crate::slots::peers::Peers;
 use crate::slots::router::Routed;
 use crate::slots::view::{SlotMapView, SlotMapWatch};
-use crate::source::{self, SourceSpec};
 use crate::vaults::SlotVault;
 
 /// Why a worker can keep nothing of the vault.

@@ -8,11 +8,11 @@ use tresor_proto::v1;
 use tresor_storage::ids::ClusterId;
 use tresor_storage::index::slot::{SLOTS, SlotSet};
 use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_worker_lease::port::Life;
+use tresor_worker_lease::slot_map::SlotMap;
+use tresor_worker_pipeline::control::lists::KnownList;
+use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
 
-use crate::control::lists::KnownList;
-use crate::control::{Commit, Control, ControlError, OpenSession, Session};
-use crate::port::Life;
-use crate::slot_map::SlotMap;
 use crate::slots::router::Routed;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(7);

@@ -20,11 +20,11 @@ use tresor_storage::vault::VaultReader;
 use tresor_testkit::wait::{Wait, observation, observe};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::SessionId;
+use tresor_worker_pipeline::backup::Shares as _;
 
 use super::peer::{PeerError, SlotPeer as _};
 use super::router::Routed;
 use super::wire::{ChangeOutcome, GrantedChunkId};
-use crate::backup::Shares as _;
 
 /// Longer than any backup here, and shorter than an insert is sent again.
 const MINUTE: Duration = Duration::from_secs(60);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tresor_storage::ids::{ClusterId, Location, PackId};
 use tresor_storage::index::{IndexSession, LookupResult};
 use tresor_vocabulary::ids::VaultId;
+use tresor_worker_lease::slot_map::SlotOwner;
 
-use crate::slot_map::SlotOwner;
 use crate::slots::owner::Owner;
 use crate::slots::peer::{PeerError, SlotPeer};
 use crate::slots::peers::Dial;

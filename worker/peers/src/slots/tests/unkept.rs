@@ -10,14 +10,14 @@ use tresor_storage::ids::{ChunkId, Location, PackId, PartId, Writer};
 use tresor_storage::index::{ChunkIndex as _, IndexSession};
 use tresor_testkit::wait::{Wait, limit};
 use tresor_vocabulary::ids::{SessionId, VaultId, WorkerId};
+use tresor_worker_lease::slot_map::SlotMap;
+use tresor_worker_lease::slot_map::testing::{message, owner, run};
+use tresor_worker_pipeline::backup::Shares as _;
 
 use super::MINUTE;
 use super::fleet::{Fleet, Unkept};
 use super::log::CLUSTER;
 use super::net::Net;
-use crate::backup::Shares as _;
-use crate::slot_map::SlotMap;
-use crate::slot_map::testing::{message, owner, run};
 use crate::slots::lists::Lists;
 use crate::slots::owner::Owner;
 use crate::slots::peers::Peers;

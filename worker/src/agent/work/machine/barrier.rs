@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
+use tresor_worker_hypervisor::live::LiveError;
+use tresor_worker_hypervisor::live::guard::steps::HOLD_MAX;
+use tresor_worker_hypervisor::live::job::{LiveJob, PreparedVmBackup};
 
 use super::{Machine, source_check};
 use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::job::Job;
 use crate::agent::port::machine::{BarrierArrival, BarrierCommand};
-use crate::live::LiveError;
-use crate::live::guard::steps::HOLD_MAX;
-use crate::live::job::{LiveJob, PreparedVmBackup};
 
 /// How long to wait for the group's other VMs while no guest is quiesced. The leader times out earlier.
 const MEET_MAX: Duration = Duration::from_secs(600);

@@ -4,14 +4,14 @@ use tresor_proto::v1::VmCopy;
 use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::ItemId;
+use tresor_worker_hypervisor::live::hypervisor::VmRunState;
+use tresor_worker_hypervisor::live::{LiveError, discover};
 
 use super::Machine;
 use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::job::Job;
 use crate::agent::port::CallError;
 use crate::agent::port::machine::VmLookupKey;
-use crate::live::hypervisor::VmRunState;
-use crate::live::{LiveError, discover};
 
 /// Whether this worker has to quiesce the guest. Fails if this host's copy must not be read.
 pub(super) async fn runs_here(job: &Job, machine: &Machine) -> Result<bool, LiveError> {

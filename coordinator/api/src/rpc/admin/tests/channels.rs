@@ -146,8 +146,8 @@ async fn a_test_says_what_the_other_side_answered() {
 
 #[tokio::test]
 async fn a_channel_fails_until_a_test_is_taken() {
-    use crate::state::channels::{Cause, Message, NotificationBatch, SendOutcome};
-    use crate::state::command::Command;
+    use tresor_coordinator_state::channels::{Cause, Message, NotificationBatch, SendOutcome};
+    use tresor_coordinator_state::command::Command;
     let mut cluster = Cluster::start();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

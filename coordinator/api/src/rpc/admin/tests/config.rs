@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::pass::expired_in;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_view::resolve;
 use tresor_proto::v1::config_request::Request as Step;
 use tresor_vocabulary::ids::{PointId, random_bytes};
 
 use super::*;
-use crate::lead::pass::expired_in;
-use crate::lead::plans::Plans;
-use crate::state::command::Command;
-use crate::view::resolve;
 
 /// Two policies with these settings, and the items `one` and `two` with these policies.
 /// The first policy has the built-in name, which means more than it says if it has no settings.

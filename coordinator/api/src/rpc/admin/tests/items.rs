@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::state::command::Command;
-use crate::view::policy::built_in;
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_view::policy::built_in;
 use tresor_vocabulary::ids::{PolicyId, VaultId};
 
 pub(super) fn spec(name: &str) -> v1::ItemSpec {

@@ -1,11 +1,11 @@
 use super::items::spec;
 use super::*;
-use crate::lead::presence::{JobProgress, ReportedLease};
-use crate::state::State;
-use crate::state::command::{Command, Failure, Work};
-use crate::state::reply::Reply;
-use crate::state::rows::JobState;
-use crate::state::work::BackupJob;
+use tresor_coordinator_leader::presence::{JobProgress, ReportedLease};
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{Command, Failure, Work};
+use tresor_coordinator_state::reply::Reply;
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PolicyId, VaultId};
 
@@ -39,7 +39,7 @@ async fn an_item_is_backed_up_once_for_a_key_and_one_at_a_time() {
             Work::Backup(BackupJob { keep_until, .. }) => keep_until.unwrap(),
             other => panic!("{other:?}"),
         });
-    assert_eq!(kept, crate::testing::at("2027-01-01T23:59:59.999Z"));
+    assert_eq!(kept, tresor_coordinator_state::testing::at("2027-01-01T23:59:59.999Z"));
     let second = refused(call!(cluster, start_backup, backup(2, "web")), "fenced");
     assert_eq!(
         info(&second).hint,
@@ -82,7 +82,7 @@ async fn what_is_wrong_with_a_backup_is_named() {
 #[tokio::test]
 async fn a_backup_makes_its_item_if_there_is_none_and_that_has_no_policy() {
     let mut cluster = Cluster::start();
-    let mut default = crate::view::policy::built_in("UTC");
+    let mut default = tresor_coordinator_view::policy::built_in("UTC");
     default.name = String::from("default");
     cluster.node.does(Command::CreatePolicy {
         policy: PolicyId([1; 16]),
@@ -484,7 +484,7 @@ async fn a_failed_job_shows_its_attempts() {
 async fn the_log_of_a_job_says_what_was_reported_of_each_attempt_or_why_nothing_was() {
     let mut cluster = Cluster::start();
     let policy = PolicyId([1; 16]);
-    let spec = crate::view::policy::built_in("Asia/Tokyo");
+    let spec = tresor_coordinator_view::policy::built_in("Asia/Tokyo");
     cluster.node.does(Command::CreatePolicy { policy, spec });
     let web = cluster.node.protects("web", MAIN, Some(policy));
     let id = cluster.node.queues(web, MAIN);

@@ -1,12 +1,12 @@
 //! The leader's loans of managed keys, by a manual clock.
 
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::key_slots::{KeyChange, SlotSecret};
 use tresor_testkit::key_manager::TestKeyManager;
 use tresor_vocabulary::key_manager::{KeyManagers, secret_id};
 
 use super::*;
 use crate::rpc::key_loans::KeyLoans;
-use crate::state::command::Command;
-use crate::state::key_slots::{KeyChange, SlotSecret};
 
 /// Lets minutes pass, each with the keys for 17 leases. Returns the loan that the last one got, in minutes.
 async fn pass(cluster: &mut Cluster, minutes: u32) -> u64 {

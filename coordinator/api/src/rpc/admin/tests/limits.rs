@@ -1,9 +1,10 @@
 //! Limits by their names, and what they come to.
 
+use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::limits::{LIMITS_MAX, LimitRates, LimitRule, LimitSubject};
+
 use super::items::spec;
 use super::*;
-use crate::state::command::Command;
-use crate::state::limits::{LIMITS_MAX, LimitRates, LimitRule, LimitSubject};
 
 fn of_store(name: &str) -> v1::LimitSubject {
     v1::LimitSubject {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::lead::inventory::{PowerState, ReportedVm, SETTLED_MS};
-use crate::state::command::{Command, PolicySpec, Work};
-use crate::state::entry::LOG_VERSION;
-use crate::state::work::MachineRestoreJob;
-use crate::view::policy::built_in;
+use tresor_coordinator_leader::inventory::{PowerState, ReportedVm, SETTLED_MS};
+use tresor_coordinator_state::command::{Command, PolicySpec, Work};
+use tresor_coordinator_state::entry::LOG_VERSION;
+use tresor_coordinator_state::work::MachineRestoreJob;
+use tresor_coordinator_view::policy::built_in;
 use tresor_vocabulary::ids::{JobId, MachineId, PolicyId};
 
 const WEB: MachineId = MachineId([0x51; 16]);

@@ -24,27 +24,27 @@ use std::sync::{Arc, Mutex};
 
 use prost::Message as _;
 use tonic::{Code, Request, Status};
+use tresor_coordinator_leader::capabilities::Capabilities;
+use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_node::clocks::Clock;
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::testing::{Acts, LIFE, MAIN};
 use tresor_proto::v1;
 use tresor_proto::v1::admin_server::Admin;
 use tresor_vocabulary::ids::{MemberId, WorkerId};
 
 use super::AdminService;
-use crate::clocks::Clock;
-use crate::lead::capabilities::Capabilities;
-use crate::lead::presence::Presence;
-use crate::node::testing::TestNode;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
-use crate::security::ClusterKey;
-use crate::state::entry::{Actor, Time};
-use crate::testing::{Acts, LIFE, MAIN};
 
 /// Whose clocks are the node's, since it began.
 struct NodeClock(TestNode);
 
 impl Clock for NodeClock {
     fn monotonic_ms(&self) -> u64 {
-        u64::try_from(self.0.clock().since(crate::testing::START)).unwrap_or(0)
+        u64::try_from(self.0.clock().since(tresor_coordinator_state::testing::START)).unwrap_or(0)
     }
 
     fn wall(&self) -> Time {
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Hears of a worker now.
     pub(super) fn hears(&self, worker: WorkerId) {
-        let now = u64::try_from(self.node.clock().since(crate::testing::START)).unwrap();
+        let now = u64::try_from(self.node.clock().since(tresor_coordinator_state::testing::START)).unwrap();
         let mut presence = self.presence.lock().unwrap();
         presence.hear(worker, LIFE, 0, now);
         presence.note_capabilities(worker, LIFE, Capabilities::ALL);
@@ -218,12 +218,16 @@ async fn what_cannot_be_answered_now_is_to_be_asked_again() {
     let cluster = Cluster::start();
     cluster
         .node
-        .fail_with(Some(crate::node::NodeError::NotLeader(Some(MemberId(1)))));
+        .fail_with(Some(tresor_coordinator_node::node::NodeError::NotLeader(Some(
+            MemberId(1),
+        ))));
     let status = refused(call!(cluster, get_status, v1::GetStatusRequest::default()), "retry");
     assert_eq!(
         (status.code(), info(&status).leader.as_str()),
         (Code::Unavailable, "c1:7700")
     );
-    cluster.node.fail_with(Some(crate::node::NodeError::NoMajority));
+    cluster
+        .node
+        .fail_with(Some(tresor_coordinator_node::node::NodeError::NoMajority));
     refused(call!(cluster, list_items, v1::ListItemsRequest::default()), "retry");
 }

@@ -1,7 +1,7 @@
 use super::*;
-use crate::lead::presence::SILENT_MS;
-use crate::node::handle::Membership;
-use crate::state::command::{Command, MemberSpec};
+use tresor_coordinator_leader::presence::SILENT_MS;
+use tresor_coordinator_node::node::handle::Membership;
+use tresor_coordinator_state::command::{Command, MemberSpec};
 use tresor_vocabulary::ids::{ItemId, MemberId};
 
 async fn workers(cluster: &Cluster) -> Vec<v1::Worker> {
@@ -12,7 +12,7 @@ async fn workers(cluster: &Cluster) -> Vec<v1::Worker> {
 #[tokio::test]
 async fn workers_are_shown_as_they_are() {
     let mut cluster = Cluster::start();
-    let joined = crate::state::command::WorkerSpec {
+    let joined = tresor_coordinator_state::command::WorkerSpec {
         name: String::from("w0"),
         token: None,
     };
@@ -65,17 +65,17 @@ async fn a_worker_is_drained_and_removed() {
 async fn a_worker_shows_its_slots_and_what_it_reaches_and_is_not_removed_while_it_has_some() {
     let mut cluster = Cluster::start();
     let (s1, s2) = (
-        crate::testing::serves(&mut cluster.node, "s1"),
-        crate::testing::serves(&mut cluster.node, "s2"),
+        tresor_coordinator_state::testing::serves(&mut cluster.node, "s1"),
+        tresor_coordinator_state::testing::serves(&mut cluster.node, "s2"),
     );
     for worker in [s1, s2] {
         cluster.hears(worker);
     }
     cluster.node.protects("web", MAIN, None);
     // Of one host alone, and of a label that nobody has.
-    let mut on_s1 = crate::testing::item_spec("db", MAIN, None);
+    let mut on_s1 = tresor_coordinator_state::testing::item_spec("db", MAIN, None);
     on_s1.host = String::from("s1");
-    let mut labelled = crate::testing::item_spec("mail", MAIN, None);
+    let mut labelled = tresor_coordinator_state::testing::item_spec("mail", MAIN, None);
     labelled.worker_labels = [(String::from("site"), String::from("north"))].into();
     for (number, spec) in [(8, on_s1), (9, labelled)] {
         let item = ItemId([number; 16]);

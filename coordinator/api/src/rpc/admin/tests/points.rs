@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::command::Command;
+use tresor_coordinator_state::command::Command;
 use tresor_vocabulary::ids::{PointId, VaultId};
 
 async fn get(cluster: &Cluster, name: &str) -> Result<v1::Point, Status> {

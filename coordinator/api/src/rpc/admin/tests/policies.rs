@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::command::{Command, PolicySpec};
+use tresor_coordinator_state::command::{Command, PolicySpec};
 use tresor_vocabulary::ids::PolicyId;
 
 fn spec(name: &str) -> v1::PolicySpec {

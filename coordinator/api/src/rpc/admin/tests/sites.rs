@@ -1,9 +1,9 @@
+use tresor_coordinator_state::command::{Command, ItemSpec, MachineSpec, StoreSpec, VmLocator};
+use tresor_coordinator_state::testing::item_spec;
 use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::*;
 use crate::rpc::permissions;
-use crate::state::command::{Command, ItemSpec, MachineSpec, StoreSpec, VmLocator};
-use crate::testing::item_spec;
 
 const PLAN: &str = r#"name = "shop"
 vault = "main"
@@ -100,7 +100,7 @@ async fn a_store_says_when_its_first_copy_starts() {
         follows: true,
         replaces: None,
     };
-    let at = crate::state::entry::Time(4_102_444_800_000);
+    let at = tresor_coordinator_state::entry::Time(4_102_444_800_000);
     cluster.node.does(Command::AddStoreAt { vault: MAIN, spec, at });
     let name = String::from("main");
     let store = &call!(cluster, get_vault, v1::GetVaultRequest { name }).unwrap().stores[1];

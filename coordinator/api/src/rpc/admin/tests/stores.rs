@@ -1,16 +1,16 @@
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{
+    Command, CommittedPoint, Completion, CopyProgress, Lifecycle, ObjectPlacement, Outcome, PartUpload, StoreChange,
+    StoreFinding, StoreTask, Work,
+};
+use tresor_coordinator_state::testing::examined;
+use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::*;
 use crate::rpc::admin::stores::check_deletion;
-use crate::state::State;
-use crate::state::command::{
-    Command, CommittedPoint, Completion, CopyProgress, Lifecycle, ObjectPlacement, Outcome, PartUpload, StoreChange,
-    StoreFinding, StoreTask, Work,
-};
-use crate::state::work::{StoreJob, VerifyJob};
-use crate::testing::examined;
 
 /// As `call`, while a worker finds these points harmed in each store that the call has checked.
 macro_rules! checked {

@@ -1,8 +1,8 @@
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::command::{Command, PolicySpec};
 use tresor_vocabulary::ids::PolicyId;
 
 use super::*;
-use crate::state::UNDO_MS;
-use crate::state::command::{Command, PolicySpec};
 
 fn asks(number: u8, action: &str, min_age: &str) -> v1::SweepVaultRequest {
     v1::SweepVaultRequest {

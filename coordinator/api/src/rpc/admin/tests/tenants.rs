@@ -1,9 +1,9 @@
 //! Limited callers, and reused idempotency keys.
 
+use tresor_coordinator_state::access::Scope;
 use tresor_vocabulary::ids::VaultId;
 
 use super::*;
-use crate::state::access::Scope;
 
 #[tokio::test]
 async fn a_tenant_sees_and_overwrites_only_its_own() {

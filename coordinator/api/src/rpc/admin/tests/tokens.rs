@@ -1,5 +1,5 @@
 use super::*;
-use crate::security::TokenHash;
+use tresor_coordinator_security::TokenHash;
 use tresor_proto::tls::Fingerprint;
 use tresor_proto::token::{ApiToken, JoinToken};
 use tresor_vocabulary::ids::TokenId;

@@ -1,8 +1,7 @@
 use futures::StreamExt;
+use tresor_coordinator_state::{State, archive};
 
 use super::*;
-use crate::state::State;
-use crate::state::archive;
 
 fn list(contains: &str) -> v1::ListAuditRequest {
     v1::ListAuditRequest {

@@ -1,7 +1,7 @@
 use super::*;
-use crate::security::Purpose;
-use crate::security::wrapping::Wrapped;
-use crate::state::command::{Command, VaultOrigin};
+use tresor_coordinator_security::Purpose;
+use tresor_coordinator_security::wrapping::Wrapped;
+use tresor_coordinator_state::command::{Command, VaultOrigin};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_file;
 
@@ -267,7 +267,8 @@ async fn a_vault_whose_key_is_lent_is_taken_over_and_no_key_is_in_the_log() {
         .node
         .read(|state| state.vaults().get(&vault).unwrap().spec.clone());
     assert_eq!((spec.origin, spec.key.len()), (VaultOrigin::TakeOver, 0));
-    let knows = |entry: &crate::state::entry::Entry| entry.encode().windows(8).any(|part| part == [0xcd; 8]);
+    let knows =
+        |entry: &tresor_coordinator_state::entry::Entry| entry.encode().windows(8).any(|part| part == [0xcd; 8]);
     assert!(!cluster.node.entries().iter().any(knows));
     let key = async || {
         let name = vault.to_string();
@@ -295,7 +296,8 @@ async fn the_log_has_a_change_of_keys_but_neither_the_keys_nor_their_revision() 
     let job = call!(cluster, change_keys, change(1)).unwrap();
     assert_eq!((job.kind.as_str(), job.vault.as_str()), ("keys", "main"));
     assert_eq!(call!(cluster, change_keys, change(1)).unwrap().id, job.id);
-    let said = |entry: &crate::state::entry::Entry, byte| entry.encode().windows(8).any(|part| part == [byte; 8]);
+    let said =
+        |entry: &tresor_coordinator_state::entry::Entry, byte| entry.encode().windows(8).any(|part| part == [byte; 8]);
     let entries = cluster.node.entries();
     assert!(!entries.iter().any(|entry| said(entry, 0xcd) || said(entry, 0xce)));
     let trail = cluster

@@ -1,11 +1,11 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use tresor_coordinator_leader::presence::{JobProgress, ReportedLease};
+use tresor_coordinator_state::command::Command;
 use tresor_testkit::wait::limit;
 
 use super::*;
-use crate::lead::presence::{JobProgress, ReportedLease};
-use crate::state::command::Command;
 use tresor_vocabulary::ids::{JobId, MemberId};
 
 async fn watch(cluster: &Cluster, id: JobId) -> Result<crate::rpc::admin::watch::JobStream, Status> {

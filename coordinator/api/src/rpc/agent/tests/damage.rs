@@ -1,11 +1,11 @@
 //! Where verifies found damage: from the worker that found it to all that write to the vault.
 
+use tresor_coordinator_state::testing::serves;
+use tresor_coordinator_state::work::VerifyJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 
 use super::watches::grants;
 use super::*;
-use crate::state::work::VerifyJob;
-use crate::testing::serves;
 
 fn damage() -> Damage {
     let at = FrameAt {

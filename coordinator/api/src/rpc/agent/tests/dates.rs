@@ -1,7 +1,8 @@
 //! Dates that the log doubts, and what manifests say.
 
+use tresor_coordinator_state::testing::at;
+
 use super::*;
-use crate::testing::at;
 
 const DAY: i64 = 24 * 3600 * 1000;
 

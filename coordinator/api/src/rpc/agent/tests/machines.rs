@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::lead::group_barrier::GroupBarriers;
-use crate::state::command::{MachineSpec, MachineTarget, VmLocator};
-use crate::state::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
-use crate::testing::{START, item_id, item_spec};
+use tresor_coordinator_leader::group_barrier::GroupBarriers;
+use tresor_coordinator_state::command::{MachineSpec, MachineTarget, VmLocator};
+use tresor_coordinator_state::testing::{START, item_id, item_spec};
+use tresor_coordinator_state::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
 use tresor_vocabulary::ids::MachineId;
 
 const WEB: MachineId = MachineId([0x51; 16]);

@@ -1,14 +1,14 @@
 //! What the log keeps of workers' reports, for the next leader.
 
+use tresor_coordinator_leader::pass::expired_in;
+use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_state::UNDO_MS;
+use tresor_coordinator_state::access::Scope;
+use tresor_coordinator_state::machines::{MachineSpec, VmLocator};
+use tresor_coordinator_state::observations::Observation;
 use tresor_vocabulary::provider::machine_id;
 
 use super::*;
-use crate::lead::pass::expired_in;
-use crate::lead::plans::Plans;
-use crate::state::UNDO_MS;
-use crate::state::access::Scope;
-use crate::state::machines::{MachineSpec, VmLocator};
-use crate::state::observations::Observation;
 
 #[tokio::test]
 async fn a_clone_is_refused_and_the_first_process_keeps_its_registration() {
@@ -95,7 +95,7 @@ async fn the_log_knows_the_source_of_each_image_that_a_provider_has_restored() {
     let source = story
         .node
         .read(|state| state.restored_from(machine_id("ceph:vms/copy-b")));
-    assert_eq!(source, Some(crate::testing::item_id("web", MAIN)));
+    assert_eq!(source, Some(tresor_coordinator_state::testing::item_id("web", MAIN)));
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ async fn a_tenants_restore_onto_a_foreign_id_fails_that_items_backups_until_the_
     let (source, lost) = (story.node.protects("hr-web", MAIN, None), ItemId([9; 16]));
     story.node.does(Command::ProtectMachine {
         item: lost,
-        spec: crate::testing::item_spec("shop-db", MAIN, None),
+        spec: tresor_coordinator_state::testing::item_spec("shop-db", MAIN, None),
         machine: MachineSpec::new(VmLocator::Provider(String::from("ceph:vms/a,vms/b"))),
         also: false,
     });

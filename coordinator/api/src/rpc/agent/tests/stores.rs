@@ -1,9 +1,9 @@
 //! Workers of vaults with several stores: what they are told, and what their words come to.
 
 use super::*;
-use crate::state::command::{StoreSpec, StoreTask};
-use crate::state::stores::Store;
-use crate::state::work::{BackupJob, StoreJob};
+use tresor_coordinator_state::command::{StoreSpec, StoreTask};
+use tresor_coordinator_state::stores::Store;
+use tresor_coordinator_state::work::{BackupJob, StoreJob};
 use tresor_vocabulary::level::Level;
 
 impl Story {
@@ -56,7 +56,7 @@ impl Story {
 
     /// A backup that is in these stores.
     async fn backs_up_to(&mut self, id: u8, whole_in: &[u32]) -> v1::Lease {
-        let item = crate::testing::item_id("web", MAIN);
+        let item = tresor_coordinator_state::testing::item_id("web", MAIN);
         self.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
         let lease = self.next_knowing(self.w1).await.unwrap();
         let request = v1::CompleteRequest {
@@ -347,7 +347,7 @@ async fn a_backup_hears_in_how_many_stores_its_point_has_to_be() {
     story.point("web", 1).await;
     story.adds_store();
     story.compares().await;
-    let (vault, change) = (MAIN, crate::state::command::StoreChange::Follows(false));
+    let (vault, change) = (MAIN, tresor_coordinator_state::command::StoreChange::Follows(false));
     story.node.does(Command::SetStore {
         vault,
         store: 1,

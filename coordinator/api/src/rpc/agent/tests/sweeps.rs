@@ -1,11 +1,12 @@
 //! Workers that free space: what they are told, and who gets nothing any more.
 
+use tresor_coordinator_leader::sweeps;
+use tresor_coordinator_state::command::{StoreSpec, StoreTask, SweepKind, SweepPart, SweepSpec};
+use tresor_coordinator_state::sweeps::Sweep;
+use tresor_coordinator_state::testing::{item_id, serves};
+use tresor_coordinator_state::work::{BackupJob, StoreJob, SweepJob};
+
 use super::*;
-use crate::lead::sweeps;
-use crate::state::command::{StoreSpec, StoreTask, SweepKind, SweepPart, SweepSpec};
-use crate::state::sweeps::Sweep;
-use crate::state::work::{BackupJob, StoreJob, SweepJob};
-use crate::testing::{item_id, serves};
 
 impl Story {
     /// Asks for work as a worker that knows lists of packs.

@@ -75,5 +75,5 @@ async fn of_a_worker_that_tells_of_too_many_disks_the_first_are_kept() {
         ..Default::default()
     };
     Agent::beat(&story.service, story.by(story.w1, request)).await.unwrap();
-    assert_eq!(known(&story).len(), crate::lead::unfinished::DISKS_MAX);
+    assert_eq!(known(&story).len(), tresor_coordinator_leader::unfinished::DISKS_MAX);
 }

@@ -1,11 +1,11 @@
 //! What a process that watches is told, and when; and who gets the keys of the vaults that slots are kept of.
 
 use super::*;
-use crate::node::testing::TestNode;
-use crate::state::command::WorkerCapabilities;
-use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
-use crate::state::work::BackupJob;
-use crate::testing::{registers, serves};
+use tresor_coordinator_node::node::testing::TestNode;
+use tresor_coordinator_state::command::WorkerCapabilities;
+use tresor_coordinator_state::limits::{LimitRates, LimitRule, LimitSubject};
+use tresor_coordinator_state::testing::{registers, serves};
+use tresor_coordinator_state::work::BackupJob;
 use tresor_vocabulary::ids::MemberId;
 
 /// How long a new map may take.
@@ -384,7 +384,7 @@ async fn jobs_with_limits_are_queued_between_two_choices_and_not_during_one() {
 #[tokio::test(start_paused = true)]
 async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
     let mut story = Story::with_vault().await;
-    *story.service.services.presence.lock().unwrap() = crate::lead::presence::Presence::of_one_command();
+    *story.service.services.presence.lock().unwrap() = tresor_coordinator_leader::presence::Presence::of_one_command();
     let of = "store file:///srv/main";
     story
         .node
@@ -407,7 +407,7 @@ async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
     let answer = story.beat(story.w1, &[&one]).await.unwrap();
     assert_eq!(share(&answer), (1_000_000, false));
     story.node.protects("db", MAIN, None);
-    let item = crate::testing::item_id("db", MAIN);
+    let item = tresor_coordinator_state::testing::item_id("db", MAIN);
     story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     let two = story.next(story.w2).await.unwrap().unwrap();
     let answer = story.beat(story.w2, &[&two]).await.unwrap();
@@ -423,7 +423,7 @@ async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
 #[tokio::test(start_paused = true)]
 async fn a_worker_that_works_for_others_under_a_limit_has_a_share_of_it_too() {
     let mut story = Story::with_vault().await;
-    *story.service.services.presence.lock().unwrap() = crate::lead::presence::Presence::of_one_process();
+    *story.service.services.presence.lock().unwrap() = tresor_coordinator_leader::presence::Presence::of_one_process();
     let store = LimitSubject::Store(String::from("file:///srv/main"));
     story.node.does(limit(store, 6000, None));
     let says = |millionths, uses| {

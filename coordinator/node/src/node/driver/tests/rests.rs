@@ -1,7 +1,8 @@
 //! A cluster that was off for weeks believes its clock again without a person, and believes no other step of a clock.
 
+use tresor_coordinator_state::entry::LOG_VERSION;
+
 use super::*;
-use crate::state::entry::LOG_VERSION;
 
 struct Coordinator {
     driver: Option<Driver<Memory>>,

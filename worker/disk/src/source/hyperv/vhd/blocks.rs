@@ -1,7 +1,8 @@
 //! The block table of dynamic and differencing images. It says which blocks of the disk the image has, and where.
 
+use tresor_worker_host::extent::Extent;
+
 use super::{Footer, HeaderError, Read, SECTOR, be32, be64};
-use crate::extent::Extent;
 use crate::source::hyperv::read_all;
 use crate::source::hyperv::span::{FirstBit, PartialBlock, Span, SpanLocation, push};
 

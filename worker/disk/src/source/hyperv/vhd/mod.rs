@@ -183,7 +183,7 @@ pub(super) fn parse_foreign(bytes: &[u8]) {
         Ok(file[start..file.len().min(start.saturating_add(length))].to_vec())
     };
     if let Ok(image) = parse(file.len() as u64, &read) {
-        let _ = image.spans(crate::extent::Extent::new(0, 1 << 20), &read);
+        let _ = image.spans(tresor_worker_host::extent::Extent::new(0, 1 << 20), &read);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Headers (2.2.2) and region tables (2.2.3). They say where the parts of an image are.
 
+use tresor_worker_host::extent::Extent;
+
 use super::{Identity, Read, identity};
-use crate::extent::Extent;
 use crate::source::header::{HeaderError, array, le16, le32, le64};
 
 /// Offsets of the two header copies. The newer copy is the current one.

@@ -1,7 +1,8 @@
 //! The metadata region (2.6). It has sizes, and the parent of a differencing disk.
 
+use tresor_worker_host::extent::Extent;
+
 use super::{Identity, Read, identity};
-use crate::extent::Extent;
 use crate::source::DiskAttributes;
 use crate::source::header::{HeaderError, array, le16, le32, le64};
 use crate::source::hyperv::parent::{self, Parent};

@@ -12,10 +12,11 @@ pub(super) mod build;
 
 pub(super) use self::blocks::Blocks;
 
+use tresor_worker_host::extent::Extent;
+
 use self::header::{Header, Regions};
 use self::metadata::Metadata;
 use super::{Identity, Image, Overlay, Read, Table, VhdxPatch, read_all};
-use crate::extent::Extent;
 use crate::source::header::HeaderError;
 
 /// Size limit for a journal, which is read in one piece. Hyper-V creates journals of 1 MiB.
