@@ -2,6 +2,8 @@
 //!
 //! A method's permission is a comment after it: `// permission: ReadState`. A custom option would import `descriptor.proto`, and clients
 //! that compile our files without that import would break.
+//!
+//! A field's closed set is marked in the same way: `// values: JobState`. The field stays a string, and gets a typed accessor.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -9,7 +11,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use prost::Message as _;
-use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
+use protox::prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
 /// The services of a coordinator. Each of their methods must name a permission.
 const GUARDED: [&str; 5] = ["Admin", "Agent", "Join", "KeyCheck", "Peer"];
@@ -29,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(set.clone())?;
     std::fs::write(out.join("calls.rs"), macros(&pool)?)?;
     std::fs::write(out.join("shapes.rs"), shapes(&pool)?)?;
+    std::fs::write(out.join("values.rs"), accessors(&pool)?)?;
     // The command line prints these messages as they are.
     let printed = [
         "RecoveryPlan",
@@ -70,7 +73,8 @@ fn macros(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     for service in pool.services().filter(|service| GUARDED.contains(&service.name())) {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
-            let note = note(&method).ok_or_else(|| format!("{path} needs a comment `// permission: …` after it"))?;
+            let note = note(&method.parent_file(), method.path(), "permission: ")
+                .ok_or_else(|| format!("{path} needs a comment `// permission: …` after it"))?;
             let permission = note.strip_suffix(", slow").unwrap_or(&note);
             writeln!(permissions, "{path:?} {permission};")?;
             if service.name() == "Admin" {
@@ -151,18 +155,33 @@ fn shapes(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     Ok(code)
 }
 
-/// The text after `permission:` in the comment that follows a method.
-fn note(method: &MethodDescriptor) -> Option<String> {
-    let file = method.parent_file();
+/// An accessor for each field with a closed set, and the table of those fields, for `src/values.rs`.
+fn accessors(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let (mut code, mut table) = (String::new(), String::new());
+    for message in pool.all_messages() {
+        for field in message.fields() {
+            let Some(set) = note(&message.parent_file(), field.path(), "values: ") else {
+                continue;
+            };
+            let (message, name) = (message.name(), field.name());
+            writeln!(code, "impl v1::{message} {{")?;
+            writeln!(code, "#[doc(hidden)] pub fn {name}(&self) -> Option<values::{set}> {{")?;
+            writeln!(code, "values::{set}::of(&self.{name}) }} }}")?;
+            writeln!(
+                table,
+                "({:?}, || values::{set}::ALL.map(values::{set}::word).to_vec()),",
+                field.full_name()
+            )?;
+        }
+    }
+    Ok(format!("{code}static FIELDS: &[(&str, Words)] = &[\n{table}];\n"))
+}
+
+/// The text after `label` in the comment that follows a method or a field.
+fn note(file: &FileDescriptor, path: &[i32], label: &str) -> Option<String> {
     let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
-    let location = locations.iter().find(|location| location.path == method.path())?;
-    Some(
-        location
-            .trailing_comments()
-            .trim()
-            .strip_prefix("permission: ")?
-            .to_owned(),
-    )
+    let location = locations.iter().find(|location| location.path == path)?;
+    Some(location.trailing_comments().trim().strip_prefix(label)?.to_owned())
 }
 
 fn call(method: &MethodDescriptor, is_slow: bool) -> String {

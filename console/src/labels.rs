@@ -1,55 +1,24 @@
 //! Labels, icons, colours and URL building that all pages share. Pure.
 
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::ItemState;
 use url::form_urlencoded::Serializer;
 
-/// An item's protection state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ItemStatus {
-    Ok,
-    Damaged,
-    Late,
-    Failing,
-    Never,
-    NeedsDrill,
-    NoSchedule,
-    Unprotected,
+/// Parses `Item.state`. An unknown state from a later version counts as failing.
+pub(crate) fn item_state(word: &str) -> ItemState {
+    ItemState::of(word).unwrap_or(ItemState::Failing)
 }
 
-impl ItemStatus {
-    /// All states, worst first.
-    pub(crate) const ALL: [Self; 8] = [
-        Self::Damaged,
-        Self::Failing,
-        Self::Never,
-        Self::Late,
-        Self::NeedsDrill,
-        Self::NoSchedule,
-        Self::Ok,
-        Self::Unprotected,
-    ];
-
-    /// Parses `Item.state`. An unknown state from a later version counts as failing.
-    pub(crate) fn of(word: &str) -> Self {
-        let known = Self::ALL.into_iter().find(|standing| standing.word() == word);
-        known.unwrap_or(Self::Failing)
-    }
-
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Late => "late",
-            Self::NeedsDrill => "needs drill",
-            Self::Damaged => "damaged",
-            Self::Failing => "failing",
-            Self::Never => "never",
-            Self::NoSchedule => "no schedule",
-            Self::Unprotected => "unprotected",
-        }
-    }
-
+/// How a page draws a state.
+pub(crate) trait Appearance: Copy {
     /// The icon, whose shape is distinct without colour.
-    pub(crate) fn icon(self) -> &'static str {
+    fn icon(self) -> &'static str;
+    /// The CSS class.
+    fn tone(self) -> &'static str;
+}
+
+impl Appearance for ItemState {
+    fn icon(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Late | Self::NeedsDrill | Self::NoSchedule => "late",
@@ -59,21 +28,13 @@ impl ItemStatus {
         }
     }
 
-    /// The CSS class.
-    pub(crate) fn tone(self) -> &'static str {
+    fn tone(self) -> &'static str {
         match self {
             Self::Ok => "good",
             Self::Late | Self::NeedsDrill | Self::NoSchedule => "warn",
             Self::Damaged | Self::Failing | Self::Never => "bad",
             Self::Unprotected => "soft",
         }
-    }
-
-    pub(crate) fn is_safe(self) -> bool {
-        !matches!(
-            self,
-            Self::Damaged | Self::Late | Self::Failing | Self::Never | Self::NeedsDrill
-        )
     }
 }
 
@@ -114,10 +75,10 @@ mod tests {
 
     #[test]
     fn every_state_has_its_word_and_an_unknown_one_is_not_safe() {
-        for standing in ItemStatus::ALL {
-            assert_eq!(ItemStatus::of(standing.word()), standing);
+        for standing in ItemState::WORST_FIRST {
+            assert_eq!(item_state(standing.word()), standing);
         }
-        assert!(!ItemStatus::of("frozen").is_safe());
+        assert!(item_state("frozen").is_unsafe());
     }
 
     #[test]

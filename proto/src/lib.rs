@@ -36,6 +36,10 @@ pub mod site;
 pub mod tls;
 pub mod token;
 pub mod trace;
+#[doc(hidden)]
+pub mod values;
+
+use tresor_vocabulary::values::Role;
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
@@ -67,7 +71,7 @@ pub mod v1 {
 impl v1::Scope {
     /// What a list of tokens says about the scope of this role.
     pub fn summary(&self, role: &str) -> String {
-        match role == "restorer" && self.overwrite_any {
+        match Role::of(role) == Some(Role::Restorer) && self.overwrite_any {
             true => String::from("may overwrite any disk"),
             false => self.limits(),
         }

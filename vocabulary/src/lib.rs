@@ -6,6 +6,7 @@
 //! - [`address`]: network addresses;
 //! - [`failure`]: kinds of failure, named for their remedy;
 //! - [`level`]: verify levels;
+//! - `values`: the states, kinds, roles and actions that messages carry as words;
 //! - [`consistency`]: how consistent a recovery point is;
 //! - [`counts`]: statistics of a job attempt;
 //! - [`causes`]: an error and its causes as one line;
@@ -55,4 +56,6 @@ pub mod shell;
 pub mod splitmix;
 pub mod targets;
 pub mod trusted_program;
+#[doc(hidden)]
+pub mod values;
 pub mod zone;

@@ -14,6 +14,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::config::FILE_BYTES_MAX;
 use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{self, config_request::Request};
+use tresor_vocabulary::values::{ConfigAction, ConfigKind};
 use tresor_vocabulary::{durable, human};
 
 use crate::job::wait_done;
@@ -124,7 +125,7 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
     for source in &secrets.sources {
         let is_sent = changes
             .iter()
-            .any(|change| change.kind == "channel" && change.name == source.named.channel);
+            .any(|change| change.kind() == Some(ConfigKind::Channel) && change.name == source.named.channel);
         if source.is_outside {
             app.screen.say(&human::plain(&source.note()));
         } else if is_sent {
@@ -150,7 +151,7 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
     );
     if !args.dry_run && !changes.is_empty() {
         // Scripts may keep their secrets elsewhere, so only a person is asked about that.
-        let needs_review = changes.iter().any(|change| change.action != "add")
+        let needs_review = changes.iter().any(|change| change.action() != Some(ConfigAction::Add))
             || points_expiring > Some(0)
             || sends_outside_file && app.screen.can_ask();
         let is_agreed = args.yes || !needs_review;
@@ -176,9 +177,9 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
             }
             Ok::<_, CliError>(())
         };
-        for step in
-            changes.chunk_by(|one, next| one.kind == "item" && (&one.kind, &one.action) == (&next.kind, &next.action))
-        {
+        for step in changes.chunk_by(|one, next| {
+            one.kind() == Some(ConfigKind::Item) && (&one.kind, &one.action) == (&next.kind, &next.action)
+        }) {
             stream::iter(step)
                 .map(&make)
                 .buffer_unordered(AT_ONCE)

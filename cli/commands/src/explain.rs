@@ -7,6 +7,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::ExplainRequest;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::Explainable;
 
 use crate::point::named_point;
 
@@ -23,8 +24,8 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("explain")?;
     let ExplainArgs { kind, name } = args;
     let doing = || format!("could not explain {kind} {name}");
-    let asked = match kind.as_str() {
-        "point" => named_point(app, &cluster, &name).await.doing(doing)?,
+    let asked = match Explainable::of(&kind) {
+        Some(Explainable::Point) => named_point(app, &cluster, &name).await.doing(doing)?,
         _ => name.clone(),
     };
     let request = ExplainRequest {

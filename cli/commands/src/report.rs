@@ -20,12 +20,13 @@ use tresor_proto::v1::{
     self, ListAuditRequest, ListItemsRequest, ListJobsRequest, ListPointsRequest, ListVaultsRequest, VerifyAuditRequest,
 };
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::ItemState;
 use tresor_worker::home::{self, KnownPoint, VaultSelector};
 
 /// Default row limit of a table in interactive output.
 const ROWS_FOR_PEOPLE: usize = 50;
 /// The state of an item whose schedule is unknown here.
-const NO_SCHEDULE: &str = "no schedule";
+const NO_SCHEDULE: &str = ItemState::NoSchedule.word();
 
 pub async fn run(app: &App, verb: ReportVerb) -> Result<Answer, CliError> {
     match verb {

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::labels::{ItemStatus, count};
+use tresor_vocabulary::values::ItemState;
+
+use crate::labels::{Appearance, count};
 
 /// Minimum width of a segment, in percent, so that a single item is visible.
 const LEAST: f64 = 0.9;
@@ -10,7 +12,7 @@ const LEAST: f64 = 0.9;
 const GAP: f64 = 0.2;
 
 /// Draws the item count of each state. Each count is above zero.
-pub(crate) fn share(states: &[(ItemStatus, u64)]) -> String {
+pub(crate) fn share(states: &[(ItemState, u64)]) -> String {
     let all: u64 = states.iter().map(|(_, number)| number).sum();
     if all == 0 {
         return String::new();
@@ -47,7 +49,7 @@ mod tests {
 
     #[test]
     fn one_item_of_many_is_seen() {
-        let svg = share(&[(ItemStatus::Ok, 99_999), (ItemStatus::Never, 1)]);
+        let svg = share(&[(ItemState::Ok, 99_999), (ItemState::Never, 1)]);
         assert!(svg.contains("99,999 ok, 1 never"), "{svg}");
         assert!(svg.contains("class=\"f-good\" x=\"0.00%\" width=\"98.90%\""), "{svg}");
         assert!(svg.contains("class=\"f-bad\" x=\"99.10%\" width=\"0.90%\""), "{svg}");

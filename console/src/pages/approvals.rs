@@ -2,6 +2,7 @@
 
 use askama::Template;
 use tresor_proto::v1;
+use tresor_vocabulary::values::ApprovalState;
 
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};

@@ -4,6 +4,7 @@ use askama::Template;
 use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{CoordinatorRole, WorkerState};
 
 use super::paging::{ROWS, links, token};
 use super::vaults::StatusBadge;
@@ -88,7 +89,9 @@ fn coordinator(row: v1::Coordinator) -> Coordinator {
 
 /// How many coordinators may fail before the cluster loses its quorum.
 fn spare(coordinators: &[v1::Coordinator]) -> String {
-    let voters = coordinators.iter().filter(|row| row.role == "voter");
+    let voters = coordinators
+        .iter()
+        .filter(|row| row.role() == Some(CoordinatorRole::Voter));
     let (all, there) = (voters.clone().count(), voters.filter(|row| row.reachable).count());
     let spare = there.saturating_sub(all / 2 + 1);
     match (all, spare) {
@@ -105,11 +108,10 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
     let off = clock_is_off(row.clock_ms);
     Worker {
         url: url("/worker", &[("name", &row.name)]),
-        sign: match row.state.as_str() {
-            "ready" => StatusBadge::good("ready"),
-            "silent" => StatusBadge::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
-            "drained" => StatusBadge::warn("drained"),
-            state => StatusBadge::warn(state),
+        sign: match row.state() {
+            Some(WorkerState::Ready) => StatusBadge::good("ready"),
+            Some(WorkerState::Silent) => StatusBadge::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
+            Some(WorkerState::Drained | WorkerState::Joined) | None => StatusBadge::warn(&row.state),
         },
         jobs: match row.no_jobs {
             true => String::from("index only"),
@@ -118,7 +120,7 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
         // The items that an offline worker reaches are unknown.
         items: row
             .items
-            .filter(|_| row.state != "silent")
+            .filter(|_| row.state() != Some(WorkerState::Silent))
             .map(|items| many(items, "item")),
         why: off,
         name: row.name,

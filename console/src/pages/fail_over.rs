@@ -2,6 +2,7 @@
 
 use askama::Template;
 use tresor_proto::v1;
+use tresor_vocabulary::values::StoreState;
 use tresor_vocabulary::{human, shell};
 
 use super::vaults::{StatusBadge, sign_of};
@@ -46,11 +47,7 @@ struct Page {
 
 /// Whether a store can receive new backups.
 fn takes(store: &v1::Store) -> bool {
-    store.away_since.is_empty()
-        && !matches!(
-            store.state.as_str(),
-            "drained" | "being deleted" | "taken over" | "lost"
-        )
+    store.away_since.is_empty() && store.state().is_none_or(StoreState::takes_backups)
 }
 
 /// The targets: each store but the main one. Stores of another region form one target, as needed when a region is lost.

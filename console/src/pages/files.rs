@@ -6,6 +6,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::escaped::{escaped, unescaped};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{FileKind, JobState};
 
 use crate::ask::RequestContext;
 use crate::file_reader::FileListing;
@@ -90,14 +91,17 @@ fn above(point: &str, volume: &str, path: &[u8]) -> Vec<(String, String)> {
 /// `by_name`: show only the file's name, as in a directory listing, instead of the full path.
 fn row(frame: &Frame, point: &str, volume: &str, file: &v1::FileFound, by_name: bool) -> Row {
     let name = if by_name { last_name(&file.path) } else { &file.path };
-    let (is_folder, is_file) = (file.kind == "folder", file.kind == "file");
+    let (is_folder, is_file) = (
+        file.kind() == Some(FileKind::Folder),
+        file.kind() == Some(FileKind::File),
+    );
     let time = jiff::Timestamp::from_second(file.modified).ok();
     Row {
         name: escaped(name),
-        to: match (is_folder, file.kind.as_str()) {
-            (true, _) => place("/files", point, volume, &file.path),
-            (false, "file" | "link") => place("/files/get", point, volume, &file.path),
-            _ => String::new(),
+        to: match file.kind() {
+            Some(FileKind::Folder) => place("/files", point, volume, &file.path),
+            Some(FileKind::File | FileKind::Link) => place("/files/get", point, volume, &file.path),
+            Some(FileKind::Special) | None => String::new(),
         },
         archive: match is_folder {
             true => place("/files/archive", point, volume, &file.path),
@@ -108,10 +112,10 @@ fn row(frame: &Frame, point: &str, volume: &str, file: &v1::FileFound, by_name: 
         modified: time
             .map(|time| frame.clock.short(&time.to_string()))
             .unwrap_or_default(),
-        about: match file.kind.as_str() {
-            "file" | "folder" => String::new(),
-            "link" => format!("→ {}", escaped(&file.target)),
-            other => other.to_owned(),
+        about: match file.kind() {
+            Some(FileKind::File | FileKind::Folder) => String::new(),
+            Some(FileKind::Link) => format!("→ {}", escaped(&file.target)),
+            Some(FileKind::Special) | None => file.kind.clone(),
         },
     }
 }
@@ -119,7 +123,7 @@ fn row(frame: &Frame, point: &str, volume: &str, file: &v1::FileFound, by_name: 
 /// Directories first, then by name.
 fn sort(files: &mut [v1::FileFound]) {
     files.sort_by(|one, other| {
-        let key = |file: &v1::FileFound| file.kind != "folder";
+        let key = |file: &v1::FileFound| file.kind() != Some(FileKind::Folder);
         key(one).cmp(&key(other)).then_with(|| one.path.cmp(&other.path))
     });
 }
@@ -154,15 +158,15 @@ fn progress(job: Option<&v1::Job>) -> Result<String, PageError> {
         ));
     };
     let failure = job.attempts.iter().rev().find(|attempt| !attempt.failure.is_empty());
-    match (job.state.as_str(), failure) {
-        ("failed", Some(last)) => Err(PageError::refused(
+    match (job.state(), failure) {
+        (Some(JobState::Failed), Some(last)) => Err(PageError::refused(
             Kind::of(&last.kind).unwrap_or(Kind::Unsupported),
             format!("{} (on {})", last.failure, last.worker),
             last.hint.clone(),
         )),
-        ("failed", None) => Err(PageError::refused(Kind::Invalid, job.why.clone(), "")),
+        (Some(JobState::Failed), None) => Err(PageError::refused(Kind::Invalid, job.why.clone(), "")),
         (_, Some(last)) => Ok(format!("Job {} is retrying: {}", job.id, last.failure)),
-        ("queued", None) => Ok(format!("Job {} is waiting for a worker. {}", job.id, job.why)),
+        (Some(JobState::Queued), None) => Ok(format!("Job {} is waiting for a worker. {}", job.id, job.why)),
         _ => Ok(format!(
             "{} is opening the point. This takes a few seconds.",
             job.worker
@@ -179,7 +183,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         Some(job) => Some(ask.api.get_job(v1::GetJobRequest { id: job }).await?),
         None => None,
     };
-    if let Some(job) = ended.filter(|job| job.state == "failed") {
+    if let Some(job) = ended.filter(|job| job.state() == Some(JobState::Failed)) {
         progress(Some(&job))?;
     }
     let path = match fields.get("path") {

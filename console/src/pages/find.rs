@@ -3,6 +3,7 @@
 use askama::Template;
 use futures::try_join;
 use tresor_proto::v1;
+use tresor_vocabulary::values::ItemState;
 
 use super::item::point_url;
 use super::items::item_url;
@@ -10,7 +11,7 @@ use super::job_display::job_url;
 use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
-use crate::labels::{ItemStatus, url};
+use crate::labels::{Appearance, item_state, url};
 use crate::reply::{PageError, Reply, page};
 
 /// Results of each kind.
@@ -24,7 +25,7 @@ struct SearchHit {
     name: String,
     url: String,
     about: String,
-    standing: Option<ItemStatus>,
+    standing: Option<ItemState>,
 }
 
 #[derive(Template)]
@@ -62,7 +63,7 @@ async fn by_id(ask: &RequestContext, text: &str) -> Vec<SearchHit> {
 
 fn item(item: v1::Item, is_to_restore: bool, clock: &Clock) -> SearchHit {
     let spec = item.spec.unwrap_or_default();
-    let standing = Some(ItemStatus::of(&item.state));
+    let standing = Some(item_state(&item.state));
     match is_to_restore && !item.newest_point.is_empty() {
         true => SearchHit {
             name: format!("Restore {}", spec.name),
@@ -193,7 +194,7 @@ mod tests {
                 name: name.to_owned(),
                 url: url("/item", &[("name", name)]),
                 about: name.to_owned(),
-                standing: Some(ItemStatus::Late),
+                standing: Some(ItemState::Late),
             };
             let page = Page {
                 frame: testing::frame().titled(name, Section::Items),

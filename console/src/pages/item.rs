@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::shell;
+use tresor_vocabulary::values::{ItemState, JobKind, JobState};
 
 use super::items::{brief_why, host_of, item_url};
 use super::job_display::{job_url, result, sign, took};
@@ -14,7 +15,7 @@ use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::draw::{self, Dot};
 use crate::frame::{Frame, Section};
-use crate::labels::{ItemStatus, count, many, url};
+use crate::labels::{Appearance, count, item_state, many, url};
 use crate::reply::{PageError, Reply, page};
 use crate::report::recovery::DrillsRow;
 
@@ -80,7 +81,7 @@ struct Page {
     host: String,
     host_url: String,
     tags: Vec<String>,
-    standing: ItemStatus,
+    standing: ItemState,
     protected: bool,
     alarm: Option<Alarm>,
     reasons: Vec<String>,
@@ -209,7 +210,9 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
         .filter_map(dot)
         .collect();
     let newest = points.iter().find(|point| point.hidden_at.is_empty());
-    let failed = jobs.iter().filter(|job| job.kind == "backup" && job.state == "failed");
+    let failed = jobs
+        .iter()
+        .filter(|job| job.kind() == Some(JobKind::Backup) && job.state() == Some(JobState::Failed));
     let misses: Vec<(Timestamp, String)> = failed
         .filter_map(|job| {
             let why = format!("{}: no point, {}", clock.short(&job.ended), clock.sentence(&job.why));
@@ -220,20 +223,20 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
     draw::timeline(&dots, &misses, &newest, is_safe, ask.now)
 }
 
-fn alarm(item: &v1::Item, standing: ItemStatus, because: &[String], ask: &RequestContext) -> Option<Alarm> {
+fn alarm(item: &v1::Item, standing: ItemState, because: &[String], ask: &RequestContext) -> Option<Alarm> {
     let title = match standing {
-        ItemStatus::Damaged => "Not safe: its newest point is damaged",
-        ItemStatus::Failing => "Not safe: its last backup failed",
-        ItemStatus::Late => "Not safe: its backup is late",
-        ItemStatus::Never => "Not safe: it has never been backed up",
-        ItemStatus::NeedsDrill => "Not safe: its drill failed or is overdue",
+        ItemState::Damaged => "Not safe: its newest point is damaged",
+        ItemState::Failing => "Not safe: its last backup failed",
+        ItemState::Late => "Not safe: its backup is late",
+        ItemState::Never => "Not safe: it has never been backed up",
+        ItemState::NeedsDrill => "Not safe: its drill failed or is overdue",
         _ => return None,
     };
     let clock = &ask.frame.clock;
     let newest = item.newest_time.parse::<Timestamp>().ok();
     let lost = newest
         .map(|newest| ask.now.duration_since(newest))
-        .filter(|lost| lost.is_positive() && !matches!(standing, ItemStatus::Damaged | ItemStatus::NeedsDrill));
+        .filter(|lost| lost.is_positive() && !matches!(standing, ItemState::Damaged | ItemState::NeedsDrill));
     Some(Alarm {
         icon: standing.icon(),
         title,
@@ -315,7 +318,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let (points, jobs) = (points.points, jobs.jobs);
     let spec = item.spec.clone().unwrap_or_default();
-    let standing = ItemStatus::of(&item.state);
+    let standing = item_state(&item.state);
     let wanted = match ask.fields.get("point") {
         "" => item.newest_point.as_str(),
         point => point,
@@ -369,7 +372,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         alarm: alarm(&item, standing, &reasons, &ask),
         reasons,
         points: many(item.points, "recovery point"),
-        line: line(&points, &jobs, wanted, standing.is_safe(), &ask),
+        line: line(&points, &jobs, wanted, !standing.is_unsafe(), &ask),
         chosen: point.map(|point| chosen(&point, point.id == item.newest_point, clock)),
         range: match last > from && points.len() > ROWS {
             true => format!("{} to {} of {}", from + 1, last, count(points.len() as u64)),

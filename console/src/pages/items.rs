@@ -4,12 +4,13 @@ use askama::Template;
 use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::ItemState;
 
 use crate::ask::{Fields, RequestContext};
 use crate::clock::Clock;
 use crate::draw;
 use crate::frame::{Frame, Section, not_safe};
-use crate::labels::{ItemStatus, count, many, url};
+use crate::labels::{Appearance, count, item_state, many, url};
 use crate::reply::{PageError, Reply, page};
 
 const ROWS: u32 = 50;
@@ -54,16 +55,16 @@ pub(super) fn fields_of(request: &v1::ListItemsRequest) -> [(&'static str, &str)
 }
 
 /// Item counts by state, without empty states. `ok` comes first, because most items are in it.
-pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(ItemStatus, u64)> {
+pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(ItemState, u64)> {
     let all = [
-        (ItemStatus::Ok, counts.ok),
-        (ItemStatus::Damaged, counts.damaged),
-        (ItemStatus::Failing, counts.failing),
-        (ItemStatus::Late, counts.late),
-        (ItemStatus::Never, counts.never),
-        (ItemStatus::NeedsDrill, counts.needs_drill),
-        (ItemStatus::NoSchedule, counts.no_schedule),
-        (ItemStatus::Unprotected, counts.unprotected),
+        (ItemState::Ok, counts.ok),
+        (ItemState::Damaged, counts.damaged),
+        (ItemState::Failing, counts.failing),
+        (ItemState::Late, counts.late),
+        (ItemState::Never, counts.never),
+        (ItemState::NeedsDrill, counts.needs_drill),
+        (ItemState::NoSchedule, counts.no_schedule),
+        (ItemState::Unprotected, counts.unprotected),
     ];
     all.into_iter().filter(|(_, number)| *number > 0).collect()
 }
@@ -105,7 +106,7 @@ struct Row {
     name: String,
     url: String,
     why: String,
-    standing: ItemStatus,
+    standing: ItemState,
     days: String,
     /// The age of the newest point; empty if there is none.
     age: String,
@@ -160,7 +161,7 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
         chip("", "", "All", all, ""),
         chip("failing", "bad", "Not safe", not_safe(counts), NOT_SAFE),
     ];
-    let of_state = |(standing, number): (ItemStatus, u64)| {
+    let of_state = |(standing, number): (ItemState, u64)| {
         chip(
             standing.icon(),
             standing.tone(),
@@ -174,12 +175,12 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
 }
 
 /// Why an item is not safe, in few words.
-pub(super) fn brief_why(item: &v1::Item, standing: ItemStatus, clock: &Clock) -> String {
+pub(super) fn brief_why(item: &v1::Item, standing: ItemState, clock: &Clock) -> String {
     let why = match standing {
-        ItemStatus::Failing => clock.sentence(&item.last_failure),
-        ItemStatus::NeedsDrill => clock.sentence(item.drills.as_ref().map_or("", |drills| &drills.why)),
-        ItemStatus::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
-        ItemStatus::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),
+        ItemState::Failing => clock.sentence(&item.last_failure),
+        ItemState::NeedsDrill => clock.sentence(item.drills.as_ref().map_or("", |drills| &drills.why)),
+        ItemState::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
+        ItemState::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),
         _ => String::new(),
     };
     match why.char_indices().nth(WHY_MAX) {
@@ -190,7 +191,7 @@ pub(super) fn brief_why(item: &v1::Item, standing: ItemStatus, clock: &Clock) ->
 
 fn row(item: &v1::Item, clock: &Clock) -> Row {
     let spec = item.spec.clone().unwrap_or_default();
-    let standing = ItemStatus::of(&item.state);
+    let standing = item_state(&item.state);
     let has_point = !item.newest_point.is_empty();
     Row {
         id: item.id.clone(),

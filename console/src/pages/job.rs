@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::JobState;
 
 use super::job_display::{Progress, job_url, place, progress, result, sign, subject, took};
 use super::vaults::StatusBadge;
@@ -239,10 +240,10 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         true => log(ask.api.get_job_log(v1::GetJobLogRequest { id }).await?, clock),
         false => None,
     };
-    let is_open = matches!(job.state.as_str(), "queued" | "running");
-    let command = match job.state.as_str() {
-        "queued" | "running" => format!("tresor job watch {id}"),
-        _ => format!("tresor job show {id} --log"),
+    let is_open = job.is_open();
+    let command = match is_open {
+        true => format!("tresor job watch {id}"),
+        false => format!("tresor job show {id} --log"),
     };
     page(&Page {
         id,
@@ -272,7 +273,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         command,
         limit: limit_of(&limits.limits, id),
         can_end: is_open && !job.cancel_requested,
-        can_retry: matches!(job.state.as_str(), "failed" | "cancelled"),
+        can_retry: job.state().is_some_and(JobState::can_retry),
         end_why: ask.frame.who.may("CancelJob"),
         retry_why: ask.frame.who.may("RetryJob"),
         limit_why: ask.frame.who.may("SetLimit"),

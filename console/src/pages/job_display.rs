@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use super::vaults::StatusBadge;
 use crate::clock::Clock;
@@ -22,7 +23,7 @@ pub(super) struct Progress {
 
 /// A running job's progress; none until its total is known.
 pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
-    if job.state != "running" || job.bytes_total == 0 {
+    if job.state() != Some(JobState::Running) || job.bytes_total == 0 {
         return None;
     }
     let done = job.bytes_done.min(job.bytes_total);
@@ -60,7 +61,7 @@ pub(super) fn job_url(job: &v1::Job) -> String {
 pub(super) fn place(job: &v1::Job) -> String {
     let last = job.attempts.last().map_or("", |attempt| attempt.worker.as_str());
     match (job.target.as_str(), job.worker.as_str(), last) {
-        (target, ..) if job.kind == "restore" && !target.is_empty() => format!("to {target}"),
+        (target, ..) if job.kind() == Some(JobKind::Restore) && !target.is_empty() => format!("to {target}"),
         ("", "", "") => String::new(),
         (target, "", "") => format!("on {target}"),
         (_, "", last) => format!("on {last}"),
@@ -69,19 +70,19 @@ pub(super) fn place(job: &v1::Job) -> String {
 }
 
 pub(super) fn sign(job: &v1::Job) -> StatusBadge {
-    let (icon, tone) = match job.state.as_str() {
-        "done" if job.findings > 0 => ("late", "warn"),
-        "done" => ("ok", "good"),
-        "failed" => ("failing", "bad"),
-        "running" => ("jobs", ""),
-        "cancelled" => ("off", "soft"),
-        _ => ("never", "soft"),
+    let (icon, tone) = match job.state() {
+        Some(JobState::Done) if job.findings > 0 => ("late", "warn"),
+        Some(JobState::Done) => ("ok", "good"),
+        Some(JobState::Failed) => ("failing", "bad"),
+        Some(JobState::Running) => ("jobs", ""),
+        Some(JobState::Cancelled) => ("off", "soft"),
+        Some(JobState::Queued) | None => ("never", "soft"),
     };
-    let word = match job.state.as_str() {
-        "queued" => "waiting",
-        "done" if job.findings > 0 => "found damage",
-        "running" if job.cancel_requested => "cancelling",
-        state => state,
+    let word = match job.state() {
+        Some(JobState::Queued) => "waiting",
+        Some(JobState::Done) if job.findings > 0 => "found damage",
+        Some(JobState::Running) if job.cancel_requested => "cancelling",
+        _ => &job.state,
     };
     StatusBadge {
         icon,
@@ -93,34 +94,34 @@ pub(super) fn sign(job: &v1::Job) -> StatusBadge {
 /// The job's result, stage or full error, as a sentence.
 pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     let counts = job.counts.unwrap_or_default();
-    match (job.state.as_str(), job.kind.as_str()) {
-        ("done", "drill") => job
+    match (job.state(), job.kind()) {
+        (Some(JobState::Done), Some(JobKind::Drill)) => job
             .drill
             .clone()
             .map_or_else(|| String::from("passed"), |drill| DrillRow::from(drill).summary()),
-        ("done", "verify") => match job.findings {
+        (Some(JobState::Done), Some(JobKind::Verify)) => match job.findings {
             0 => String::from("no errors"),
             findings => format!("{} found", many(findings, "verify error")),
         },
-        ("done", "backup") if counts.bytes_logical > 0 => format!(
+        (Some(JobState::Done), Some(JobKind::Backup)) if counts.bytes_logical > 0 => format!(
             "{} new of {}, {} stored",
             human::size(counts.bytes_new),
             human::size(counts.bytes_logical),
             human::size(counts.bytes_stored)
         ),
-        ("done", "restore") if counts.bytes_logical > 0 => format!(
+        (Some(JobState::Done), Some(JobKind::Restore)) if counts.bytes_logical > 0 => format!(
             "{} of disk, {} read from the vault",
             human::size(counts.bytes_logical),
             human::size(counts.bytes_read)
         ),
-        ("queued", _) if !job.why.is_empty() => {
+        (Some(JobState::Queued), _) if !job.why.is_empty() => {
             format!(
                 "retries at {}: {}",
                 clock.short(&job.not_before),
                 clock.sentence(&job.why)
             )
         }
-        ("running", _) => job.stage.clone(),
+        (Some(JobState::Running), _) => job.stage.clone(),
         _ => clock.sentence(&job.why),
     }
 }

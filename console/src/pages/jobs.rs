@@ -3,6 +3,7 @@
 use askama::Template;
 use futures::future::join_all;
 use tresor_proto::v1;
+use tresor_vocabulary::values::JobState;
 
 use super::job_display::{Progress, job_url, place, progress, result, sign, subject, took};
 use super::paging::{ROWS, links, token};
@@ -93,7 +94,7 @@ fn row(job: &v1::Job, ask: &RequestContext) -> Row {
         result: result(job, clock),
         when: clock.short(time),
         took: took(job.attempts.last()),
-        can_end: matches!(job.state.as_str(), "queued" | "running") && !job.cancel_requested,
+        can_end: job.is_open() && !job.cancel_requested,
     }
 }
 
@@ -128,14 +129,15 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let mut rows: Vec<Row> = list.jobs.iter().map(|job| row(job, &ask)).collect();
     let queued = rows
         .iter_mut()
+        .zip(&list.jobs)
         .rev()
-        .filter(|row| row.sign.word == "waiting" && row.result.is_empty());
-    join_all(queued.take(EXPLAINED).map(|row| async {
+        .filter(|(row, job)| job.state() == Some(JobState::Queued) && row.result.is_empty());
+    join_all(queued.take(EXPLAINED).map(|(row, _)| async {
         row.result = because(&ask, row.id).await.into_iter().next().unwrap_or_default();
     }))
     .await;
     let waits = match list.jobs.last() {
-        Some(job) if fields.is("state", "queued") => because(&ask, job.id).await,
+        Some(job) if JobState::of(fields.get("state")) == Some(JobState::Queued) => because(&ask, job.id).await,
         _ => Vec::new(),
     };
     let only = ["kind", "item", "vault"]

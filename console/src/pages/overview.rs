@@ -5,6 +5,7 @@ use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
+use tresor_vocabulary::values::{CauseKind, ItemState, JobKind};
 
 use super::items::{by_state, url_of};
 use super::job_display::{Progress, job_url, place, progress, result, sign, subject};
@@ -13,7 +14,7 @@ use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::draw;
 use crate::frame::{CurrentUser, Frame, Section, not_safe};
-use crate::labels::{ItemStatus, count, many, url};
+use crate::labels::{Appearance, count, item_state, many, url};
 use crate::reply::{PageError, Reply, page};
 
 /// Running jobs that the page shows.
@@ -32,7 +33,7 @@ struct VerdictHeadline {
 }
 
 struct State {
-    standing: ItemStatus,
+    standing: ItemState,
     count: String,
     url: String,
 }
@@ -114,13 +115,13 @@ fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<VerdictHeadl
     if let Some(first) = title.get_mut(..1) {
         first.make_ascii_uppercase();
     }
-    let (icon, tone, text) = match (verdict.state.as_str(), counts.ok) {
-        ("safe", 0) if counts.no_schedule == 0 => return None,
-        ("safe", 0) => {
+    let (icon, tone, text) = match (verdict.is_safe(), counts.ok) {
+        (true, 0) if counts.no_schedule == 0 => return None,
+        (true, 0) => {
             title = String::from("No backups are scheduled");
             ("late", "warn", String::new())
         }
-        ("safe", _) => ("ok", "good", String::from("All scheduled backups are up to date.")),
+        (true, _) => ("ok", "good", String::from("All scheduled backups are up to date.")),
         (_, 0) => ("failing", "bad", String::new()),
         (_, 1) => ("failing", "bad", String::from("1 item meets its policy.")),
         (_, ok) => ("failing", "bad", format!("{} meet their policies.", many(ok, "item"))),
@@ -160,7 +161,7 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
     };
     let name = cause.name.as_str();
     match &cause.which {
-        _ if cause.kind == "item" && !name.is_empty() => {
+        _ if cause.kind() == Some(CauseKind::Item) && !name.is_empty() => {
             add(format!("Open {name}"), url("/item", &[("name", name)]), None);
         }
         Some(which) if cause.items > 0 => {
@@ -169,18 +170,20 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
         }
         _ => {}
     }
-    match cause.kind.as_str() {
-        "host" if cause.items > 0 => {
+    match cause.kind() {
+        Some(CauseKind::Host) if cause.items > 0 => {
             // Include the host's items that have not missed a backup yet.
             let there = url("/restore-many", &[("all", "1"), ("host", name)]);
             add(String::from("Restore them elsewhere…"), there, who.may_restore_many());
         }
-        "limit" => add(String::from("See the limits"), String::from("/cluster#limits"), None),
-        "store" | "vault" | "damage" if !name.is_empty() => {
+        Some(CauseKind::Limit) => add(String::from("See the limits"), String::from("/cluster#limits"), None),
+        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage) if !name.is_empty() => {
             add(format!("Open vault {name}"), url("/vault", &[("name", name)]), None);
         }
-        "host" | "cluster" => add(String::from("See the cluster"), String::from("/cluster"), None),
-        _ => {}
+        Some(CauseKind::Host | CauseKind::Cluster) => {
+            add(String::from("See the cluster"), String::from("/cluster"), None);
+        }
+        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Item) | None => {}
     }
     actions
 }
@@ -188,7 +191,7 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
 fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
     let (icon, tone) = match cause.state.as_str() {
         "warning" => ("late", "warn"),
-        state => (ItemStatus::of(state).icon(), ItemStatus::of(state).tone()),
+        state => (item_state(state).icon(), item_state(state).tone()),
     };
     CauseRow {
         icon,
@@ -196,7 +199,10 @@ fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
         what: frame.clock.sentence(&cause.what),
         why: frame.clock.sentence(&cause.why),
         actions: actions(cause, &frame.who),
-        back_up_in: match cause.kind == "damage" && cause.items > 0 && frame.who.may("StartBackup").is_none() {
+        back_up_in: match cause.kind() == Some(CauseKind::Damage)
+            && cause.items > 0
+            && frame.who.may("StartBackup").is_none()
+        {
             true => cause.name.clone(),
             false => String::new(),
         },
@@ -233,9 +239,9 @@ fn nights_text(nights: &[v1::Night]) -> String {
 /// Summarises the newest completed job of a kind.
 fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<RestoreEvidence> {
     let job = jobs.first()?;
-    let about = match job.kind.as_str() {
-        "restore" => format!("{}, {}", subject(job), place(job)),
-        "drill" => format!("{} {}", subject(job), result(job, clock)),
+    let about = match job.kind() {
+        Some(JobKind::Restore) => format!("{}, {}", subject(job), place(job)),
+        Some(JobKind::Drill) => format!("{} {}", subject(job), result(job, clock)),
         _ => result(job, clock),
     };
     Some(RestoreEvidence {
@@ -280,10 +286,10 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let clock = &frame.clock;
     let counts = status.counts.unwrap_or_default();
     let states = by_state(&counts);
-    let protected: Vec<(ItemStatus, u64)> = states
+    let protected: Vec<(ItemState, u64)> = states
         .iter()
         .copied()
-        .filter(|(standing, _)| *standing != ItemStatus::Unprotected)
+        .filter(|(standing, _)| *standing != ItemState::Unprotected)
         .collect();
     let proofs = [
         proof("Verified", &verified.jobs, clock),

@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{PlanRole, PlanState, RunKind, RunState};
 
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
@@ -26,15 +27,25 @@ struct Page {
     is_idle: bool,
 }
 
-/// The icon and tone of a state.
-fn sign(state: &str) -> (&'static str, &'static str) {
+/// The icon and tone of a plan's state.
+fn plan_sign(state: Option<PlanState>) -> (&'static str, &'static str) {
     match state {
-        "ready" | "done" | "committed" => ("ok", "good"),
-        "not ready" | "failed" => ("failing", "bad"),
-        "halted" | "seeding" => ("late", "warn"),
-        "running" => ("jobs", ""),
-        "waiting" => ("never", ""),
-        _ => ("off", ""),
+        Some(PlanState::Ready) => ("ok", "good"),
+        Some(PlanState::NotReady) => ("failing", "bad"),
+        Some(PlanState::Seeding) => ("late", "warn"),
+        None => ("off", ""),
+    }
+}
+
+/// The icon and tone of a step's state.
+fn step_sign(state: Option<RunState>) -> (&'static str, &'static str) {
+    match state {
+        Some(RunState::Done | RunState::Committed) => ("ok", "good"),
+        Some(RunState::Failed) => ("failing", "bad"),
+        Some(RunState::Halted) => ("late", "warn"),
+        Some(RunState::Running) => ("jobs", ""),
+        Some(RunState::Waiting) => ("never", ""),
+        Some(RunState::Skipped | RunState::Cancelled) | None => ("off", ""),
     }
 }
 
@@ -67,10 +78,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         .await?;
     let mut runs = Vec::from_iter(plan.run.iter().chain(&plan.drill).cloned());
     runs.sort_by_key(|run| std::cmp::Reverse(run.id));
-    let is_idle = plan
-        .run
-        .as_ref()
-        .is_none_or(|run| !matches!(&*run.state, "running" | "halted"));
+    let is_idle = plan.run.as_ref().is_none_or(|run| !run.is_active());
     page(&Page {
         frame: ask.frame.titled(&plan.name, Section::Recovery),
         plan,

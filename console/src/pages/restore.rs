@@ -6,6 +6,7 @@ use futures::try_join;
 use tresor_proto::points::newest_whole;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::WorkerState;
 
 use self::plan_view::{PreviewInput, RestorePlanView, joined, refusal, sketch};
 use self::restore_form::{RestoreForm, RestoreMode, is_machine, usual_folder, usual_way};
@@ -41,10 +42,10 @@ pub(super) async fn hosts(ask: &RequestContext) -> Result<Vec<Host>, PageError> 
     let host = |worker: v1::Worker| Host {
         name: worker.name,
         machine: worker.host,
-        why_not: match worker.state.as_str() {
-            "ready" => "",
-            "drained" => "drained",
-            _ => "offline",
+        why_not: match WorkerState::of(&worker.state) {
+            Some(WorkerState::Ready) => "",
+            Some(WorkerState::Drained) => "drained",
+            Some(WorkerState::Silent | WorkerState::Joined) | None => "offline",
         },
         running: worker.running,
     };
@@ -165,7 +166,7 @@ struct Page {
     point_url: String,
     files_url: String,
     is_machine: bool,
-    way: &'static str,
+    way: RestoreMode,
     own_host: String,
     disks: Vec<String>,
     disk: String,
@@ -222,7 +223,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         point_url: point_url(&point),
         files_url: url("/files", &[("point", &point.id)]),
         is_machine: is_machine(&item),
-        way: wish.way.word(),
+        way: wish.way,
         own_host: host_of(&item).to_owned(),
         disks: spec.disks.iter().map(|disk| disk.name.clone()).collect(),
         disk: ask.fields.get("disk").to_owned(),

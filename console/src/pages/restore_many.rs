@@ -9,6 +9,7 @@ use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::ItemState;
 
 use self::placement::{Target, share_out};
 use super::bulk::{AT_ONCE, Change, check_seen, chosen, digest, each, jobs_url, outcome};
@@ -18,7 +19,7 @@ use super::restore::restore_form::{RestoreForm, RestoreMode, is_machine};
 use super::restore::{Host, hosts, whole_point};
 use crate::ask::{RequestContext, key_for};
 use crate::frame::{Frame, Section};
-use crate::labels::{ItemStatus, count, many};
+use crate::labels::{Appearance, count, item_state, many};
 use crate::reply::{PageError, Reply, page};
 
 mod placement;
@@ -53,7 +54,7 @@ struct Row {
     size: String,
     name: String,
     url: String,
-    standing: ItemStatus,
+    standing: ItemState,
     time: String,
     age: String,
 }
@@ -332,7 +333,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             size: item.bytes.map(human::size).unwrap_or_default(),
             url: item_url(&spec),
             name: spec.name,
-            standing: ItemStatus::of(&item.state),
+            standing: item_state(&item.state),
             time: clock.short(&item.newest_time),
             age: clock.ago(&item.newest_time),
         }

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::TokenKind;
 
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
@@ -72,7 +73,9 @@ async fn tokens_with(ask: RequestContext, made: String) -> Result<Reply, PageErr
         .await?
         .tokens;
     tokens.retain(|token| {
-        token.kind == "api" && !token.revoked && !token.expires.parse().is_ok_and(|end: jiff::Timestamp| end < ask.now)
+        token.kind() == Some(TokenKind::Api)
+            && !token.revoked
+            && !token.expires.parse().is_ok_and(|end: jiff::Timestamp| end < ask.now)
     });
     page(&Tokens {
         frame: ask.frame.titled("Tokens", Section::Cluster),

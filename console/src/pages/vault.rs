@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::{StoreRole, SweepAction, SweepStep};
 use tresor_vocabulary::{human, shell};
 
 use super::vaults::{StatusBadge, sign_of, to_free};
@@ -91,9 +92,9 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     Store {
         sign: sign_of(&store),
         url: human::url(&store.url),
-        role: match store.role.as_str() {
-            "follows" => "asynchronous",
-            _ => "synchronous",
+        role: match store.role() {
+            Some(StoreRole::Follows) => "asynchronous",
+            Some(StoreRole::Direct) | None => "synchronous",
         },
         points: count(store.points),
         read: match store.read_at.as_str() {
@@ -141,9 +142,9 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
     });
     let has_looked = !sweep.listed_at.is_empty();
     Space {
-        now: match sweep.step.as_str() {
-            "" => String::new(),
-            "delete" => format!("{} are being deleted", human::size(sweep.going)),
+        now: match sweep.step() {
+            None if sweep.step.is_empty() => String::new(),
+            Some(SweepStep::Delete) => format!("{} are being deleted", human::size(sweep.going)),
             _ => String::from("Garbage collection is running"),
         },
         job_url: match sweep.job {
@@ -294,7 +295,7 @@ pub(crate) async fn add_store(ask: RequestContext) -> Result<Reply, PageError> {
 /// Controls garbage collection: dry run, run now, pause or resume.
 pub(crate) async fn sweep(ask: RequestContext) -> Result<Reply, PageError> {
     let (name, action) = (ask.fields.get("name"), ask.fields.get("action"));
-    if action == "now" && ask.fields.get("sure").trim() != name {
+    if SweepAction::of(action) == Some(SweepAction::Now) && ask.fields.get("sure").trim() != name {
         let why = "the typed name does not match the vault's name";
         return Err(PageError::refused(Kind::Invalid, why, "go back, and type its name"));
     }

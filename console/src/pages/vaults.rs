@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{StoreState, VaultState};
 
 use super::paging::{ROWS, links, token};
 use crate::ask::RequestContext;
@@ -45,20 +46,22 @@ impl StatusBadge {
 
 /// A store's badge. The worst condition wins.
 pub(super) fn sign_of(store: &v1::Store) -> StatusBadge {
-    match store.state.as_str() {
+    match store.state() {
         _ if !store.away_since.is_empty() => StatusBadge::bad("unreachable"),
-        "away" => StatusBadge::bad("unreachable"),
-        state @ ("taken over" | "lost") => StatusBadge::bad(state),
+        Some(StoreState::Away) => StatusBadge::bad("unreachable"),
+        Some(StoreState::TakenOver | StoreState::Lost) => StatusBadge::bad(&store.state),
         _ if !store.error.is_empty() => StatusBadge::bad("replication fails"),
-        "whole" if store.behind_points > 0 => {
+        Some(StoreState::Whole) if store.behind_points > 0 => {
             let bytes = match store.behind_bytes {
                 0 => String::new(),
                 bytes => format!(", {} to go", human::size(bytes)),
             };
             StatusBadge::warn(format!("{} behind{bytes}", many(store.behind_points, "point")))
         }
-        "whole" => StatusBadge::good("in sync"),
-        state => StatusBadge::warn(state),
+        Some(StoreState::Whole) => StatusBadge::good("in sync"),
+        Some(StoreState::Copying | StoreState::Doubted | StoreState::Drained | StoreState::BeingDeleted) | None => {
+            StatusBadge::warn(&store.state)
+        }
     }
 }
 
@@ -93,15 +96,15 @@ struct Page {
 /// A vault's badge. A bad verdict outranks the state.
 pub(super) fn sign_of_vault(vault: &v1::Vault) -> StatusBadge {
     match (
-        vault.verdict.as_ref().filter(|verdict| verdict.state != "safe"),
-        vault.state.as_str(),
+        vault.verdict.as_ref().filter(|verdict| !verdict.is_safe()),
+        vault.state(),
     ) {
         (Some(verdict), _) => StatusBadge::bad(&verdict.state),
         (None, _) if vault.keys.as_ref().is_some_and(|keys| !keys.warnings.is_empty()) => {
             StatusBadge::warn("key access")
         }
-        (None, "ready") => StatusBadge::good("ready"),
-        (None, state) => StatusBadge::warn(state),
+        (None, Some(VaultState::Ready)) => StatusBadge::good("ready"),
+        (None, _) => StatusBadge::warn(&vault.state),
     }
 }
 

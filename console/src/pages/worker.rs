@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::WorkerState;
 use tresor_vocabulary::{human, shell};
 
 use super::cluster::{Worker, worker};
@@ -70,12 +71,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         facts,
         items_url: url("/items", &[("host", &row.name)]),
         jobs_url: url("/jobs", &[("q", &row.name)]),
-        restore_url: match row.state.as_str() {
-            "silent" => url("/restore-many", &[("all", "1"), ("host", &row.name)]),
+        restore_url: match row.state() {
+            Some(WorkerState::Silent) => url("/restore-many", &[("all", "1"), ("host", &row.name)]),
             _ => String::new(),
         },
         restore_why: ask.frame.who.may("StartRestore"),
-        is_drained: row.state == "drained",
+        is_drained: row.state() == Some(WorkerState::Drained),
         takers: takers(&row),
         command: format!("tresor worker remove {}", shell::word(&row.name)),
         drain_why: ask.frame.who.may("DrainWorker"),

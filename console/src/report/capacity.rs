@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::{some, v1};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use super::Head;
 use super::window::{DAY, Window, read};
@@ -272,12 +273,13 @@ impl Fold {
                 self.oldest = Some(self.oldest.map_or(began, |oldest| oldest.min(began)));
             }
             if let Some(vault) = vault {
-                let this = (began, job.kind == "claim");
+                let this = (began, job.kind() == Some(JobKind::Claim));
                 vault.oldest = Some(vault.oldest.map_or(this, |oldest| oldest.min(this)));
             }
         }
         // Garbage collection and replication upload no new data.
-        let Some(ended) = read(&job.ended).filter(|_| !["sweep", "copy"].contains(&job.kind.as_str())) else {
+        let Some(ended) = read(&job.ended).filter(|_| !matches!(job.kind(), Some(JobKind::Sweep | JobKind::Copy)))
+        else {
             return;
         };
         let in_window = self.window.day(ended);
@@ -286,7 +288,7 @@ impl Fold {
         let machines = machines.map(|machine| (machine.item_id.as_str(), machine.is_made, machine.counts));
         let mut parts: Vec<(&str, bool, Option<v1::JobCounts>)> = machines.collect();
         if parts.is_empty() {
-            let is_good = job.kind == "backup" && job.state == "done";
+            let is_good = job.kind() == Some(JobKind::Backup) && job.state() == Some(JobState::Done);
             parts.push((&job.item_id, is_good, job.counts));
         }
         let mut moved = JobBytes::default();

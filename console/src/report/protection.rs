@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::{some, v1};
+use tresor_vocabulary::values::{ItemState, JobKind, JobState};
 
 use super::page::Tone;
 use super::window::{Window, read};
@@ -24,7 +25,7 @@ const STATES: [(&str, &str, Tone); 8] = [
     ("ok", "good", Tone::Good),
 ];
 /// An unprotected item keeps its last point, so it stays in the report until that point is removed.
-const UNPROTECTED: &str = "unprotected";
+const UNPROTECTED: &str = ItemState::Unprotected.word();
 const HOUR: u64 = 3600;
 /// Upper bounds of the RPO histogram, in seconds. Daily points can be a little over a day apart, because backups take time.
 const RPO_STEPS: [(u64, &str); 7] = [
@@ -46,11 +47,11 @@ struct Outcomes {
 
 impl Outcomes {
     fn note(&mut self, state: &str) {
-        match state {
-            "done" => self.done += 1,
-            "failed" => self.failed += 1,
-            "cancelled" => self.cancelled += 1,
-            _ => {}
+        match JobState::of(state) {
+            Some(JobState::Done) => self.done += 1,
+            Some(JobState::Failed) => self.failed += 1,
+            Some(JobState::Cancelled) => self.cancelled += 1,
+            Some(JobState::Queued | JobState::Running) | None => {}
         }
     }
 
@@ -209,7 +210,7 @@ impl Fold {
 
     /// Records the cluster's verdict on a vault.
     pub fn vault(&mut self, vault: &v1::Vault) {
-        let verdict = vault.verdict.as_ref().filter(|verdict| verdict.state != "safe");
+        let verdict = vault.verdict.as_ref().filter(|verdict| !verdict.is_safe());
         self.vaults_unsafe
             .extend(verdict.map(|verdict| format!("In vault {}, {}", vault.name, verdict.summary)));
     }
@@ -247,14 +248,14 @@ impl Fold {
     /// Adds a job. Only ended backups count.
     pub fn job(&mut self, job: v1::Job) {
         let window = self.window;
-        let Some(ended) = read(&job.ended).filter(|_| job.kind == "backup") else {
+        let Some(ended) = read(&job.ended).filter(|_| job.kind() == Some(JobKind::Backup)) else {
             return;
         };
         let begun = |attempt: Option<&v1::Attempt>| attempt.and_then(|attempt| read(&attempt.started)).unwrap_or(ended);
         let (first, last) = (begun(job.attempts.first()), begun(job.attempts.last()));
         // In a group backup, a VM may have got its point in an earlier attempt, even if the job failed later.
         let machines = job.machines.into_iter().map(|machine| match machine.is_made {
-            true => (machine.item_id, first, String::from("done"), String::new()),
+            true => (machine.item_id, first, JobState::Done.into(), String::new()),
             false => (machine.item_id, last, job.state.clone(), job.why.clone()),
         });
         let mut backups: Vec<_> = machines.collect();
@@ -266,7 +267,7 @@ impl Fold {
                 continue;
             };
             // The job's point may be gone, and then only the job shows it.
-            if state == "done" {
+            if JobState::of(&state) == Some(JobState::Done) {
                 known.makes(begun, window);
             }
             if let Some(day) = window.day(ended) {
@@ -333,7 +334,7 @@ impl Protection {
 
 impl ItemRow {
     fn is_protected(&self) -> bool {
-        self.state != UNPROTECTED
+        ItemState::of(&self.state) != Some(ItemState::Unprotected)
     }
 }
 
@@ -345,7 +346,9 @@ fn rank(state: &str) -> usize {
 }
 
 fn row(mut known: ItemHistory, window: Window, now: Timestamp) -> ItemRow {
-    let rpo_seconds = known.rpo(window).filter(|_| known.item.state != UNPROTECTED);
+    let rpo_seconds = known
+        .rpo(window)
+        .filter(|_| known.item.state() != Some(ItemState::Unprotected));
     // This host's clock may be behind, so points in the future count as new.
     let seconds_since = |time: &str| Some(now.duration_since(read(time)?).as_secs().max(0).unsigned_abs());
     let item = known.item;

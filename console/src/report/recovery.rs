@@ -4,6 +4,7 @@ use serde::Serialize;
 use tresor_proto::drill::{DATA_CHECK, DrillResult};
 use tresor_proto::{some, v1};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::DrillState;
 
 use super::Head;
 use super::page::{Cell, Grid, Page, Section, Tone};
@@ -205,15 +206,15 @@ impl Recovery {
         let (spec, window) = (item.spec.unwrap_or_default(), self.head.window);
         let mut drills = DrillsRow::from(item.drills.unwrap_or_default());
         let passed = drills.last_pass.as_ref().and_then(|pass| read(&pass.time));
-        let why = match drills.state.as_str() {
-            "" => Some("it was never drilled, and has no scheduled drills"),
-            "passed" if passed.is_none_or(|time| !(window.since..window.until).contains(&time)) => {
+        let why = match DrillState::of(&drills.state) {
+            None if drills.state.is_empty() => Some("it was never drilled, and has no scheduled drills"),
+            Some(DrillState::Passed) if passed.is_none_or(|time| !(window.since..window.until).contains(&time)) => {
                 Some("its last pass is outside the time of this report")
             }
             _ => None,
         };
         if let Some(why) = why {
-            (drills.state, drills.why) = (String::from("unproven"), Some(why.to_owned()));
+            (drills.state, drills.why) = (DrillState::Unproven.into(), Some(why.to_owned()));
         }
         if item.protected {
             self.items.push(ItemRow {

@@ -12,6 +12,7 @@ use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::values::ClaimState;
 
 use super::placement::reaches_store;
 use super::presence::Presence;
@@ -168,7 +169,9 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
                 url: url.to_owned(),
                 number: claim.n,
                 cluster: claim.cluster,
-                known: fault.map_or("ours", |(fault, ..)| fault.word()).to_owned(),
+                known: fault
+                    .map_or(ClaimState::Ours.word(), |(fault, ..)| fault.word())
+                    .to_owned(),
             });
         }
     }

@@ -13,6 +13,7 @@ use tresor_coordinator_state::rows::{Item, JobState, VaultState, Worker};
 use tresor_coordinator_state::work::DrillJob;
 use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
+use tresor_vocabulary::values::DrillState;
 
 use super::placement::{VAULT_JOBS_MAX, lacks_label, unfit_apart, unreached_store};
 use super::plans::{Plan, Plans};
@@ -54,16 +55,17 @@ pub enum Proof<'s> {
 }
 
 impl Proof<'_> {
-    pub const WORDS: [&'static str; 5] = ["failed", "overdue", "unproven", "passed", "exempt"];
+    pub const WORDS: [&'static str; 5] = DrillState::WORDS;
 
     pub fn word(self) -> &'static str {
-        match self {
-            Self::Failed(_) => "failed",
-            Self::Overdue(_) => "overdue",
-            Self::Unproven => "unproven",
-            Self::Passed => "passed",
-            Self::Exempt => "exempt",
-        }
+        let state = match self {
+            Self::Failed(_) => DrillState::Failed,
+            Self::Overdue(_) => DrillState::Overdue,
+            Self::Unproven => DrillState::Unproven,
+            Self::Passed => DrillState::Passed,
+            Self::Exempt => DrillState::Exempt,
+        };
+        state.word()
     }
 
     pub fn is_unsafe(self) -> bool {

@@ -31,34 +31,7 @@ pub const MEET_MS: i64 = 30 * 60 * 1000;
 const KEPT_MS: u64 = 3600 * 1000;
 const _: () = assert!(KEPT_MS > MEET_MS.unsigned_abs() + READY_MS);
 
-/// The step that a job has reached with all of its VMs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum BarrierStep {
-    /// The backups can begin.
-    Ready,
-    /// No guest writes.
-    Held,
-    Begun,
-    /// The guests run again, and none was released early.
-    Released,
-    /// A guest was not held, or not long enough.
-    Loose,
-}
-
-/// The leader's instruction to a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BarrierAction {
-    /// Freeze or pause the guests.
-    Hold,
-    /// Begin the backups.
-    Begin,
-    /// Release the guests.
-    Release,
-    /// The job's points are consistent with the group.
-    Together,
-    /// The points are not group-consistent. The job continues without waiting for others.
-    Alone,
-}
+pub use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 
 /// Each step, the instruction once all jobs have reached it, and its timeout.
 const STEPS: [(BarrierStep, BarrierAction, u64); 4] = [

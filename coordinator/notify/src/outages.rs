@@ -10,6 +10,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_view::{convert, verdict};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::MemberId;
+use tresor_vocabulary::values::WorkerState;
 
 use super::decide::sentence;
 
@@ -33,7 +34,7 @@ impl Outages {
             ..MessageEntry::default()
         };
         for (id, row) in state.workers().iter().filter(|(_, row)| !row.removed) {
-            if convert::worker_state(state, presence, *id, row, now_ms) == "silent" {
+            if convert::state_of_worker(state, presence, *id, row, now_ms) == WorkerState::Silent {
                 let why = "it sends no heartbeat, so the disks on its host are not backed up";
                 add(
                     ReportKey::Worker(*id),

@@ -26,69 +26,10 @@
 //! Calls through a standalone node's Unix socket have the role admin: the caller owns the files anyway. Health and versions need no permission.
 
 use std::fmt;
-use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
 use tresor_proto::tls::Role as NodeRole;
 
-/// The role of a user or an API client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Role {
-    Admin,
-    /// Does the daily work: items, policies, jobs, backups, restores, holds.
-    Operator,
-    /// Reads the state, and restores.
-    Restorer,
-    /// Reads the state and the audit trail.
-    Auditor,
-    ReadOnly,
-}
-
-impl Role {
-    pub const ALL: [Self; 5] = [
-        Self::Admin,
-        Self::Operator,
-        Self::Restorer,
-        Self::Auditor,
-        Self::ReadOnly,
-    ];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Admin => "admin",
-            Self::Operator => "operator",
-            Self::Restorer => "restorer",
-            Self::Auditor => "auditor",
-            Self::ReadOnly => "read-only",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a role: admin, operator, restorer, auditor or read-only")]
-pub struct RoleError {
-    /// The input, truncated.
-    pub text: String,
-}
-
-impl FromStr for Role {
-    type Err = RoleError;
-    fn from_str(text: &str) -> Result<Self, RoleError> {
-        Self::ALL
-            .into_iter()
-            .find(|role| role.as_str() == text)
-            .ok_or_else(|| RoleError {
-                text: text.chars().take(40).collect(),
-            })
-    }
-}
+pub use tresor_vocabulary::values::{Role, RoleError};
 
 /// The role of an authenticated caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -11,16 +11,9 @@ use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 
 use crate::{Plan, StepKind};
 
-const HOUR: i64 = 3600 * 1000;
+pub use tresor_vocabulary::values::{RunKind, RunState as Progress};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RunKind {
-    Failover,
-    Release,
-    /// Starts the VMs again after a cancelled release.
-    Restart,
-    Drill,
-}
+const HOUR: i64 = 3600 * 1000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOptions {
@@ -55,18 +48,6 @@ pub enum Action {
     Confirm,
     /// ◆ Reads the other store before a cancelled release starts its VMs. The other site may have failed over meanwhile.
     Survey,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Progress {
-    Waiting,
-    Running,
-    Halted,
-    Done,
-    Skipped,
-    Failed,
-    Cancelled,
-    Committed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,30 +90,9 @@ pub struct Run {
     pub restarted: BTreeSet<String>,
 }
 
-impl RunKind {
-    pub fn word(self) -> &'static str {
-        ["failover", "release", "restart", "drill"][self as usize]
-    }
-}
-
-impl Progress {
-    pub fn word(self) -> &'static str {
-        [
-            "waiting",
-            "running",
-            "halted",
-            "done",
-            "skipped",
-            "failed",
-            "cancelled",
-            "committed",
-        ][self as usize]
-    }
-}
-
 impl Run {
     pub fn is_active(&self) -> bool {
-        matches!(self.state, Progress::Running | Progress::Halted)
+        self.state.is_active()
     }
 
     pub fn action(&self) -> Option<Action> {

@@ -8,6 +8,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::table::Table;
 use tresor_coordinator_base::texts::{check_count, check_label, check_labels};
 use tresor_vocabulary::ids::{TokenId, VaultId};
+use tresor_vocabulary::values::Role;
 
 use super::State;
 use super::audit::vault_name;
@@ -55,7 +56,7 @@ impl Scope {
     pub fn check(&self, role: &str) -> Result<(), Refusal> {
         check_count("scope.vaults", self.vaults.len(), 1000)?;
         check_labels("scope.labels", &self.labels)?;
-        match role == "admin" && *self != Self::default() {
+        match Role::of(role) == Some(Role::Admin) && *self != Self::default() {
             true => Err(Refusal::invalid("scope", "an admin cannot be limited")),
             false => Ok(()),
         }

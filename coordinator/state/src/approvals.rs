@@ -10,6 +10,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_count, shortened};
 use tresor_vocabulary::ids::{PointId, TokenId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::Role;
 
 use super::State;
 use super::command::Command;
@@ -212,7 +213,9 @@ impl State {
 
     pub fn is_admin(&self, token: TokenId) -> bool {
         let token = self.tokens.get(&token).filter(|token| token.is_good(self.clock.now));
-        token.is_some_and(|token| matches!(&token.used_for, TokenUse::Api { role } if role == "admin"))
+        token.is_some_and(
+            |token| matches!(&token.used_for, TokenUse::Api { role } if Role::of(role) == Some(Role::Admin)),
+        )
     }
 
     pub fn token_name(&self, token: TokenId) -> String {
@@ -264,7 +267,7 @@ impl State {
             .transpose()?;
         let was_admin = matches!(entry.command, Command::RevokeToken { token } if self.is_admin(token));
         let is_lockout = matches!(&entry.command, Command::Access(super::access::AccessChange::Group(group, None))
-            if self.grants.get(group).is_some_and(|grant| grant.role == "admin"));
+            if self.grants.get(group).is_some_and(|grant| Role::of(&grant.role) == Some(Role::Admin)));
         let (reply, now) = (self.decide(index, entry)?, self.clock.now);
         // The removal of a large store takes several entries.
         if let Some(id) = passed.filter(|_| {

@@ -10,6 +10,7 @@ use tresor_coordinator_base::texts::shortened;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::{ClaimState, StoreState};
 
 use super::State;
 use super::entry::Time;
@@ -30,10 +31,26 @@ impl Fault {
     pub const ALL: [Self; 3] = [Self::TakenOver, Self::Lost, Self::Away];
 
     pub fn word(self) -> &'static str {
-        match self {
-            Self::TakenOver => "taken over",
-            Self::Lost => "lost",
-            Self::Away => "away",
+        StoreState::from(self).word()
+    }
+
+    /// The fault that a worker's report shows.
+    pub fn of(claim: ClaimState) -> Option<Self> {
+        match claim {
+            ClaimState::Ours => None,
+            ClaimState::TakenOver => Some(Self::TakenOver),
+            ClaimState::Lost => Some(Self::Lost),
+            ClaimState::Away => Some(Self::Away),
+        }
+    }
+}
+
+impl From<Fault> for StoreState {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::TakenOver => Self::TakenOver,
+            Fault::Lost => Self::Lost,
+            Fault::Away => Self::Away,
         }
     }
 }

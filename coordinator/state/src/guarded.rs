@@ -4,6 +4,7 @@ use serde::Serialize;
 use tresor_coordinator_site::SiteChange;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::Role;
 
 use super::State;
 use super::access::{AccessChange, Provider};
@@ -184,9 +185,8 @@ impl State {
                 "",
             )),
             C::Keys { change, .. } => whole(matches!(change, KeyChange::AllowSingle)),
-            C::CreateApiToken(spec) => {
-                (spec.role == "admin").then(|| guarded(&(&spec.name, spec.expires.map(minutes)), ""))
-            }
+            C::CreateApiToken(spec) => (Role::of(&spec.role) == Some(Role::Admin))
+                .then(|| guarded(&(&spec.name, spec.expires.map(minutes)), "")),
             // The wrapped secret differs in each repetition.
             C::Access(AccessChange::Provider(provider)) => Some(guarded(
                 &provider.clone().map(|of| Provider {

@@ -11,6 +11,7 @@ use tresor_coordinator_base::texts::{check_blob, check_count};
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
 use tresor_vocabulary::key_manager::SecretId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::KeyGrant;
 
 use super::audit::vault_name;
 use super::command::{JobSpec, VaultOrigin, VaultSpec, Work};
@@ -88,7 +89,10 @@ impl SlotListing {
 
     /// Whether the vault survives the loss of one key. Two slots of one managed key count once.
     pub fn has_second_key(&self) -> bool {
-        let full = self.slots.iter().filter(|slot| slot.grant == "full");
+        let full = self
+            .slots
+            .iter()
+            .filter(|slot| KeyGrant::of(&slot.grant) == Some(KeyGrant::Full));
         BTreeSet::from_iter(full.map(|slot| (&slot.manager, slot.manager.is_empty().then_some(&slot.name)))).len() > 1
     }
 }

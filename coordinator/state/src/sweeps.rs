@@ -5,6 +5,7 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::SweepStep;
 
 use super::command::VaultClaim;
 use super::entry::{Actor, Time};
@@ -66,14 +67,15 @@ pub enum SweepPart {
 impl SweepPart {
     /// The part's name in messages.
     pub fn word(self) -> &'static str {
-        match self {
-            Self::Alone => "alone",
-            Self::Names => "names",
-            Self::Mark { .. } => "mark",
-            Self::Move { .. } => "move",
-            Self::List => "list",
-            Self::Delete => "delete",
-        }
+        let step = match self {
+            Self::Alone => SweepStep::Alone,
+            Self::Names => SweepStep::Names,
+            Self::Mark { .. } => SweepStep::Mark,
+            Self::Move { .. } => SweepStep::Move,
+            Self::List => SweepStep::List,
+            Self::Delete => SweepStep::Delete,
+        };
+        step.word()
     }
 
     /// The job's number within its step, from 0.

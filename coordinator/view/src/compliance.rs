@@ -21,55 +21,7 @@ use super::policy::span_in_words;
 /// Grace period for a due backup to start, run and perhaps retry, milliseconds. A smaller `late_after` shortens it.
 pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
 
-/// An item's state. The first variant that applies wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ItemState {
-    /// The item is no longer backed up; only its points are left.
-    Unprotected,
-    /// The item's newest point cannot be fully restored.
-    Damaged,
-    /// The item's newest job failed.
-    Failing,
-    /// The item has no point yet.
-    Never,
-    Late,
-    /// The item's drill failed or is overdue.
-    NeedsDrill,
-    NoSchedule,
-    Ok,
-}
-
-impl ItemState {
-    pub const ALL: [Self; 8] = [
-        Self::Unprotected,
-        Self::Damaged,
-        Self::Failing,
-        Self::Never,
-        Self::Late,
-        Self::NeedsDrill,
-        Self::NoSchedule,
-        Self::Ok,
-    ];
-
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Unprotected => "unprotected",
-            Self::Damaged => "damaged",
-            Self::Failing => "failing",
-            Self::Never => "never",
-            Self::Late => "late",
-            Self::NeedsDrill => "needs drill",
-            Self::NoSchedule => "no schedule",
-            Self::Ok => "ok",
-        }
-    }
-
-    /// Parses a state's name. Also accepts `no-schedule`.
-    pub fn read(text: &str) -> Option<Self> {
-        let text = text.replace('-', " ");
-        Self::ALL.into_iter().find(|state| state.text() == text)
-    }
-}
+pub use tresor_vocabulary::values::ItemState;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ItemCompliance {
@@ -365,7 +317,7 @@ mod tests {
     #[test]
     fn states_are_read_as_they_are_shown() {
         for state in ItemState::ALL {
-            assert_eq!(ItemState::read(state.text()), Some(state));
+            assert_eq!(ItemState::read(state.word()), Some(state));
         }
         assert_eq!(ItemState::read("no-schedule"), Some(ItemState::NoSchedule));
         assert_eq!(ItemState::read("fine"), None);

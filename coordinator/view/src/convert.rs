@@ -15,6 +15,8 @@ use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_proto::v1;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
+use tresor_vocabulary::values;
+use tresor_vocabulary::values::{ChannelKind, TokenKind, WorkerState};
 
 use super::compliance::ComplianceEvaluator;
 use super::error::RequestError;
@@ -58,11 +60,11 @@ pub fn worker_name(state: &State, id: WorkerId) -> String {
 /// `presence` knows whether a command lends the vault's key.
 pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> v1::Vault {
     let (made, claim) = match vault.state {
-        VaultState::Standby => ("standby", 0),
-        VaultState::Claiming => ("being made", 0),
-        VaultState::Ready(claim) => ("ready", claim.n),
-        VaultState::Removing => ("being removed", 0),
-        VaultState::Deleting { .. } => ("being deleted", 0),
+        VaultState::Standby => (values::VaultState::Standby, 0),
+        VaultState::Claiming => (values::VaultState::BeingMade, 0),
+        VaultState::Ready(claim) => (values::VaultState::Ready, claim.n),
+        VaultState::Removing => (values::VaultState::BeingRemoved, 0),
+        VaultState::Deleting { .. } => (values::VaultState::BeingDeleted, 0),
     };
     let stores_row = state.stores().get(&id).filter(|row| !row.is_alone());
     v1::Vault {
@@ -71,7 +73,7 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
         url: vault.spec.url.clone(),
         region: vault.spec.region.clone(),
         profile: vault.spec.profile.clone(),
-        state: made.to_owned(),
+        state: made.into(),
         claim,
         items: state.items_in(id),
         points: state.points_in(id).all,
@@ -156,7 +158,7 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         version: item.version,
         spec: Some(item_spec_message(state, id, &item.spec)),
         protected: item.protected,
-        state: standing.state.text().to_owned(),
+        state: standing.state.into(),
         newest_point: standing.newest.map(|(point, _)| point.to_string()).unwrap_or_default(),
         newest_time: time_text(standing.newest.map(|(_, time)| time)),
         next_due: time_text(standing.next_due),
@@ -270,15 +272,19 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
 }
 
 /// The wire names of job states.
-pub const JOB_STATES: [&str; 5] = ["queued", "running", "done", "failed", "cancelled"];
+pub const JOB_STATES: [&str; 5] = values::JobState::WORDS;
 
 pub fn job_state_text(state: JobState) -> &'static str {
+    job_state(state).word()
+}
+
+fn job_state(state: JobState) -> values::JobState {
     match state {
-        JobState::Queued { .. } => "queued",
-        JobState::Leased => "running",
-        JobState::Done { .. } => "done",
-        JobState::Failed => "failed",
-        JobState::Cancelled => "cancelled",
+        JobState::Queued { .. } => values::JobState::Queued,
+        JobState::Leased => values::JobState::Running,
+        JobState::Done { .. } => values::JobState::Done,
+        JobState::Failed => values::JobState::Failed,
+        JobState::Cancelled => values::JobState::Cancelled,
     }
 }
 
@@ -417,13 +423,18 @@ pub fn attempt_message(state: &State, number: usize, attempt: &Attempt) -> v1::A
     }
 }
 
-/// The wire name of a worker's state: `joined` before its first registration, `silent` without a recent heartbeat.
+#[doc(hidden)]
+#[deprecated(note = "use `state_of_worker`")]
 pub fn worker_state(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> &'static str {
+    state_of_worker(state, presence, id, worker, now_ms).word()
+}
+
+pub fn state_of_worker(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> WorkerState {
     match () {
-        () if worker.drained => "drained",
-        () if worker.life.is_none() => "joined",
-        () if presence.is_present(state, id, now_ms) => "ready",
-        () => "silent",
+        () if worker.drained => WorkerState::Drained,
+        () if worker.life.is_none() => WorkerState::Joined,
+        () if presence.is_present(state, id, now_ms) => WorkerState::Ready,
+        () => WorkerState::Silent,
     }
 }
 
@@ -513,7 +524,7 @@ pub fn worker(
         permits: worker.facts.permits,
         running: u32::try_from(state.leases_of(id).count()).unwrap_or(u32::MAX),
         stores: worker.facts.stores.clone(),
-        state: worker_state(state, presence, id, worker, now_ms).to_owned(),
+        state: state_of_worker(state, presence, id, worker, now_ms).into(),
         silent_ms: heard.map_or(now_ms, |heard| now_ms.saturating_sub(heard.at)),
         clock_ms: heard.map_or(0, |heard| heard.clock_ms),
         slots: slots.of(id),
@@ -529,13 +540,13 @@ pub fn worker(
 pub fn token(state: &State, id: TokenId, token: &Token) -> v1::Token {
     let access = state.token_access(id);
     let (kind, role, uses_left) = match &token.used_for {
-        TokenUse::Api { role } => ("api", role, 0),
-        TokenUse::Join { role, uses } => ("join", role, *uses),
+        TokenUse::Api { role } => (TokenKind::Api, role, 0),
+        TokenUse::Join { role, uses } => (TokenKind::Join, role, *uses),
     };
     v1::Token {
         id: id.to_string(),
         name: token.name.clone(),
-        kind: kind.to_owned(),
+        kind: kind.into(),
         role: role.clone(),
         created: token.created.to_string(),
         expires: time_text(token.expires),
@@ -554,9 +565,9 @@ pub fn token(state: &State, id: TokenId, token: &Token) -> v1::Token {
 pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: String) -> v1::ChannelRow {
     let spec = &channel.spec;
     let (kind, target, to, from) = match &spec.target {
-        Target::Webhook { origin } => ("webhook", origin, Vec::new(), String::new()),
-        Target::Slack { origin } => ("slack", origin, Vec::new(), String::new()),
-        Target::Email { to, from, server } => ("email", server, to.clone(), from.clone()),
+        Target::Webhook { origin } => (ChannelKind::Webhook, origin, Vec::new(), String::new()),
+        Target::Slack { origin } => (ChannelKind::Slack, origin, Vec::new(), String::new()),
+        Target::Email { to, from, server } => (ChannelKind::Email, server, to.clone(), from.clone()),
     };
     let vaults = spec.vaults.iter().map(|id| match state.vaults().get(id) {
         Some(vault) => vault.spec.name.clone(),
@@ -570,7 +581,7 @@ pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: Stri
     let trouble = channel.trouble.as_ref();
     v1::ChannelRow {
         name: spec.name.clone(),
-        kind: kind.to_owned(),
+        kind: kind.into(),
         target: target.clone(),
         to,
         from,

@@ -8,9 +8,10 @@ use jiff::tz::TimeZone;
 use tresor_coordinator_state::access::Scope;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
+use tresor_vocabulary::values::Explainable;
 
 use super::error::RequestError;
-use super::fields::one_of;
+use super::fields::not_one_of;
 use super::status::ClusterView;
 use super::{convert, resolve};
 
@@ -18,7 +19,7 @@ pub(crate) use item::explain_item;
 pub use job::{explain_job, why_no_log};
 pub(crate) use point::explain_point;
 
-const KINDS: [&str; 3] = ["job", "item", "point"];
+const KINDS: [&str; 3] = Explainable::WORDS;
 
 /// The subject's state, and the reasons for it, the most important first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,19 +34,21 @@ pub fn explain(
     request: &v1::ExplainRequest,
 ) -> Result<v1::ExplainResponse, RequestError> {
     let (state, name) = (seen.state, &request.name);
-    let kind = one_of("kind", &request.kind, &KINDS)?;
-    let (explained, item) = match kind.as_str() {
-        "job" => {
+    let kind = request
+        .kind()
+        .ok_or_else(|| not_one_of("kind", &request.kind, &KINDS))?;
+    let (explained, item) = match kind {
+        Explainable::Job => {
             let number = name.parse::<JobId>();
             let id = number.map_err(|_| RequestError::missing("job", name))?;
             let job = state.jobs().get(&id);
             (explain_job(seen, id)?, job.and_then(|job| convert::item_of(state, job)))
         }
-        "item" => {
+        Explainable::Item => {
             let id = resolve::item(state, name, "")?;
             (explain_item(seen, scope, id)?, Some(id))
         }
-        _ => {
+        Explainable::Point => {
             // Times without a zone are in UTC, like all times on the wire.
             let id = resolve::point(state, name, &TimeZone::UTC)?;
             let point = state.points().get(&id);

@@ -214,11 +214,14 @@ pub fn store_url(field: &str, text: &str) -> Result<String, RequestError> {
 pub fn one_of(field: &str, text: &str, words: &[&str]) -> Result<String, RequestError> {
     match words.contains(&text) {
         true => Ok(text.to_owned()),
-        false => Err(RequestError::invalid(
-            field,
-            format!("{:?} is not one of {}", shown(text), words.join(", ")),
-        )),
+        false => Err(not_one_of(field, text, words)),
     }
+}
+
+/// The error for a word outside its closed set.
+#[doc(hidden)]
+pub fn not_one_of(field: &str, text: &str, words: &[&str]) -> RequestError {
+    RequestError::invalid(field, format!("{:?} is not one of {}", shown(text), words.join(", ")))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::locks::StoreLocks;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::values::{ApprovalState, LockMode};
 use tresor_vocabulary::{human, shell};
 
 use crate::convert;
@@ -18,9 +19,9 @@ fn time(time: Time) -> String {
 pub fn store_locks((store, url, row): (u16, &str, &StoreLocks)) -> v1::StoreLocks {
     let mode = row.policy.map_or("", |policy| {
         if policy.is_governance {
-            "governance"
+            LockMode::Governance.word()
         } else {
-            "compliance"
+            LockMode::Compliance.word()
         }
     });
     let period_seconds = row.policy.map_or(0, |policy| policy.period);
@@ -111,9 +112,9 @@ pub fn approvals(state: &State, now: Time) -> v1::Approvals {
         },
         created: time(request.since),
         state: String::from(if row.passes_from(request).is_some_and(|from| from <= now) {
-            "approved"
+            ApprovalState::Approved
         } else {
-            "waiting"
+            ApprovalState::Waiting
         }),
         approved_by: request.approvals.keys().map(name).collect(),
         passes_from: row.passes_from(request).map(time).unwrap_or_default(),
@@ -209,7 +210,7 @@ pub fn warnings(state: &State, now: Time) -> Vec<Warning> {
     for request in approvals(state, now)
         .requests
         .into_iter()
-        .filter(|request| request.state == "waiting" || request.approved_by.is_empty())
+        .filter(|request| request.state() == Some(ApprovalState::Waiting) || request.approved_by.is_empty())
     {
         let delay = if request.passes_from.is_empty() {
             String::new()

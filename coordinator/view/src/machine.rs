@@ -14,6 +14,7 @@ use tresor_coordinator_state::rules::Rule;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId, WorkerId, is_name};
 use tresor_vocabulary::provider::{machine_id, split};
+use tresor_vocabulary::values::MachineStanding;
 
 use super::error::{RequestError, shown};
 use super::fields::{path, span, span_text};
@@ -333,13 +334,13 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
         };
         let worker = state.workers().get(&at);
         let standing = worker.map(|worker| ProtectionStatus::of(state, machine, seen, worker));
-        let (word, item) = match standing {
-            Some(ProtectionStatus::Protected(item)) => ("protected", Some(item)),
-            Some(ProtectionStatus::Unprotected) => ("unprotected", None),
-            Some(ProtectionStatus::New) | None => ("new", None),
+        let (standing, item) = match standing {
+            Some(ProtectionStatus::Protected(item)) => (MachineStanding::Protected, Some(item)),
+            Some(ProtectionStatus::Unprotected) => (MachineStanding::Unprotected, None),
+            Some(ProtectionStatus::New) | None => (MachineStanding::New, None),
         };
         let rule = worker
-            .filter(|_| word == "new")
+            .filter(|_| standing == MachineStanding::New)
             .and_then(|worker| protecting(state, &rules, (machine, seen), worker));
         v1::Machine {
             worker: convert::worker_name(state, at),
@@ -349,7 +350,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             also_on: others.map(|(worker, _)| convert::worker_name(state, *worker)).collect(),
             source_problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
             restored_from: restored_from(state, machine, seen).map(name_of).unwrap_or_default(),
-            ..message(state, machine, Some(seen), word, item)
+            ..message(state, machine, Some(seen), standing, item)
         }
     });
     let mut machines: Vec<v1::Machine> = seen.collect();
@@ -368,7 +369,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             .at
             .provider()
             .map_or(is_told, |(name, _)| presence.machines().listings.contains_key(name));
-        (is_told && is_protected).then(|| message(state, machine, None, "gone", Some(*item)))
+        (is_told && is_protected).then(|| message(state, machine, None, MachineStanding::Gone, Some(*item)))
     });
     machines.extend(gone);
     machines.sort_by(|a, b| (&a.name, &a.uuid).cmp(&(&b.name, &b.uuid)));
@@ -379,7 +380,7 @@ fn message(
     state: &State,
     machine: MachineId,
     seen: Option<&ReportedVm>,
-    standing: &str,
+    standing: MachineStanding,
     item: Option<ItemId>,
 ) -> v1::Machine {
     let row = item.and_then(|item| state.items().get(&item));
@@ -390,7 +391,7 @@ fn message(
         bytes: seen.map_or(0, |seen| seen.bytes),
         disks: seen.map_or(0, |seen| seen.disks),
         metadata: seen.map(|seen| seen.metadata.clone()).unwrap_or_default(),
-        standing: standing.to_owned(),
+        standing: standing.into(),
         item,
         vault: row
             .map(|row| convert::vault_name(state, row.spec.vault))

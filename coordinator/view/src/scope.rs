@@ -10,6 +10,7 @@ use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::rows::Job;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
+use tresor_vocabulary::values::Role;
 use tresor_vocabulary::{failure, human};
 
 use super::error::RequestError;
@@ -19,26 +20,26 @@ use super::{convert, resolve};
 
 /// Parses the scope of a role. Only a restorer can lack the right to overwrite, because an operator may make any disk an item's own.
 pub fn read(state: &State, role: &str, message: Option<&v1::Scope>) -> Result<Scope, RequestError> {
-    let message = message.cloned().unwrap_or_default();
+    let (role, message) = (Role::of(role), message.cloned().unwrap_or_default());
     let vaults = message.vaults.iter().map(|name| resolve::vault(state, name));
     let mut scope = Scope {
         vaults: vaults.collect::<Result<_, _>>()?,
         labels: message.labels,
         own_disks_only: false,
     };
-    if message.overwrite_any && (scope.is_limited() || ["auditor", "read-only"].contains(&role)) {
+    if message.overwrite_any && (scope.is_limited() || role.is_some_and(|role| !role.may_restore())) {
         return Err(RequestError::invalid(
             "scope.overwrite_any",
             "needs an unlimited role that may restore",
         ));
     }
-    if role == "auditor" && scope.is_limited() {
+    if role == Some(Role::Auditor) && scope.is_limited() {
         return Err(RequestError::invalid(
             "scope",
             "an auditor cannot be limited, because the audit trail covers all vaults",
         ));
     }
-    scope.own_disks_only = scope.is_limited() || role == "restorer" && !message.overwrite_any;
+    scope.own_disks_only = scope.is_limited() || role == Some(Role::Restorer) && !message.overwrite_any;
     Ok(scope)
 }
 
@@ -46,7 +47,7 @@ pub fn message(state: &State, role: &str, scope: &Scope) -> v1::Scope {
     v1::Scope {
         vaults: scope.vaults.iter().map(|id| convert::vault_name(state, *id)).collect(),
         labels: scope.labels.clone(),
-        overwrite_any: !scope.own_disks_only && ["admin", "local", "operator", "restorer"].contains(&role),
+        overwrite_any: !scope.own_disks_only && Role::of_caller(role).is_some_and(Role::may_restore),
     }
 }
 
@@ -98,11 +99,7 @@ pub fn has_job(state: &State, scope: &Scope, job: &Job) -> bool {
 
 /// Why a backup may not begin, if its vault has reached its quota.
 pub fn over_quota(state: &State, job: JobId) -> Option<Failure> {
-    let spec = &state
-        .jobs()
-        .get(&job)
-        .filter(|job| job.spec.work.profile().word == "backup")?
-        .spec;
+    let spec = &state.jobs().get(&job).filter(|job| job.spec.work.is_backup())?.spec;
     let (quota, used) = state.quota(spec.vault).filter(|(quota, used)| used >= quota)?;
     let name = convert::vault_name(state, spec.vault);
     Some(Failure {

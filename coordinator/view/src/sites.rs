@@ -10,6 +10,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::site::{Plan, Run};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::values::{PlanRole, PlanState, RunState};
 
 use super::error::RequestError;
 use super::fields::time_text;
@@ -118,16 +119,16 @@ fn summary(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
         site: site.name.clone(),
         other_site: site.other_site()?.to_owned(),
         role: String::from(match (view.is_standby(), &site.record.release) {
-            (true, _) => "standby",
-            (_, Some(_)) => "released",
-            _ => "primary",
+            (true, _) => PlanRole::Standby,
+            (_, Some(_)) => PlanRole::Released,
+            _ => PlanRole::Primary,
         }),
         term: site.term(),
         state: String::from(
             match (found.is_seeding && site.detached.is_empty(), found.problems.is_empty()) {
-                (true, _) => "seeding",
-                (_, true) => "ready",
-                _ => "not ready",
+                (true, _) => PlanState::Seeding,
+                (_, true) => PlanState::Ready,
+                _ => PlanState::NotReady,
             },
         ),
         problems: first(found.problems),
@@ -217,7 +218,7 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
 /// The line of `tresor status` for a plan that needs a person.
 pub(crate) fn attention(seen: ClusterView<'_>, vault: VaultId) -> Option<String> {
     let plan = summary(view(seen.state, seen.presence, vault, (seen.now, seen.now_ms))?)?;
-    let why = match plan.run.filter(|run| run.state == "halted") {
+    let why = match plan.run.filter(|run| run.state() == Some(RunState::Halted)) {
         Some(run) => format!("has a halted {}", run.kind),
         None => format!("is {}: {}", plan.state, plan.problems.first()?),
     };

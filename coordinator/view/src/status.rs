@@ -24,7 +24,6 @@ use super::convert;
 use super::drills::unproven_because;
 use super::error::shown;
 
-pub(crate) use census::is_unsafe;
 pub use census::{Census, ItemStateFilter, Order, Search, has_labels, has_word};
 
 /// Limit of items, jobs or workers in each list, so that a report stays below two megabytes. The counts include all.

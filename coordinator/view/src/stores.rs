@@ -9,20 +9,27 @@ use tresor_coordinator_state::stores::{ReplicaState, Store};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::values::{StoreRole, StoreState};
 
 use super::error::shown;
 use super::fields::{span_text, time_text};
 
+#[doc(hidden)]
+#[deprecated(note = "use `store_state`")]
 pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
+    store_state(state, vault, number).word()
+}
+
+pub fn store_state(state: &State, vault: VaultId, number: u16) -> StoreState {
     let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
     match (store.map(|store| &store.standing), fault_of(state, vault, number)) {
-        (Some(ReplicaState::Going), _) => "being deleted",
-        (_, Some((Fault::TakenOver, ..))) => Fault::TakenOver.word(),
-        (Some(ReplicaState::Drained), _) => "drained",
-        (Some(ReplicaState::Doubted { why, .. }), _) if why.is_empty() => "copying",
-        (Some(ReplicaState::Doubted { .. }), _) => "doubted",
-        (_, Some((fault, ..))) => fault.word(),
-        (_, None) => "whole",
+        (Some(ReplicaState::Going), _) => StoreState::BeingDeleted,
+        (_, Some((Fault::TakenOver, ..))) => StoreState::TakenOver,
+        (Some(ReplicaState::Drained), _) => StoreState::Drained,
+        (Some(ReplicaState::Doubted { why, .. }), _) if why.is_empty() => StoreState::Copying,
+        (Some(ReplicaState::Doubted { .. }), _) => StoreState::Doubted,
+        (_, Some((fault, ..))) => fault.into(),
+        (_, None) => StoreState::Whole,
     }
 }
 
@@ -108,8 +115,12 @@ pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> 
         number: number.into(),
         url: store.url.clone(),
         region: store.region.clone(),
-        role: String::from(if store.follows { "follows" } else { "direct" }),
-        state: state_text(state, vault, number).to_owned(),
+        role: String::from(if store.follows {
+            StoreRole::Follows
+        } else {
+            StoreRole::Direct
+        }),
+        state: store_state(state, vault, number).into(),
         why,
         points: match store.counts() {
             true => state.points_in(vault).all.saturating_sub(behind.points + left_out),

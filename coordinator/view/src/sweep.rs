@@ -7,6 +7,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::sweeps::Sweep;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
+use tresor_vocabulary::values::SweepStep;
 
 use super::convert;
 use super::fields::{span_text, time_text};
@@ -64,7 +65,7 @@ pub fn message(state: &State, id: VaultId) -> Option<v1::Sweep> {
 fn step(row: &Sweep) -> &'static str {
     match row.cycle.as_ref() {
         None => "",
-        Some(cycle) if cycle.listed.is_some() => "count",
+        Some(cycle) if cycle.listed.is_some() => SweepStep::Count.word(),
         // A run whose marks are incomplete is about to restart.
         Some(cycle) => cycle.first_due().unwrap_or(SweepPart::Names).word(),
     }

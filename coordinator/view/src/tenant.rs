@@ -13,6 +13,8 @@ use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::rows::Job;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::JobId;
+use tresor_vocabulary::values;
+use tresor_vocabulary::values::Explainable;
 
 use super::error::{RequestError, found};
 use super::resolve;
@@ -135,7 +137,7 @@ impl Tenant<'_> {
     /// ◆ A restore of somebody else may have a foreign target, and the vault's upkeep protects its data.
     fn steer(&self, id: u64) -> Checked {
         let job = self.job(id)?;
-        let is_backup = job.spec.work.profile().word == "backup" && !items_of(self.state, job).is_empty();
+        let is_backup = job.spec.work.is_backup() && !items_of(self.state, job).is_empty();
         let why = "a limited role may cancel or retry only backups, and its own jobs";
         (is_backup || job.by == *self.actor)
             .then_some(())
@@ -144,8 +146,8 @@ impl Tenant<'_> {
 
     /// ◆ The target of an old restore may belong to somebody else by now.
     fn retry(&self, id: u64) -> Checked {
-        match self.job(id)?.spec.work.profile().word {
-            "backup" | "verify" | "drill" => self.steer(id),
+        match values::JobKind::of(self.job(id)?.spec.work.profile().word) {
+            Some(values::JobKind::Backup | values::JobKind::Verify | values::JobKind::Drill) => self.steer(id),
             _ => Err(RequestError::denied(
                 "a limited role may not retry this job; start it again",
             )),
@@ -159,12 +161,12 @@ impl Tenant<'_> {
     }
 
     fn explain(&self, request: &mut v1::ExplainRequest) -> Checked {
-        match request.kind.as_str() {
-            "job" => self
+        match request.kind() {
+            Some(Explainable::Job) => self
                 .job(found(request.name.parse().ok(), "job", &request.name)?)
                 .map(drop),
-            "item" => self.item(&mut request.name, ""),
-            _ => self.point(&mut request.name),
+            Some(Explainable::Item) => self.item(&mut request.name, ""),
+            Some(Explainable::Point) | None => self.point(&mut request.name),
         }
     }
 

@@ -10,13 +10,14 @@ use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::Verdict;
 
 use super::error::shown;
 use super::stores::fault_of;
 
-pub const SAFE: &str = "safe";
-pub const NOT_SAFE: &str = "not safe";
-pub const DAMAGED: &str = "damaged";
+pub const SAFE: &str = Verdict::Safe.word();
+pub const NOT_SAFE: &str = Verdict::NotSafe.word();
+pub const DAMAGED: &str = Verdict::Damaged.word();
 
 /// Why the points in a store are at risk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,7 +155,7 @@ pub fn of_scope(state: &State, scope: &tresor_coordinator_state::access::Scope, 
         scope.vaults.iter().copied().filter(|id| scope.owns_vault(*id)),
         items,
     );
-    if verdict.state == SAFE
+    if verdict.is_safe()
         && state
             .suspects()
             .any(|(item, _)| super::scope::has_item(state, scope, item))
@@ -167,7 +168,7 @@ pub fn of_scope(state: &State, scope: &tresor_coordinator_state::access::Scope, 
 /// The verdict on the data in one vault. It ignores the states of the vault's items.
 pub fn of_vault(state: &State, id: VaultId) -> v1::Verdict {
     let mut verdict = verdict(state, std::iter::once(id), &v1::ItemCounts::default());
-    if verdict.state == SAFE {
+    if verdict.is_safe() {
         verdict.summary = String::from("no damage is known");
     }
     verdict

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::{VaultId, random_bytes};
 use tresor_vocabulary::key_manager::{LABEL_MAX, WRAPPED_MAX};
+use tresor_vocabulary::values::KeyGrant;
 
 use super::ManagedSecret;
 use super::keyring::{Generation, GenerationKeys, Key, Keyring};
@@ -39,11 +40,12 @@ pub enum Grant {
 impl Grant {
     /// The word for lists: `full`, `read`, `sweep`.
     pub fn word(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::Read => "read",
-            Self::Sweep => "sweep",
-        }
+        let grant = match self {
+            Self::Full => KeyGrant::Full,
+            Self::Read => KeyGrant::Read,
+            Self::Sweep => KeyGrant::Sweep,
+        };
+        grant.word()
     }
 
     fn from_code(code: u32) -> Result<Self, FormatError> {

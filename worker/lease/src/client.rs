@@ -16,12 +16,13 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::causes::innermost;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, WorkerId};
+use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_host::blocking::lock;
 use tresor_worker_pipeline::control::POINTS_MAX;
 use tresor_worker_pipeline::limits::ShareReport;
 
 use super::failure::Failure;
-use super::port::machine::{BarrierArrival, BarrierCommand, DiscoveredVm};
+use super::port::machine::DiscoveredVm;
 use super::port::store::{CopyJobResult, LeaseBacklogRow};
 use super::port::sweep::ItemShare;
 use super::port::{
@@ -470,8 +471,8 @@ impl<C: Channels> Coordinator for Client<C> {
         &self,
         life: Life,
         lease: LeaseId,
-        reached: BarrierArrival,
-    ) -> Result<Option<BarrierCommand>, CallError> {
+        reached: BarrierStep,
+    ) -> Result<Option<BarrierAction>, CallError> {
         let message = wire::machine::gather(life, lease, reached);
         Ok(wire::machine::gathered(&one_try!(self, GATHER, gather(message))?))
     }

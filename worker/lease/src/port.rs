@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tresor_vocabulary::lineage::Lineage;
+use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_pipeline::control::lists::LogLists;
 use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
 
@@ -37,7 +38,7 @@ pub use tresor_vocabulary::ids::Life;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId, VaultId, WorkerId};
 
 use self::detached::{FilesWork, ServeWork};
-use self::machine::{BarrierArrival, BarrierCommand, DiscoveredVm, MachineTarget, MachineWork, VmBackupResults};
+use self::machine::{DiscoveredVm, MachineTarget, MachineWork, VmBackupResults};
 use self::store::{CopyJobResult, LeaseBacklogRow, StoreWork, VaultStore};
 use self::sweep::{ItemShare, SweepJobResult, SweepWork};
 use super::failure::Failure;
@@ -631,13 +632,13 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Waits at the consistency group's barrier. None: other members have not arrived yet, and the caller must repeat the call.
     ///
-    /// Every error but [`CallError::Unanswered`] means [`BarrierCommand::Alone`]. The call is fenced if the lease has ended.
+    /// Every error but [`CallError::Unanswered`] means [`BarrierAction::Alone`]. The call is fenced if the lease has ended.
     async fn gather(
         &self,
         life: Life,
         lease: LeaseId,
-        reached: BarrierArrival,
-    ) -> Result<Option<BarrierCommand>, CallError>;
+        reached: BarrierStep,
+    ) -> Result<Option<BarrierAction>, CallError>;
 
     /// Records in the audit trail who reads which files of the lease's point. No file is served before this returns `Ok`.
     /// The call is fenced if the lease has ended.

@@ -12,6 +12,7 @@ use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_vocabulary::lock::LockPolicy;
+use tresor_vocabulary::values::LockTask;
 use tresor_worker_lease::port::{LeaseVault, LoggedPoint};
 use tresor_worker_pipeline::control::manifests;
 use tresor_worker_pipeline::damage::is_in;
@@ -60,7 +61,7 @@ pub async fn needs(
 
 /// Probes, extends, purges or repairs, and surveys the store in any case.
 pub async fn maintain(round: &Round, work: &v1::LocksWork) -> Result<v1::LocksReport> {
-    if work.task == "probe" {
+    if work.task() == Some(LockTask::Probe) {
         probe(
             &*round.store,
             LockPolicy {
@@ -70,13 +71,13 @@ pub async fn maintain(round: &Round, work: &v1::LocksWork) -> Result<v1::LocksRe
         )
         .await?;
     }
-    let repaired = if work.task == "repair" {
+    let repaired = if work.task() == Some(LockTask::Repair) {
         round.repair().await?
     } else {
         0
     };
     let survey = round.survey().await?;
-    let totals = if work.task == "round" {
+    let totals = if work.task() == Some(LockTask::Round) {
         round.run(&survey, work.shares as u8).await?
     } else {
         Default::default()

@@ -15,6 +15,7 @@ use tresor_storage::vault::{Vault, VaultError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::ClaimState;
 use tresor_worker_pipeline::control::ControlError;
 use tresor_worker_pipeline::damage::of_packs;
 
@@ -143,18 +144,18 @@ pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<V
     };
     let read = timeout(CLAIMS_MAX, reading).await;
     let (state, why) = match read.unwrap_or_else(|_| Err(JobError::Slow(check.url.clone()))) {
-        Ok(()) => ("ours", String::new()),
+        Ok(()) => (ClaimState::Ours, String::new()),
         Err(error) => match vault_error(&error) {
-            Some(VaultError::TakenOver(..)) => ("taken over", chain(&error)),
-            Some(VaultError::ClaimGone(..)) => ("lost", chain(&error)),
-            _ => ("away", chain(&error)),
+            Some(VaultError::TakenOver(..)) => (ClaimState::TakenOver, chain(&error)),
+            Some(VaultError::ClaimGone(..)) => (ClaimState::Lost, chain(&error)),
+            _ => (ClaimState::Away, chain(&error)),
         },
     };
-    if state == check.known {
+    if ClaimState::of(&check.known) == Some(state) {
         return;
     }
     let access = v1::StoreAccess {
-        state: state.to_owned(),
+        state: state.into(),
         why,
         cluster: check.cluster,
     };
@@ -162,6 +163,6 @@ pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<V
         .report_store(&request(vault, &check.url, Finding::Access(access)))
         .await
     {
-        tracing::warn!(%error, url = check.url, state, "could not report the claims of a store");
+        tracing::warn!(%error, url = check.url, %state, "could not report the claims of a store");
     }
 }

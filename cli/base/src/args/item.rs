@@ -1,6 +1,7 @@
 //! `tresor item …`.
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::values::ItemState;
 
 use super::common::{CountArgs, parse_label};
 use super::formats::FormatArgs;
@@ -149,7 +150,7 @@ pub struct ItemListArgs {
 
     /// Show only those in this state
     #[arg(long, value_name = "STATE")]
-    #[arg(value_parser = ["ok", "late", "failing", "never", "needs-drill", "no-schedule", "unprotected"])]
+    #[arg(value_parser = ItemState::WORST_FIRST.map(typed))]
     pub state: Option<String>,
 
     #[command(flatten)]
@@ -188,5 +189,14 @@ impl ItemVerb {
             Self::Discover(_) => Needs::WORKER,
             _ => Needs::STATE,
         }
+    }
+}
+
+/// A state as a person types it, without blanks.
+fn typed(state: ItemState) -> &'static str {
+    match state {
+        ItemState::NeedsDrill => "needs-drill",
+        ItemState::NoSchedule => "no-schedule",
+        state => state.word(),
     }
 }

@@ -1,6 +1,7 @@
 //! `tresor job …`.
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::values::JobState;
 
 use super::common::CountArgs;
 use super::needs::Needs;
@@ -42,7 +43,7 @@ pub struct JobListArgs {
     pub item: Option<String>,
 
     /// Show only those in this state
-    #[arg(long, value_name = "STATE", value_parser = ["queued", "running", "done", "failed", "cancelled"])]
+    #[arg(long, value_name = "STATE", value_parser = JobState::WORDS)]
     pub state: Option<String>,
 
     /// Show only those of this kind, such as backup, restore, verify or locks

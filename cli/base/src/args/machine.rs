@@ -1,6 +1,7 @@
 //! Options that name libvirt VMs, and that configure their live backup.
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::values::MachineStanding;
 
 use super::common::parse_label;
 use super::provider::parse_provided;
@@ -147,6 +148,6 @@ pub struct RuleAddArgs {
 #[derive(Debug, Args)]
 pub struct ItemDiscoverArgs {
     /// Show only these: new (no rule protects them), protected, unprotected, or gone (no worker sees them)
-    #[arg(long, value_name = "STANDING", value_parser = ["new", "protected", "unprotected", "gone"])]
+    #[arg(long, value_name = "STANDING", value_parser = MachineStanding::WORDS)]
     pub standing: Option<String>,
 }

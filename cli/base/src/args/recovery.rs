@@ -1,6 +1,7 @@
 //! `tresor recovery …`.
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::consistency::Consistency;
 
 use super::cluster::YesArgs;
 use super::common::DetachArgs;
@@ -182,7 +183,7 @@ pub struct FailoverArgs {
     #[arg(long, value_name = "TIME", requires = "now")]
     pub at: Option<String>,
     /// Use only points that are at least this consistent
-    #[arg(long, value_name = "LEVEL", requires = "now", value_parser = ["crash", "filesystem", "application"])]
+    #[arg(long, value_name = "LEVEL", requires = "now", value_parser = Consistency::ALL.map(Consistency::word))]
     pub consistency: Option<String>,
     /// Start the disks that this site had when it was fenced; the other site's points become branch points
     #[arg(long, requires = "now", conflicts_with_all = ["at", "consistency"])]

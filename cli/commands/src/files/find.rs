@@ -14,6 +14,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::fields::parse_moment;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::FileKind;
 
 use super::output::FileOutput;
 use super::source::{BrowsablePoint, Point, Source, passphrases};
@@ -161,8 +162,8 @@ async fn look(
 fn line(hit: &Hit) -> String {
     let point: String = hit.point.chars().take(DIGITS).collect();
     let size = match hit.file.kind {
-        "file" => human::size(hit.file.size),
-        kind => kind.to_owned(),
+        FileKind::File => human::size(hit.file.size),
+        kind => kind.into(),
     };
     let (time, modified) = (human::plain(&hit.time), hit.file.time());
     format!("{time}  {point}  {size:>9}  {modified}  {}", hit.file.path)

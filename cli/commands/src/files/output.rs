@@ -12,7 +12,8 @@ pub(super) struct FileOutput {
     pub(super) path: String,
     #[serde(skip)]
     name: String,
-    pub(super) kind: &'static str,
+    #[serde(serialize_with = "as_word")]
+    pub(super) kind: FileKind,
     /// Four octal digits.
     mode: String,
     owner: u32,
@@ -27,6 +28,10 @@ pub(super) struct FileOutput {
     target: Option<String>,
 }
 
+fn as_word<S: serde::Serializer>(kind: &FileKind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(kind.word())
+}
+
 impl From<&Entry> for FileOutput {
     fn from(entry: &Entry) -> Self {
         let (seconds, nanoseconds) = entry.modified;
@@ -34,7 +39,7 @@ impl From<&Entry> for FileOutput {
         Self {
             path: entry.path.to_string(),
             name: escaped(entry.path.name()),
-            kind: entry.kind.word(),
+            kind: entry.kind,
             mode: format!("{:04o}", entry.mode),
             owner: entry.owner,
             group: entry.group,
@@ -63,11 +68,11 @@ pub(super) fn files_table(files: &[FileOutput]) -> String {
     for file in files {
         let name = match (&file.target, file.kind) {
             (Some(target), _) => format!("{} -> {target}", file.name),
-            (None, "folder") => format!("{}/", file.name),
+            (None, FileKind::Folder) => format!("{}/", file.name),
             (None, _) => file.name.clone(),
         };
         let size = match file.kind {
-            "file" => human::size(file.size),
+            FileKind::File => human::size(file.size),
             _ => String::new(),
         };
         let owner = format!("{}:{}", file.owner, file.group);

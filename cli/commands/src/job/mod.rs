@@ -14,6 +14,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{Job, ListJobsRequest};
+use tresor_vocabulary::values::JobState;
 
 use self::log::LogOutput;
 use super::output::note_more;
@@ -45,7 +46,7 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
             }
             let job = cluster.get_job(id).await;
             let job = JobOutput::from(job.doing(|| format!("could not show job {id}"))?);
-            if job.state == "queued" {
+            if job.state() == Some(JobState::Queued) {
                 app.screen.note(&format!("`tresor explain job {id}` says why it waits"));
             }
             Ok(app.screen.answer(&job, || job.text()))
@@ -66,7 +67,7 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
 
 /// Describes a job's state after a cancel request.
 fn cancelled(job: &JobOutput) -> String {
-    let end = match job.is_being_cancelled() || job.state == "running" {
+    let end = match job.is_being_cancelled() || job.state() == Some(JobState::Running) {
         true if job.runs_machine() => "is being cancelled; it goes on until the disks of its VM are complete",
         true => "is being cancelled",
         false => "is cancelled",

@@ -5,6 +5,7 @@ use serde::Serialize;
 use tresor_console::report::recovery::DrillRow;
 use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use super::wait::SERVING;
 use crate::output::{ServedOutput, how_read, some};
@@ -175,14 +176,18 @@ impl JobOutput {
         about(&self.kind, self.item.as_deref(), &self.vault)
     }
 
+    pub(super) fn state(&self) -> Option<JobState> {
+        JobState::of(&self.state)
+    }
+
     /// Whether a cancel request is waiting for the worker. Queued jobs count too, because some jobs keep a process between attempts.
     pub(super) fn is_being_cancelled(&self) -> bool {
-        self.cancel_requested && matches!(self.state.as_str(), "running" | "queued")
+        self.cancel_requested && self.state().is_some_and(|state| !state.has_ended())
     }
 
     /// Whether this is an instant recovery whose VM runs on disks that are still being restored.
     pub(super) fn runs_machine(&self) -> bool {
-        self.kind == "restore" && self.stage.as_deref() == Some(SERVING)
+        JobKind::of(&self.kind) == Some(JobKind::Restore) && self.stage.as_deref() == Some(SERVING)
     }
 
     /// When the job may start, if that is later than its creation.
@@ -190,7 +195,7 @@ impl JobOutput {
         let (until, time) = (self.not_before.as_deref()?, |text: &str| {
             text.parse::<jiff::Timestamp>().ok()
         });
-        (self.state == "queued" && time(until) > time(&self.created)).then_some(until)
+        (self.state() == Some(JobState::Queued) && time(until) > time(&self.created)).then_some(until)
     }
 
     /// Formats a time in the zone of the item's policy.
@@ -200,17 +205,17 @@ impl JobOutput {
 
     /// The state of the job in a few words.
     fn standing(&self) -> String {
-        let mut text = match (self.state.as_str(), self.bytes_total) {
-            ("running", 0) => self.stage.clone().unwrap_or_else(|| self.state.clone()),
-            ("running", total) => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
-            ("failed" | "cancelled", _) => self.why.clone().unwrap_or_default(),
-            ("done", _) if self.findings > 0 => human::many(self.findings as usize, "finding"),
-            ("done", _) => self
+        let mut text = match (self.state(), self.bytes_total) {
+            (Some(JobState::Running), 0) => self.stage.clone().unwrap_or_else(|| self.state.clone()),
+            (Some(JobState::Running), total) => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
+            (Some(JobState::Failed | JobState::Cancelled), _) => self.why.clone().unwrap_or_default(),
+            (Some(JobState::Done), _) if self.findings > 0 => human::many(self.findings as usize, "finding"),
+            (Some(JobState::Done), _) => self
                 .counts
                 .as_ref()
                 .map(|counts| human::elapsed(counts.elapsed_ms))
                 .unwrap_or_default(),
-            (_, _) => match (self.waits_until(), &self.why) {
+            (Some(JobState::Queued) | None, _) => match (self.waits_until(), &self.why) {
                 (Some(until), Some(why)) => format!("again at {}: {why}", self.there(until)),
                 (Some(until), None) => format!("not before {}", self.there(until)),
                 (None, why) => why.clone().unwrap_or_default(),
@@ -238,8 +243,10 @@ impl JobOutput {
             true => format!("{}, being cancelled", self.state),
             false => self.state.clone(),
         };
-        let progress = match (self.state.as_str(), self.bytes_total) {
-            ("running", total) if total > 0 => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
+        let progress = match (self.state(), self.bytes_total) {
+            (Some(JobState::Running), total) if total > 0 => {
+                format!("{} of {}", human::size(self.bytes_done), human::size(total))
+            }
             _ => String::new(),
         };
         let disk = |disk: &DiskOutput| {

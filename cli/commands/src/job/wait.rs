@@ -14,6 +14,7 @@ use tresor_proto::v1::{Attempt, Job};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use super::output::about;
 use crate::restore::qemu_options::options;
@@ -111,7 +112,7 @@ pub async fn wait_until(
             }
             InterruptChoice::Cancel => {
                 if app.is_node() {
-                    app.screen.note(if job.kind == "drill" {
+                    app.screen.note(if job.kind() == Some(JobKind::Drill) {
                         "stopping the drill"
                     } else {
                         STOPPING
@@ -130,8 +131,13 @@ pub async fn wait_until(
     let may_pass = job
         .attempts
         .last()
-        .is_some_and(|last| !["invalid", "cancelled"].contains(&last.kind.as_str()));
-    if app.is_node_brief() && job.kind == "backup" && job.state == "failed" && job.attempts.len() > known && may_pass {
+        .is_some_and(|last| !matches!(Kind::of(&last.kind), Some(Kind::Invalid | Kind::Cancelled)));
+    if app.is_node_brief()
+        && job.kind() == Some(JobKind::Backup)
+        && job.state() == Some(JobState::Failed)
+        && job.attempts.len() > known
+        && may_pass
+    {
         note_given_up(app, &job);
     }
     Ok(job)
@@ -151,14 +157,14 @@ pub fn unbegun_text(id: u64) -> String {
 
 /// Whether an attempt failed and a retry is pending. An attempt lost with the node's process does not count: it restarts within seconds.
 pub fn is_put_off(job: &Job) -> bool {
-    let failed = |last: &Attempt| !last.failure.is_empty() && last.kind != "lost";
-    job.state == "queued" && job.attempts.last().is_some_and(failed)
+    let failed = |last: &Attempt| !last.failure.is_empty() && Kind::of(&last.kind) != Some(Kind::Lost);
+    job.state() == Some(JobState::Queued) && job.attempts.last().is_some_and(failed)
 }
 
 /// The notice for a failed attempt: its cause and the retry time. None if only the first `told` attempts have failed.
 pub fn put_off_text(job: &Job, told: usize) -> Option<String> {
     let last = job.attempts.last().filter(|last| !last.failure.is_empty())?;
-    if job.state != "queued" || job.attempts.len() <= told {
+    if job.state() != Some(JobState::Queued) || job.attempts.len() <= told {
         return None;
     }
     let hint = if last.hint.is_empty() {
@@ -228,7 +234,7 @@ async fn follow(
         came = signals.next() => return Ok(WatchExit::Signal(came)),
     };
     loop {
-        let unbegun = silent_until.filter(|_| job.state == "queued" && job.attempts.is_empty());
+        let unbegun = silent_until.filter(|_| job.state() == Some(JobState::Queued) && job.attempts.is_empty());
         let message = tokio::select! {
             message = stream.message() => message,
             came = signals.next() => return Ok(WatchExit::Signal(came)),
@@ -304,15 +310,15 @@ fn read_wish(line: &str) -> InterruptChoice {
 }
 
 pub fn has_ended(job: &Job) -> bool {
-    matches!(job.state.as_str(), "done" | "failed" | "cancelled")
+    job.has_ended()
 }
 
 /// Returns a job that is done. Any other end is an error with the kind of the last attempt.
 pub fn done(job: Job) -> Result<Job, ClusterError> {
     let last = job.attempts.last();
-    match job.state.as_str() {
-        "done" => Ok(job),
-        "cancelled" => Err(ClusterError::JobCancelled {
+    match job.state() {
+        Some(JobState::Done) => Ok(job),
+        Some(JobState::Cancelled) => Err(ClusterError::JobCancelled {
             job: job.id,
             why: job.why,
         }),

@@ -12,6 +12,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListMachinesRequest};
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::provider::machine_id;
+use tresor_vocabulary::values::MachineStanding;
 use tresor_worker::live::hypervisor::Hypervisor as _;
 
 use crate::output::some;
@@ -212,9 +213,9 @@ fn table(machines: &[MachineOutput]) -> String {
     if !notes.is_empty() {
         text.push_str(&format!("\n\n{}", notes.join("\n")));
     }
-    let forgotten = machines
-        .iter()
-        .filter(|machine| machine.standing == "new" && machine.rule.is_none());
+    let forgotten = machines.iter().filter(|machine| {
+        MachineStanding::of(&machine.standing) == Some(MachineStanding::New) && machine.rule.is_none()
+    });
     let provider = if forgotten.clone().any(|machine| machine.provider.is_some()) {
         " [--provider NAME]"
     } else {

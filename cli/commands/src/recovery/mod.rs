@@ -15,6 +15,7 @@ use tresor_console::report::recovery::{DrillRow, DrillsRow};
 use tresor_proto::drill::DrillResult;
 use tresor_proto::v1::{DrillChecks, GetItemRequest, Job, SetItemDrillsRequest, StartDrillRequest};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::DrillState;
 
 use super::job::{JobOutput, done, has_ended, queued, wait, wait_until};
 use super::point::named_point;
@@ -120,6 +121,7 @@ async fn set(app: &App, args: RecoverySetArgs) -> Result<Answer, CliError> {
     let (name, vault) = (args.item.clone(), app.cluster_vault(None));
     let item = cluster.get_item(GetItemRequest { name, vault }).await.doing(doing)?;
     let before = item.drills.filter(|_| !args.reset).unwrap_or_default();
+    let was_exempt = before.state() == Some(DrillState::Exempt);
     let known = before.checks.unwrap_or_default();
     let request = SetItemDrillsRequest {
         name: item.id,
@@ -129,7 +131,7 @@ async fn set(app: &App, args: RecoverySetArgs) -> Result<Answer, CliError> {
                 .unwrap_or(known.checks),
             timeout: args.checks.timeout.unwrap_or(known.timeout),
         }),
-        exempt: args.exempt || before.state == "exempt",
+        exempt: args.exempt || was_exempt,
         ..Default::default()
     };
     let item = cluster.set_item_drills(request).await.doing(doing)?;

@@ -2,6 +2,7 @@
 
 use tresor_proto::v1::{RecoveryPlan, RecoveryRun};
 use tresor_vocabulary::human::{self, Table, plain};
+use tresor_vocabulary::values::{PlanRole, RunKind, RunState};
 
 fn span(ms: u64) -> String {
     human::elapsed(ms / 1000 * 1000)
@@ -62,7 +63,7 @@ pub(super) fn run(plan: &RecoveryPlan, run: &RecoveryRun) -> String {
         time(&run.started),
         run.state
     );
-    if matches!(&*run.state, "done" | "committed") && matches!(&*run.kind, "failover" | "drill") {
+    if run.has_completed() && matches!(run.kind(), Some(RunKind::Failover | RunKind::Drill)) {
         text += &format!(", RPO {}, RTO {}", span(run.rpo_ms), span(run.rto_ms));
     }
     for step in &run.steps {
@@ -71,10 +72,10 @@ pub(super) fn run(plan: &RecoveryPlan, run: &RecoveryRun) -> String {
             text += &format!("\n            {}", plain(&step.note));
         }
     }
-    let (command, effect) = match (&*run.kind, &*run.state) {
-        (_, "halted") => ("tresor recovery continue", "at the site of the run continues it"),
-        ("failover", "done") => ("tresor recovery commit", "accepts the failover"),
-        ("release", "done") if plan.role == "released" => {
+    let (command, effect) = match (run.kind(), run.state()) {
+        (_, Some(RunState::Halted)) => ("tresor recovery continue", "at the site of the run continues it"),
+        (Some(RunKind::Failover), Some(RunState::Done)) => ("tresor recovery commit", "accepts the failover"),
+        (Some(RunKind::Release), Some(RunState::Done)) if plan.role() == Some(PlanRole::Released) => {
             ("tresor recovery failover", "at the other site starts the VMs")
         }
         _ => return text,

@@ -13,6 +13,7 @@ use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, RecoveryPlan, RecoveryRun};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{PlanRole, PlanState, RunKind, RunState};
 
 use super::output;
 use crate::job::{JobOutput, wait_done};
@@ -108,7 +109,7 @@ pub(super) async fn check(app: &App, cluster: &Cluster, name: &str) -> Reply {
     Ok(app
         .screen
         .answer(&plan, || output::readiness(&plan))
-        .with_code_if(plan.state != "ready", Code::Failed))
+        .with_code_if(plan.state() != Some(PlanState::Ready), Code::Failed))
 }
 
 pub(super) async fn remove(app: &App, cluster: &Cluster, name: &str, yes: bool) -> Reply {
@@ -137,11 +138,16 @@ async fn follow(
     let mut told = which(&plan)
         .iter()
         .flat_map(|run| &run.steps)
-        .position(|step| step.state == "running")
+        .position(|step| step.state() == Some(RunState::Running))
         .unwrap_or(usize::MAX);
     let mut plan = until(app, cluster, plan, |plan| {
         which(plan).as_ref().is_none_or(|run| {
-            for step in run.steps.iter().take_while(|step| step.state != "waiting").skip(told) {
+            for step in run
+                .steps
+                .iter()
+                .take_while(|step| step.state() != Some(RunState::Waiting))
+                .skip(told)
+            {
                 told += 1;
                 app.screen.note(&format!(
                     "site {}, step {told} of {}: {}",
@@ -150,17 +156,19 @@ async fn follow(
                     human::plain(&step.what)
                 ));
             }
-            run.state != "running" || detach && !is_brief
+            run.state() != Some(RunState::Running) || detach && !is_brief
         })
     })
     .await?;
     let run = which(&plan).clone().unwrap_or_default();
-    if is_brief && run.state == "done" && run.kind == "failover" {
+    if is_brief && run.state() == Some(RunState::Done) && run.kind() == Some(RunKind::Failover) {
         app.screen.note("the VMs run, and this command waits until their disks are complete; `tresor node start` then keeps them protected");
         plan = until(app, cluster, plan, |plan| plan.streaming == 0).await?;
     }
-    let has_failed =
-        !matches!(&*run.state, "running" | "done" | "committed") || run.steps.iter().any(|step| step.state == "failed");
+    let has_failed = !matches!(
+        run.state(),
+        Some(RunState::Running | RunState::Done | RunState::Committed)
+    ) || run.steps.iter().any(|step| step.state() == Some(RunState::Failed));
     Ok(app
         .screen
         .answer(&plan, || output::run(&plan, &run))
@@ -220,14 +228,17 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
         human::plain(&plan.site),
         human::plain(&plan.other_site),
     );
-    let question = match (args.now, plan.role == "standby", plan.fence_hook.as_str()) {
+    let question = match (
+        args.now,
+        plan.role() == Some(PlanRole::Standby),
+        plan.fence_hook.as_str(),
+    ) {
         (false, ..) => format!("move {count} from site {other} to site {here}?"),
         (_, false, _)
             if !args.old_disks
-                && plan
-                    .run
-                    .as_ref()
-                    .is_none_or(|run| run.kind != "failover" || run.state == "committed") =>
+                && plan.run.as_ref().is_none_or(|run| {
+                    run.kind() != Some(RunKind::Failover) || run.state() == Some(RunState::Committed)
+                }) =>
         {
             format!("site {here} is the primary already; try a failover to it anyway?")
         }
@@ -276,16 +287,16 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
 /// Shuts the VMs down only if this site is ready for them.
 async fn release_for(app: &App, (cluster, from): (&Cluster, &Cluster), plan: &RecoveryPlan) -> Reply {
     let mut there = from.get_recovery_plan(&plan.vault_id).await?;
-    if plan.role != "standby" || there.role == "standby" {
+    if plan.role() != Some(PlanRole::Standby) || there.role() == Some(PlanRole::Standby) {
         return Err(CliError::usage(
             "a planned failover needs the standby in --cluster, and the primary in --from",
         ));
     }
-    if there.role == "primary"
+    if there.role() == Some(PlanRole::Primary)
         && !there
             .run
             .as_ref()
-            .is_some_and(|run| run.kind == "release" && run.ended.is_empty())
+            .is_some_and(|run| run.kind() == Some(RunKind::Release) && run.ended.is_empty())
     {
         let here = until(
             app,
@@ -297,7 +308,7 @@ async fn release_for(app: &App, (cluster, from): (&Cluster, &Cluster), plan: &Re
         let open = here
             .run
             .as_ref()
-            .filter(|run| run.state == "running")
+            .filter(|run| run.state() == Some(RunState::Running))
             .map(|run| format!("a {} is running", run.kind));
         if let Some(problem) = here.problems.first().or(open.as_ref()) {
             return Err(CliError::usage_hint(
@@ -312,8 +323,8 @@ async fn release_for(app: &App, (cluster, from): (&Cluster, &Cluster), plan: &Re
 
 pub(super) async fn resume(app: &App, cluster: &Cluster, args: &RunArgs, skip: bool) -> Reply {
     let before = cluster.get_recovery_plan(&args.plan.name).await?;
-    let state = before.run.as_ref().map_or("", |run| &run.state);
-    if state == "running" && !skip {
+    let state = before.run.as_ref().and_then(|run| run.state());
+    if state == Some(RunState::Running) && !skip {
         return follow(app, cluster, before, |plan| &plan.run, args.detach).await;
     }
     let plan = cluster
@@ -323,7 +334,7 @@ pub(super) async fn resume(app: &App, cluster: &Cluster, args: &RunArgs, skip: b
             ..Default::default()
         })
         .await?;
-    if before.waits_for_boot && state != "halted" {
+    if before.waits_for_boot && state != Some(RunState::Halted) {
         return check(app, cluster, &plan.vault_id).await;
     }
     follow(app, cluster, plan, |plan| &plan.run, args.detach).await
@@ -331,14 +342,18 @@ pub(super) async fn resume(app: &App, cluster: &Cluster, args: &RunArgs, skip: b
 
 pub(super) async fn cancel(app: &App, cluster: &Cluster, args: &RunArgs) -> Reply {
     let plan = cluster.cancel_recovery_run(&args.plan.name).await?;
-    if plan.run.as_ref().is_some_and(|run| run.state == "running") {
+    if plan
+        .run
+        .as_ref()
+        .is_some_and(|run| run.state() == Some(RunState::Running))
+    {
         return follow(app, cluster, plan, |plan| &plan.run, args.detach).await;
     }
-    if plan.role == "primary"
+    if plan.role() == Some(PlanRole::Primary)
         && plan
             .run
             .as_ref()
-            .is_some_and(|run| run.kind == "failover" && run.state == "cancelled")
+            .is_some_and(|run| run.kind() == Some(RunKind::Failover) && run.state() == Some(RunState::Cancelled))
     {
         app.screen.note(&format!(
             "`tresor recovery continue {}` resumes the failover",

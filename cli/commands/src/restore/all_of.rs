@@ -12,11 +12,10 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::points::newest_whole;
 use tresor_proto::v1::{Item, Job, ListItemsRequest, ListJobsRequest, ListWorkersRequest, Point};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use super::several::{PointToRestore, RestoreSelection, not_begun};
 
-/// The kind of job that creates points. Older coordinators ignore this filter.
-const BACKUP: &str = "backup";
 /// Maximum number of names or times in one line of text. `--json` has all.
 const SHOWN_MAX: usize = 10;
 
@@ -205,7 +204,8 @@ async fn last_hosts(cluster: &Cluster, vault: String, items: &[Item]) -> Result<
     }
     let request = ListJobsRequest {
         vault,
-        kind: String::from(BACKUP),
+        // Older coordinators ignore this filter.
+        kind: JobKind::Backup.into(),
         ..Default::default()
     };
     // Each item's newest job decides.
@@ -233,7 +233,7 @@ fn host_of(item: &Item) -> &str {
 
 /// The items for which a job created points, each with its worker. A group backup may have failed for some VMs; the others still count.
 fn backed_up(job: &Job) -> Vec<(&str, &str)> {
-    let Some(last) = job.attempts.last().filter(|_| job.kind == BACKUP) else {
+    let Some(last) = job.attempts.last().filter(|_| job.kind() == Some(JobKind::Backup)) else {
         return Vec::new();
     };
     let last = last.worker.as_str();
@@ -243,7 +243,7 @@ fn backed_up(job: &Job) -> Vec<(&str, &str)> {
         "" => (machine.item_id.as_str(), last),
         worker => (machine.item_id.as_str(), worker),
     });
-    let alone = (job.state == "done").then_some((job.item_id.as_str(), last));
+    let alone = (job.state() == Some(JobState::Done)).then_some((job.item_id.as_str(), last));
     made.chain(alone).collect()
 }
 
@@ -364,7 +364,7 @@ mod tests {
             ..Attempt::default()
         };
         let job = Job {
-            kind: BACKUP.to_owned(),
+            kind: JobKind::Backup.word().to_owned(),
             state: String::from("failed"),
             machines: vec![
                 machine("moved", true, "kvm-1"),

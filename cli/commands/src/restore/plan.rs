@@ -5,6 +5,7 @@ use tresor_cli_base::app::App;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{DiskPlan, RestorePlan};
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::RestoreWay;
 
 use crate::output::some;
 
@@ -106,13 +107,14 @@ impl PreviewOutput {
             self.point
         );
         for disk in &self.disks {
-            let there = match (disk.exists, disk.way.as_str()) {
+            let way = RestoreWay::of(&disk.way);
+            let there = match (disk.exists, way) {
                 (false, _) => "",
-                (true, "clone") => ", which exists; it is whole until a changed clone takes its place",
-                (true, "in place") => ", which exists; it cannot boot until it is complete",
+                (true, Some(RestoreWay::Clone)) => ", which exists; it is whole until a changed clone takes its place",
+                (true, Some(RestoreWay::InPlace)) => ", which exists; it cannot boot until it is complete",
                 (true, _) => ", which exists",
             };
-            let is_in_place = matches!(disk.way.as_str(), "clone" | "in place");
+            let is_in_place = way.is_some_and(RestoreWay::writes_differences);
             let writes = disk.bytes_written.filter(|_| is_in_place);
             let writes = writes.map(|bytes| format!("; about {} to write", human::size(bytes)));
             text.push_str(&format!(

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use tresor_proto::v1::Job;
+use tresor_vocabulary::values::JobKind;
 use tresor_vocabulary::{human, shell};
 
 /// The QEMU options to boot from a restore's disks. None if the disks are not ready, or if libvirt starts the VM.
 pub(crate) fn options(job: &Job) -> Option<String> {
     let folder = Path::new(&job.served.first()?.address).parent()?;
     let is_image = |address: &str| address.starts_with('/');
-    if job.kind != "restore" || !job.served.iter().all(|disk| is_image(&disk.address)) {
+    if job.kind() != Some(JobKind::Restore) || !job.served.iter().all(|disk| is_image(&disk.address)) {
         return None;
     }
     // QEMU options escape a comma by doubling it.

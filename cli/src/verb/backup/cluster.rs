@@ -20,6 +20,7 @@ use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{MachineId, hex};
+use tresor_vocabulary::values::{JobKind, JobState, StoreState};
 use tresor_worker::provider::backup::hold_offer;
 use tresor_worker::provider::protocol::ProviderError;
 
@@ -193,7 +194,7 @@ async fn start(app: &App, cluster: &Cluster, request: StartBackupRequest) -> Res
                 Err(ClusterError::Refused(refusal)) if refusal.kind == Kind::Missing => break,
                 listed => listed?,
             };
-            let Some(job) = listed.rows.into_iter().find(|job| job.kind == "backup") else {
+            let Some(job) = listed.rows.into_iter().find(|job| job.kind() == Some(JobKind::Backup)) else {
                 continue;
             };
             if app.is_left_over(job.id) || replaces {
@@ -211,7 +212,9 @@ async fn start(app: &App, cluster: &Cluster, request: StartBackupRequest) -> Res
     let id = job.id;
     match tokio::time::timeout(
         OFFER_WAIT,
-        Box::pin(wait_until(app, cluster, job, |job| job.state != "queued")),
+        Box::pin(wait_until(app, cluster, job, |job| {
+            job.state() != Some(JobState::Queued)
+        })),
     )
     .await
     {
@@ -424,8 +427,8 @@ fn stores_of(point: &Point, vault: Vault) -> Vec<StoreOutput> {
         whole: point.whole_in.contains(&store.number),
         away_since: some(store.away_since),
     };
-    let takes = |store: &Store| !matches!(store.state.as_str(), "drained" | "being deleted");
-    let stores = vault.stores.into_iter().filter(takes);
+    let is_in_use = |store: &Store| !store.state().is_some_and(StoreState::is_retired);
+    let stores = vault.stores.into_iter().filter(is_in_use);
     stores.map(shown).collect()
 }
 

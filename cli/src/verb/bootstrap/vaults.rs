@@ -21,6 +21,7 @@ use tresor_storage::keys::{Key, KeyFile};
 use tresor_storage::vault::claim;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::{JobKind, JobState, VaultState};
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
 use tresor_worker::home::{self, Home, Stores as _, VaultEntry, VaultSelector};
@@ -57,7 +58,10 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
         return Ok(());
     };
     let known = known(cluster, &entry).await?;
-    if known.as_ref().is_some_and(|vault| vault.state == DELETING) {
+    if known
+        .as_ref()
+        .is_some_and(|vault| vault.state() == Some(VaultState::BeingDeleted))
+    {
         // The vault's keys may already be deleted.
         return Ok(());
     }
@@ -310,7 +314,7 @@ pub(super) async fn is_to_be_asked(
         let id = entry.id.to_string();
         known
             .iter()
-            .any(|vault| vault.id == id && [READY, "standby"].contains(&&*vault.state))
+            .any(|vault| vault.id == id && matches!(vault.state(), Some(VaultState::Ready | VaultState::Standby)))
     };
     let mut is_asked = true;
     // Skip vaults without a key file: the user must name them and supply the key.
@@ -329,11 +333,6 @@ pub(super) async fn is_to_be_asked(
     Ok(is_asked)
 }
 
-/// The state of a vault that the node can use.
-const READY: &str = "ready";
-/// The state of a vault whose data the node deletes, or has deleted. `tresor vault remove` ends it.
-pub(crate) const DELETING: &str = "being deleted";
-
 pub(super) async fn list(cluster: &Cluster) -> Result<Vec<v1::Vault>, CliError> {
     let listed = cluster.vaults(ListVaultsRequest::default(), None).await;
     Ok(listed
@@ -349,7 +348,10 @@ async fn known(cluster: &Cluster, entry: &VaultEntry) -> Result<Option<v1::Vault
 async fn adopt_one(app: &App, home: &Home, cluster: &Cluster, entry: &VaultEntry) -> Result<(), CliError> {
     settle_key(app, home, entry).await;
     let known_before = known(cluster, entry).await?;
-    if let Some(vault) = known_before.as_ref().filter(|vault| vault.state == READY) {
+    if let Some(vault) = known_before
+        .as_ref()
+        .filter(|vault| vault.state() == Some(VaultState::Ready))
+    {
         if vault.stores.is_empty() && has_moved(home, entry, &vault.url)? {
             return keep(app, home, entry, vault.claim).await;
         }
@@ -359,7 +361,7 @@ async fn adopt_one(app: &App, home: &Home, cluster: &Cluster, entry: &VaultEntry
     }
     if known_before
         .as_ref()
-        .is_some_and(|vault| [DELETING, "standby"].contains(&&*vault.state))
+        .is_some_and(|vault| matches!(vault.state(), Some(VaultState::BeingDeleted | VaultState::Standby)))
     {
         // The node rejects every operation on this vault, and says why.
         return Ok(());
@@ -431,7 +433,7 @@ async fn claiming(cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Job, CliEr
         ..Default::default()
     };
     let jobs = cluster.jobs(asked, Some(JOBS_MAX)).await?.rows;
-    let claims = jobs.into_iter().filter(|job| job.kind == "claim");
+    let claims = jobs.into_iter().filter(|job| job.kind() == Some(JobKind::Claim));
     let Some(last) = claims.max_by_key(|job| job.id) else {
         return Err(CliError::usage_hint(
             "the node began to make this vault long ago, and the record of that job is gone",
@@ -442,7 +444,7 @@ async fn claiming(cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Job, CliEr
         ));
     };
     // A job that is done has finished since the vault was listed.
-    if !has_ended(&last) || last.state == "done" {
+    if !has_ended(&last) || last.state() == Some(JobState::Done) {
         return Ok(last);
     }
     match cluster.retry_job(last.id).await {

@@ -10,6 +10,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateApiTokenRequest, CreateJoinTokenRequest, ListTokensRequest, NewToken};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::TokenKind;
 
 use crate::verb::output::some;
 
@@ -22,13 +23,13 @@ pub(super) struct Kind {
 
 /// The token that a worker or coordinator uses once, to join.
 pub(super) const JOIN: Kind = Kind {
-    word: "join",
+    word: TokenKind::Join.word(),
     list: "cluster join-token list",
     revoke: "cluster join-token revoke",
 };
 /// The token that people and programs send with each request.
 pub(super) const API: Kind = Kind {
-    word: "api",
+    word: TokenKind::Api.word(),
     list: "cluster api-token list",
     revoke: "cluster api-token revoke",
 };
@@ -165,9 +166,9 @@ fn table(tokens: &[TokenOutput], kind: &Kind) -> String {
     }
     let mut table = Table::new(&["token", "name", "role", "created", "expires", ""]);
     for token in tokens {
-        let state = match (token.revoked, token.kind.as_str()) {
+        let state = match (token.revoked, TokenKind::of(&token.kind)) {
             (true, _) => String::from("revoked"),
-            (false, "join") => format!("{} uses left", token.uses_left),
+            (false, Some(TokenKind::Join)) => format!("{} uses left", token.uses_left),
             (false, _) => token.limits.clone(),
         };
         table.row([

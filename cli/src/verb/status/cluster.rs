@@ -8,6 +8,7 @@ use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, GetStatusRequest};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::Verdict;
 
 use crate::verb::coordinator::CoordinatorOutput;
 use crate::verb::job::{self, JobOutput};
@@ -51,10 +52,16 @@ impl From<v1::Verdict> for VerdictOutput {
 
 /// Sets the exit code of `--check`. A missing verdict counts as not safe.
 pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictOutput>) -> Answer {
-    match verdict.map(|verdict| verdict.state.as_str()) {
-        Some("safe") => answer,
-        Some("damaged") => answer.with_code_if(check, Code::Damage),
-        _ => answer.with_code_if(check, Code::Failed),
+    match verdict.and_then(VerdictOutput::state) {
+        Some(Verdict::Safe) => answer,
+        Some(Verdict::Damaged) => answer.with_code_if(check, Code::Damage),
+        Some(Verdict::NotSafe) | None => answer.with_code_if(check, Code::Failed),
+    }
+}
+
+impl VerdictOutput {
+    pub(crate) fn state(&self) -> Option<Verdict> {
+        Verdict::of(&self.state)
     }
 }
 

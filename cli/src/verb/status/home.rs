@@ -18,6 +18,7 @@ use tresor_storage::vault::create::open_header;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::human::Table;
 use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::values::{Verdict, WorkerState};
 use tresor_vocabulary::{human, shell};
 use tresor_worker::guest_files;
 use tresor_worker::home::{self, Home, HomeError, KnownPoint, Points, Stores as _, VaultEntry, VaultSelector};
@@ -96,7 +97,9 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     let mut policies = BTreeMap::new();
     if let Some(node) = node {
         // A node answers a moment before its worker has sent the first heartbeat.
-        let is_starting = |worker: &tresor_proto::v1::Worker| ["joined", "silent"].contains(&worker.state.as_str());
+        let is_starting = |worker: &tresor_proto::v1::Worker| {
+            matches!(worker.state(), Some(WorkerState::Joined | WorkerState::Silent))
+        };
         for _ in 0..30 {
             let workers = node.list_workers(Default::default()).await;
             if !workers.is_ok_and(|list| list.workers.iter().any(is_starting)) {
@@ -136,9 +139,14 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     }
     let unfinished = embedded::NodeDirectory::of(home.root()).unfinished();
     shown.warnings.extend(unfinished.all().iter().map(unfinished_text));
-    if unusable > 0 && shown.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe") {
+    if unusable > 0
+        && shown
+            .verdict
+            .as_ref()
+            .is_none_or(|verdict| verdict.state() == Some(Verdict::Safe))
+    {
         shown.verdict = Some(VerdictOutput {
-            state: String::from("not safe"),
+            state: Verdict::NotSafe.into(),
             summary: format!("{} cannot be read in full", human::many(unusable, "vault")),
         });
     }

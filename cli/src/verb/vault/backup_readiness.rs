@@ -6,6 +6,7 @@ use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::Failure;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{StoreRole, StoreState};
 
 use super::gc_run::{Action, SweepWatcher, failure};
 use super::replication_wait::{ReplicationGoal, wait};
@@ -20,9 +21,8 @@ pub(crate) async fn make_ready(app: &App, cluster: &Cluster) -> Result<(), CliEr
         false => None,
     };
     // ◆ An earlier job may have hit data loss in the only store. A verify identifies the lost packs, so that this backup relies on none.
-    let is_suspect = |vault: &v1::Vault| {
-        vault.stores.is_empty() && vault.verdict.as_ref().is_some_and(|verdict| verdict.state != "safe")
-    };
+    let is_suspect =
+        |vault: &v1::Vault| vault.stores.is_empty() && vault.verdict.as_ref().is_some_and(|verdict| !verdict.is_safe());
     if meant.as_ref().is_some_and(is_suspect) && is_interrupted(app, "verify the vault", verify_due(app, cluster)).await
     {
         return Err(CliError::Interrupted);
@@ -58,8 +58,11 @@ fn too_few(vault: &v1::Vault) -> Option<String> {
         return None;
     }
     let takes = |store: &&v1::Store| {
-        let is_written = store.role == "direct" || store.url == vault.url;
-        is_written && store.state == "whole" && store.away_since.is_empty() && store.behind_points == 0
+        let is_written = store.role() == Some(StoreRole::Direct) || store.url == vault.url;
+        is_written
+            && store.state() == Some(StoreState::Whole)
+            && store.away_since.is_empty()
+            && store.behind_points == 0
     };
     let count = vault.stores.iter().filter(takes).count();
     let (name, least) = (human::plain(&vault.name), vault.least);
@@ -79,7 +82,7 @@ pub(super) async fn wait_turned(app: &App, cluster: &Cluster, vault: &v1::Vault)
     }
     let now = waited?;
     let is_meant = |store: &&v1::Store| vault.turning.contains(&store.number);
-    let has_turned = |store: &v1::Store| (store.role == "direct") == is_meant(&store);
+    let has_turned = |store: &v1::Store| (store.role() == Some(StoreRole::Direct)) == is_meant(&store);
     if now.stores.iter().all(has_turned) {
         return Ok(now);
     }

@@ -9,6 +9,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyRequest};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::Verdict;
 use tresor_worker::home::MAIN;
 
 use super::locks::LocksOutput;
@@ -341,7 +342,9 @@ impl VaultOutput {
 
     /// Whether no problem with the vault's stores or data is known.
     pub(crate) fn is_safe(&self) -> bool {
-        self.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe")
+        self.verdict
+            .as_ref()
+            .is_none_or(|verdict| verdict.state() == Some(Verdict::Safe))
     }
 
     pub(crate) fn key_access(&self) -> Option<String> {

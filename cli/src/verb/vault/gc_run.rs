@@ -14,6 +14,7 @@ use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Job, SweepVaultRequest};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{JobState, SweepAction};
 
 use crate::verb::job::{done, is_put_off, put_off_text};
 
@@ -45,12 +46,12 @@ pub(super) enum Action {
 impl Action {
     fn word(self) -> &'static str {
         match self {
-            Self::Now => "now",
-            Self::Try => "try",
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::Due => "due",
-            Self::Verify => "verify",
+            Self::Now => SweepAction::Now.word(),
+            Self::Try => SweepAction::Try.word(),
+            Self::Pause => SweepAction::Pause.word(),
+            Self::Resume => SweepAction::Resume.word(),
+            Self::Due => SweepAction::Due.word(),
+            Self::Verify => SweepAction::Verify.word(),
             Self::Nothing => "",
         }
     }
@@ -195,7 +196,7 @@ impl<'a> SweepWatcher<'a> {
             } else if let Some(seen) = last.take() {
                 // If a deletion fails in a full store, the next job is delayed.
                 let job = self.cluster.get_job(seen.job).await?;
-                if job.state == "failed" {
+                if job.state() == Some(JobState::Failed) {
                     done(job)?;
                 }
             } else if sweep.paused && why == WaitReason::ByTheWay {
@@ -254,7 +255,7 @@ pub(super) fn failure(message: String) -> CliError {
 /// Whether a queued job starts too late for a command to wait for it.
 pub(super) fn begins_late(job: &Job, now: Timestamp) -> bool {
     let not_before = job.not_before.parse::<Timestamp>().ok();
-    job.state == "queued" && not_before.is_some_and(|at| at.duration_since(now) > LATE)
+    job.state() == Some(JobState::Queued) && not_before.is_some_and(|at| at.duration_since(now) > LATE)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::read_revisions;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::{SlotAction, VaultState};
 use tresor_worker::home::{self, Stores as _, UnlockSource as _, VaultSelector};
 
 use super::key::{self, NEW_PASSPHRASE, SlotOutput};
@@ -53,11 +54,15 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<A
                     "a key manager's slot has the grant `full`, and neither a key file nor a passphrase",
                 ));
             }
-            slot_change("add", &args.slot, None)?
+            slot_change(SlotAction::Add, &args.slot, None)?
         }
         KeyVerb::Add(args) => v1::SlotChange {
             grant: args.grant.word().into(),
-            ..slot_change("add", &args.slot, Some(key::new_unlock(app, id_of(&vault)?, &args)?))?
+            ..slot_change(
+                SlotAction::Add,
+                &args.slot,
+                Some(key::new_unlock(app, id_of(&vault)?, &args)?),
+            )?
         },
         KeyVerb::Rotate(args) => {
             let slot = find(&args.slot.map_or_else(|| own_slot(&vault), Ok)?)?;
@@ -77,12 +82,12 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<A
             let new = (slot.kind == KeySlotKind::Passphrase.word()).then(ask).transpose()?;
             v1::SlotChange {
                 compromised: args.compromised,
-                ..slot_change("rotate", &slot.slot, new.map(Unlock::Passphrase))?
+                ..slot_change(SlotAction::Rotate, &slot.slot, new.map(Unlock::Passphrase))?
             }
         }
         KeyVerb::Remove(args) => v1::SlotChange {
             compromised: args.compromised,
-            ..slot_change("remove", &find(&args.slot)?.slot, None)?
+            ..slot_change(SlotAction::Remove, &find(&args.slot)?.slot, None)?
         },
     };
     Ok(answer(app, &Box::pin(change(app, cluster, &vault, asked)).await?))
@@ -121,7 +126,7 @@ fn own_slot(vault: &v1::Vault) -> Result<String, CliError> {
 }
 
 /// Without `new`, the cluster makes the secret. A passphrase never leaves this host.
-pub(super) fn slot_change(action: &str, slot: &str, new: Option<Unlock>) -> Result<v1::SlotChange, CliError> {
+pub(super) fn slot_change(action: SlotAction, slot: &str, new: Option<Unlock>) -> Result<v1::SlotChange, CliError> {
     let mut change = v1::SlotChange {
         action: action.into(),
         slot: slot.into(),
@@ -211,14 +216,15 @@ pub(crate) async fn listed(app: &App, cluster: &Cluster, vault: v1::Vault) -> Re
     if vault.keys.as_ref().is_some_and(|keys| keys.listed) {
         return Ok(vault);
     }
-    let read = Box::pin(run_job(app, cluster, &vault, slot_change("check", "", None)?)).await;
+    let read = Box::pin(run_job(app, cluster, &vault, slot_change(SlotAction::Check, "", None)?)).await;
     read.doing(|| format!("could not read the key slots of vault {}", vault.name))
 }
 
 /// A vault after a change. If it has a key manager, the cluster then knows its slots.
 pub(crate) async fn settled(app: &App, cluster: &Cluster, name: &str) -> Result<v1::Vault, CliError> {
     let vault = cluster.get_vault(name).await?;
-    match vault.state == "ready" && access(&vault).iter().any(|access| !access.key_manager.is_empty()) {
+    match vault.state() == Some(VaultState::Ready) && access(&vault).iter().any(|access| !access.key_manager.is_empty())
+    {
         true => listed(app, cluster, vault).await,
         false => Ok(vault),
     }
@@ -232,7 +238,7 @@ pub(super) async fn change(
 ) -> Result<v1::Vault, CliError> {
     let (doing, removes_key) = (
         format!("could not {} key slot {}", change.action, change.slot),
-        change.action != "add",
+        change.action() != Some(SlotAction::Add),
     );
     let now = Box::pin(run_job(app, cluster, vault, change)).await.doing(|| doing)?;
     key::warn_of_old_keys(app, &now, removes_key);
@@ -272,7 +278,7 @@ fn answer(app: &App, vault: &v1::Vault) -> Answer {
 async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliError> {
     let mut vault = cluster.check_key_access(vault).await?;
     // An unwrapped secret proves nothing until it has opened the store.
-    if vault.state == "ready" && (!vault.key.is_empty() || app.has_explicit_key()) {
+    if vault.state() == Some(VaultState::Ready) && (!vault.key.is_empty() || app.has_explicit_key()) {
         vault.keys = None;
         vault = listed(app, cluster, vault).await?;
     }
@@ -309,7 +315,7 @@ async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer
     let url = app.store().unwrap_or(&vault.url);
     let (key_file, managed) = existing_key(app, url).await?;
     // A standby runs no key job, and drops its old secret at once. So this command proves the new one.
-    if vault.state == "standby" {
+    if vault.state() == Some(VaultState::Standby) {
         let open = Box::pin(home::open_for_reading(
             None,
             VaultSelector::Url(url),

@@ -11,6 +11,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{Change, Key, NewKeySlot, RecoveryKit, create_secret};
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
+use tresor_vocabulary::values::SlotAction;
 use tresor_worker::home::now;
 
 use super::key::change;
@@ -66,7 +67,7 @@ pub(super) async fn in_cluster(app: &App, cluster: &Cluster, args: &VaultKitArgs
         stores_of(&vault).collect(),
         &taken,
     );
-    let add = key_slots::slot_change("add", &kit.slot, Some(kit.unlock()))?;
+    let add = key_slots::slot_change(SlotAction::Add, &kit.slot, Some(kit.unlock()))?;
     issue(app, args, &kit, key_slots::change(app, cluster, &vault, add)).await
 }
 
@@ -98,7 +99,7 @@ async fn issue<T>(
 }
 
 fn stores_of(vault: &v1::Vault) -> impl Iterator<Item = String> {
-    let stay = vault.stores.iter().filter(|store| store.state != "being deleted");
+    let stay = vault.stores.iter().filter(|store| store.stays());
     std::iter::once(&vault.url).chain(stay.map(|store| &store.url)).cloned()
 }
 

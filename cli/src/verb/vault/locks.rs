@@ -14,6 +14,7 @@ use tresor_proto::v1;
 use tresor_storage::locks::Prover;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::lock::LockPolicy;
+use tresor_vocabulary::values::{LockCheck, LockMode};
 use tresor_worker::home::Stores as _;
 
 use super::cluster::of_either;
@@ -48,7 +49,7 @@ impl LocksOutput {
     }
 }
 
-fn request(vault: &v1::Vault, store: &str, task: &str) -> v1::CheckLocksRequest {
+fn request(vault: &v1::Vault, store: &str, task: LockCheck) -> v1::CheckLocksRequest {
     v1::CheckLocksRequest {
         vault: vault.id.clone(),
         store: store.into(),
@@ -70,7 +71,7 @@ async fn report(app: &App, cluster: &Cluster, request: v1::CheckLocksRequest) ->
 fn cost(wanted: &v1::StoreLocks, found: &v1::LocksReport) -> String {
     let policy = LockPolicy {
         period: wanted.period_seconds,
-        is_governance: wanted.mode == "governance",
+        is_governance: wanted.mode() == Some(LockMode::Governance),
     };
     let monthly = found.objects * 30 * 86_400 / (7 * policy.interval().unsigned_abs());
     let (days, distance) = ((policy.period + 8 * policy.interval()) / 86_400, policy.distance());
@@ -150,7 +151,7 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
             v1::CheckLocksRequest {
                 mode,
                 period: change.period.clone(),
-                ..request(&vault, &store, "probe")
+                ..request(&vault, &store, LockCheck::Probe)
             },
         )
         .await
@@ -160,7 +161,7 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
     }
     cluster.set_lock(change).await.doing(doing)?;
     if wanted.is_some() {
-        match report(app, cluster, request(&vault, &store, "round")).await {
+        match report(app, cluster, request(&vault, &store, LockCheck::Round)).await {
             Err(error) if error.failure().code() == Code::Held => app.screen.note(&error.chain()),
             round => _ = round.doing(|| String::from("new objects are locked, but the first round has failed"))?,
         }
@@ -177,7 +178,7 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
 pub(super) async fn purge(app: &App, cluster: &Cluster, vault: &v1::Vault) -> Result<(u64, String), CliError> {
     let (mut bytes, mut text) = (0, String::new());
     for url in &vault.versioned {
-        match report(app, cluster, request(vault, url, "purge")).await {
+        match report(app, cluster, request(vault, url, LockCheck::Purge)).await {
             Ok(done) => {
                 bytes += done.bytes_purged;
                 text += &format!(
@@ -210,7 +211,11 @@ pub(super) async fn verify(
     }
     let (vault, task) = (
         of_either(app, cluster, name).await?,
-        if store.is_some() { "repair" } else { "prove" },
+        if store.is_some() {
+            LockCheck::Repair
+        } else {
+            LockCheck::Prove
+        },
     );
     let locked = vault
         .locks

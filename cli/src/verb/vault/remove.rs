@@ -12,9 +12,10 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{ListItemsRequest, ListVaultsRequest, UnprotectItemRequest, Vault};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::VaultState;
 use tresor_worker::home::{Home, HomeError};
 
-use crate::verb::bootstrap::{DELETING, adopt};
+use crate::verb::bootstrap::adopt;
 use crate::verb::wait_done;
 
 #[derive(Serialize)]
@@ -53,7 +54,7 @@ pub(super) async fn run(app: &App, args: &VaultRemoveArgs) -> Result<Answer, Cli
         confirm(app, args, &url)?;
         let node = node.as_ref().ok_or_else(|| app.none_chosen("vault remove"))?;
         let row = managed.iter().find(|vault| vault.id == id.to_string());
-        let has_begun = row.is_some_and(|vault| vault.state == DELETING);
+        let has_begun = row.is_some_and(|vault| vault.state() == Some(VaultState::BeingDeleted));
         if !has_begun && is_named {
             Box::pin(adopt(app, &home, node, name)).await?;
             // Deletion needs write access: the home must have the keys, and no other owner may hold the claim.

@@ -10,6 +10,7 @@ use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Watch;
 use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Store};
+use tresor_vocabulary::values::{JobState, StoreState};
 use tresor_vocabulary::{human, shell};
 
 use super::gc_run::{Action, SweepWatcher, begins_late, failure};
@@ -59,11 +60,11 @@ pub(super) enum ReplicationGoal<'a> {
 }
 
 fn takes(store: &Store) -> bool {
-    !matches!(store.state.as_str(), "drained" | "being deleted" | "taken over")
+    store.state().is_none_or(StoreState::receives_replication)
 }
 
 fn is_whole(store: &Store) -> bool {
-    store.state == "whole" && store.behind_points == 0 && store.behind_bytes == 0
+    store.state() == Some(StoreState::Whole) && store.behind_points == 0 && store.behind_bytes == 0
 }
 
 /// Whether the store needs a copy job. A drained store still receives key changes.
@@ -71,7 +72,7 @@ fn lacks(store: &Store) -> bool {
     let has_old_keys = !store.old_keys_since.is_empty();
     match takes(store) {
         true => has_old_keys || !is_whole(store),
-        false => has_old_keys && store.state == "drained",
+        false => has_old_keys && store.state() == Some(StoreState::Drained),
     }
 }
 
@@ -81,9 +82,9 @@ fn in_the_way(vault: &v1::Vault, until: ReplicationGoal<'_>) -> Option<String> {
         ReplicationGoal::Replaced(_, old) => vault.stores.iter().find(|store| store.number == old),
         _ => None,
     };
-    let kept = replaced.map(|old| match old.state.as_str() {
+    let kept = replaced.map(|old| match old.state() {
         // The store leaves the vault once its deletion succeeds.
-        "being deleted" if !old.error.is_empty() => (old, &old.error),
+        Some(StoreState::BeingDeleted) if !old.error.is_empty() => (old, &old.error),
         _ => (old, &old.stays_because),
     });
     let kept = kept.filter(|(_, why)| !why.is_empty());
@@ -230,7 +231,7 @@ pub(super) async fn wait(
                 let stage = if job.stage.is_empty() { &job.state } else { &job.stage };
                 bar.get_or_insert_with(begin)
                     .heard(stage, job.bytes_done, job.bytes_total);
-                let is_unbegun = job.state == "queued" && job.attempts.is_empty();
+                let is_unbegun = job.state() == Some(JobState::Queued) && job.attempts.is_empty();
                 if is_unbegun && began.elapsed() > UNBEGUN && !std::mem::replace(&mut is_told, true) {
                     app.screen.note(&unbegun_text(job.id));
                 }

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::SweepStep;
 
 use crate::verb::output::some;
 
@@ -198,7 +199,11 @@ impl SpaceOutput {
     /// The next GC steps, in one line. Empty if nothing is pending.
     pub(crate) fn next_text(&self, vault: &str, now: Timestamp) -> String {
         let mut parts = Vec::new();
-        if self.cycle.as_ref().is_some_and(|cycle| cycle.step != "delete") {
+        if self
+            .cycle
+            .as_ref()
+            .is_some_and(|cycle| SweepStep::of(&cycle.step) != Some(SweepStep::Delete))
+        {
             parts.push(String::from("garbage collection is looking for unused data"));
         }
         if self.bytes_deleting > 0 {

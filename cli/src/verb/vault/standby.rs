@@ -13,6 +13,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{KeyFile, Unlock, create_secret};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::VaultState;
 use tresor_vocabulary::{human, key_file};
 use tresor_worker::home::{self, OpenVault, VaultEntry, VaultSelector};
 
@@ -42,7 +43,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, name: &str, region: Option
         );
     }
     let (vault, _) = added?;
-    if vault.state != "standby" {
+    if vault.state() != Some(VaultState::Standby) {
         return Err(CliError::usage(format!(
             "this site holds vault {}; run `tresor vault standby` at the other site",
             vault.name
@@ -113,7 +114,10 @@ async fn add(
         seat.work().await?;
     }
     match cluster.get_vault(&id.to_string()).await {
-        Ok(known) if known.url.trim_end_matches('/') != url.trim_end_matches('/') && known.state == "standby" => {
+        Ok(known)
+            if known.url.trim_end_matches('/') != url.trim_end_matches('/')
+                && known.state() == Some(VaultState::Standby) =>
+        {
             return Err(CliError::usage(format!(
                 "vault {} is already a standby, at {}",
                 known.name,
@@ -193,7 +197,7 @@ pub(crate) async fn fail_over(app: &App, args: FailoverArgs) -> Result<Answer, C
     let (vault, open) = Box::pin(add(app, &cluster, &app.settings.vault.value, None)).await?;
     let answer = Box::pin(recovery::fail_over(app, &cluster, args)).await?;
     if let Some(open) = open.filter(|_| cluster.is_of_home())
-        && cluster.get_vault(&vault.id).await?.state == "ready"
+        && cluster.get_vault(&vault.id).await?.state() == Some(VaultState::Ready)
     {
         let keeping = async {
             let home = app.home("recovery failover")?;

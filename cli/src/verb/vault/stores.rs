@@ -14,6 +14,7 @@ use tresor_proto::v1::{
     self, AddStoreRequest, FailOverRequest, RemoveStoreRequest, SetStoreRequest, VerifyStoreRequest,
 };
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::{StoreAction, StoreState};
 
 use super::backup_readiness::wait_turned;
 use super::cluster::of_either;
@@ -83,8 +84,8 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: StoreVerb) -> Result
     match verb {
         StoreVerb::Add(args) => add(app, cluster, args).await,
         StoreVerb::List { name } => list(app, cluster, name.as_deref()).await,
-        StoreVerb::Drain(args) => act(app, cluster, args, "drain").await,
-        StoreVerb::Fill(args) => act(app, cluster, args, "fill").await,
+        StoreVerb::Drain(args) => act(app, cluster, args, StoreAction::Drain).await,
+        StoreVerb::Fill(args) => act(app, cluster, args, StoreAction::Fill).await,
         StoreVerb::Remove(args) => remove(app, cluster, args).await,
         StoreVerb::Replace(args) => replace(app, cluster, args).await,
         StoreVerb::Verify(args) => verify(app, cluster, args).await,
@@ -242,10 +243,10 @@ async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer
     for store in vault
         .stores
         .iter_mut()
-        .filter(|store| app.is_node_brief() && store.state == "whole")
+        .filter(|store| app.is_node_brief() && store.state() == Some(StoreState::Whole))
     {
         if let Some(why) = store_fault(app, &store.url).await {
-            (store.state, store.error) = (String::from("away"), why);
+            (store.state, store.error) = (StoreState::Away.into(), why);
         }
     }
     Ok(listed(app, vault))
@@ -326,12 +327,12 @@ fn is_named(store: &v1::Store, name: &str) -> bool {
 }
 
 /// Drains a store, or resumes replication to it.
-async fn act(app: &App, cluster: &Cluster, args: StoreOfArgs, action: &str) -> Result<Answer, CliError> {
+async fn act(app: &App, cluster: &Cluster, args: StoreOfArgs, action: StoreAction) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     let request = SetStoreRequest {
         vault: vault.id.clone(),
         store: args.store,
-        action: action.to_owned(),
+        action: action.into(),
         ..Default::default()
     };
     change(app, cluster, &vault, request).await

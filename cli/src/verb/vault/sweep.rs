@@ -136,7 +136,7 @@ pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliEr
             .get_vault(&vault.id)
             .await?
             .verdict
-            .filter(|verdict| verdict.state != "safe")
+            .filter(|verdict| !verdict.is_safe())
     {
         let (vault, summary) = (human::plain(&vault.name), human::plain(&verdict.summary));
         app.screen

@@ -8,6 +8,7 @@ use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_storage::keys::Change;
+use tresor_vocabulary::values::SlotAction;
 
 use super::{key, key_slots};
 
@@ -29,7 +30,7 @@ pub(super) async fn in_home(app: &App, args: &VaultUpgradeArgs) -> Result<Answer
 
 pub(super) async fn in_cluster(app: &App, cluster: &Cluster, args: &VaultUpgradeArgs) -> Result<Answer, CliError> {
     let vault = super::cluster::get(app, cluster, args.name.as_deref()).await?;
-    let asked = key_slots::slot_change("upgrade", "", None)?;
+    let asked = key_slots::slot_change(SlotAction::Upgrade, "", None)?;
     let change = Box::pin(key_slots::run_job(app, cluster, &vault, asked));
     run(app, args, &vault.name, key_slots::listing(&vault).upgraded, change).await
 }

@@ -103,7 +103,7 @@ pub(super) async fn verify_all(
     vault: v1::Vault,
     level: Level,
 ) -> Result<Answer, CliError> {
-    let stay = vault.stores.iter().filter(|store| store.state != "being deleted");
+    let stay = vault.stores.iter().filter(|store| store.stays());
     let mut begun = Vec::new();
     for store in stay {
         let url = human::url(&store.url);

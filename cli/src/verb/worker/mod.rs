@@ -13,6 +13,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListWorkersRequest, RemoveWorkerRequest};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::WorkerState;
 
 use crate::verb::output::{labels, some};
 
@@ -167,8 +168,8 @@ fn stores(worker: &WorkerOutput) -> String {
 }
 
 fn heard(worker: &WorkerOutput) -> String {
-    match worker.state.as_str() {
-        "joined" => String::from("never"),
+    match WorkerState::of(&worker.state) {
+        Some(WorkerState::Joined) => String::from("never"),
         _ => format!("{} ago", human::elapsed(worker.silent_ms)),
     }
 }

@@ -1,3 +1,5 @@
+use tresor_vocabulary::values::ItemState;
+
 use super::*;
 use crate::pages::job_display::tests::running;
 use crate::testing::{Cluster, assert_harmless, drawn};
@@ -103,7 +105,7 @@ async fn a_damaged_item_is_not_safe_and_its_newest_point_is_not_offered() {
         ..Default::default()
     };
     let because = [String::from("Its newest point is damaged.")];
-    let alarm = alarm(&item, ItemStatus::Damaged, &because, &cluster("web").ask("")).unwrap();
+    let alarm = alarm(&item, ItemState::Damaged, &because, &cluster("web").ask("")).unwrap();
     assert!(alarm.title.starts_with("Not safe") && alarm.way_out.is_empty());
 }
 

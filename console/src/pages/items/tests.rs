@@ -1,3 +1,5 @@
+use tresor_vocabulary::values::ItemState;
+
 use super::*;
 use crate::testing::{Cluster, assert_harmless};
 
@@ -122,6 +124,6 @@ fn a_long_error_is_cut_between_characters() {
         last_failure: "ä".repeat(1000),
         ..v1::Item::default()
     };
-    let why = brief_why(&long, ItemStatus::Failing, &crate::testing::frame().clock);
+    let why = brief_why(&long, ItemState::Failing, &crate::testing::frame().clock);
     assert_eq!(why.chars().count(), WHY_MAX + 1);
 }

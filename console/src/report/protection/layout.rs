@@ -1,6 +1,7 @@
 //! Lays out the protection report: summary, key figures, charts and tables.
 
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::JobState;
 
 use super::{DayRow, ItemRow, Outcomes, Protection, RPO_STEPS, STATES, rank};
 use crate::report::page::{Cell, Days, Grid, Page, Section, Series, Tone};
@@ -180,7 +181,7 @@ fn item_cells(item: &ItemRow) -> Vec<Cell> {
         word => none(word, "–"),
     };
     let outcome = match item.last_outcome.as_deref() {
-        Some("failed") => Cell::text("failed").meant(Tone::Bad),
+        Some(word) if JobState::of(word) == Some(JobState::Failed) => Cell::text(word).meant(Tone::Bad),
         Some(word) => Cell::text(word),
         None => none(&None, "unknown"),
     };

@@ -13,18 +13,12 @@ pub(crate) enum Access {
 }
 
 /// The role of callers on a standalone node's local socket. It has administrator rights.
-pub(crate) const LOCAL: &str = "local";
+pub(crate) const LOCAL: &str = Role::LOCAL;
 
 /// Parses a role name. An unknown role has no permissions.
 pub(crate) fn standing(role: &str) -> Option<CallerRole> {
-    match role {
-        LOCAL => Some(CallerRole::Person(Role::Admin)),
-        role => match (role.parse::<Role>(), role.parse::<NodeRole>()) {
-            (Ok(role), _) => Some(CallerRole::Person(role)),
-            (_, Ok(role)) => Some(CallerRole::Node(role)),
-            _ => None,
-        },
-    }
+    let node = || role.parse::<NodeRole>().ok().map(CallerRole::Node);
+    Role::of_caller(role).map(CallerRole::Person).or_else(node)
 }
 
 impl Access {

@@ -6,6 +6,7 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -27,7 +28,7 @@ pub struct BackupJob {
 impl JobKind for BackupJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "backup",
+            word: values::JobKind::Backup.word(),
             log_version: 1,
             mode: Mode::Background,
             host: None,
@@ -86,7 +87,7 @@ pub struct GroupBackupJob {
 impl JobKind for GroupBackupJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "backup",
+            word: values::JobKind::Backup.word(),
             log_version: 5,
             mode: Mode::Background,
             host: None,

@@ -3,6 +3,7 @@
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -15,7 +16,7 @@ pub(super) struct CatalogueJob;
 impl JobKind for CatalogueJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "catalogue",
+            word: values::JobKind::Catalogue.word(),
             log_version: 1,
             mode: Mode::Background,
             host: None,

@@ -4,6 +4,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -18,7 +19,7 @@ pub(super) struct ClaimJob;
 impl JobKind for ClaimJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "claim",
+            word: values::JobKind::Claim.word(),
             log_version: 1,
             mode: Mode::Background,
             host: None,

@@ -4,6 +4,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, VaultId};
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -17,7 +18,7 @@ pub(super) struct DeleteJob;
 impl JobKind for DeleteJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "delete",
+            word: values::JobKind::Delete.word(),
             log_version: 4,
             mode: Mode::Background,
             host: None,

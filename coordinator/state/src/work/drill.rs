@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
+use tresor_vocabulary::values;
 
 use super::kind::pinned;
 use super::{
@@ -61,7 +62,7 @@ impl DrillJob {
 impl JobKind for DrillJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "drill",
+            word: values::JobKind::Drill.word(),
             log_version: DRILLS_FORM,
             // A drill takes no permit, so no backup or restore waits for it.
             mode: Mode::Detached,

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::values;
 
 use super::kind::pinned;
 use super::{
@@ -22,7 +23,7 @@ pub struct FilesJob {
 impl JobKind for FilesJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "files",
+            word: values::JobKind::Files.word(),
             log_version: 8,
             mode: Mode::Export,
             host: Some(&self.host),

@@ -7,6 +7,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_base::texts::{check_blob, check_line};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -29,7 +30,7 @@ pub struct KeysJob {
 impl JobKind for KeysJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "keys",
+            word: values::JobKind::Keys.word(),
             log_version: 4,
             mode: Mode::Background,
             host: None,

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -34,7 +35,7 @@ fn has_key_job(state: &State, done: &Completed<'_>) -> bool {
 impl JobKind for LocksJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "locks",
+            word: values::JobKind::Locks.word(),
             log_version: LOCKS_FORM,
             mode: Mode::Background,
             host: None,
@@ -107,12 +108,12 @@ impl JobKind for LocksJob {
         let behind = is_behind && holds(Rule::LockList);
         let policy = state.store_locks(vault, self.store).and_then(|row| row.policy);
         let (task, shares, until, governance) = match self.task {
-            LockTask::Probe(policy) => ("probe", 0, policy.period, policy.is_governance),
-            LockTask::Round(shares) => ("round", shares.into(), 0, false),
-            LockTask::Prove(_) => ("prove", 0, 0, false),
-            LockTask::Repair => ("repair", 0, 0, false),
+            LockTask::Probe(policy) => (values::LockTask::Probe, 0, policy.period, policy.is_governance),
+            LockTask::Round(shares) => (values::LockTask::Round, shares.into(), 0, false),
+            LockTask::Prove(_) => (values::LockTask::Prove, 0, 0, false),
+            LockTask::Repair => (values::LockTask::Repair, 0, 0, false),
             LockTask::Lock(_, until) => (
-                "lock",
+                values::LockTask::Lock,
                 0,
                 until.0 / 1000,
                 policy.is_none_or(|policy| policy.is_governance),

@@ -19,6 +19,7 @@ mod verify;
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::values;
 
 use super::entry::Time;
 
@@ -38,22 +39,7 @@ pub use sweep::SweepJob;
 pub use verify::VerifyJob;
 
 /// Every [`JobProfile::word`]. Metrics show a series for each, before the first such job ends.
-pub const WORDS: &[&str] = &[
-    "backup",
-    "restore",
-    "verify",
-    "claim",
-    "catalogue",
-    "keys",
-    "delete",
-    "sweep",
-    "copy",
-    "serve",
-    "files",
-    "drill",
-    "recovery",
-    "locks",
-];
+pub const WORDS: &[&str] = &values::JobKind::WORDS;
 
 /// The queue order of jobs: the greater one goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,6 +132,11 @@ impl Work {
 
     pub fn profile(&self) -> JobProfile<'_> {
         self.kind().profile()
+    }
+
+    /// Whether the job backs up items.
+    pub fn is_backup(&self) -> bool {
+        matches!(self, Self::Backup(_) | Self::Together(_) | Self::Offered(_))
     }
 
     /// Whether the job runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].

@@ -8,6 +8,7 @@ use tresor_coordinator_base::texts::{check_label, check_labels, check_line, chec
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::provider::TARGET;
+use tresor_vocabulary::values;
 
 use super::kind::pinned;
 use super::{
@@ -30,7 +31,7 @@ pub struct RestoreJob {
 impl JobKind for RestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "restore",
+            word: values::JobKind::Restore.word(),
             log_version: self.target.log_version(1),
             mode: Mode::Awaited,
             host: Some(&self.host),
@@ -76,7 +77,7 @@ pub struct MachineRestoreJob {
 impl JobKind for MachineRestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "restore",
+            word: values::JobKind::Restore.word(),
             log_version: self.target.log_version(5),
             mode: Mode::Awaited,
             host: Some(&self.host),
@@ -130,7 +131,7 @@ pub struct InstantRestoreJob {
 impl JobKind for InstantRestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "restore",
+            word: values::JobKind::Restore.word(),
             log_version: self.target.log_version(8),
             mode: Mode::Detached,
             host: Some(&self.host),

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::values;
 
 use super::kind::pinned;
 use super::{
@@ -27,7 +28,7 @@ pub struct ServeJob {
 impl JobKind for ServeJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "serve",
+            word: values::JobKind::Serve.word(),
             log_version: 8,
             mode: Mode::Export,
             host: Some(&self.host),

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_site::{SITES_FORM, SiteTask};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -40,7 +41,7 @@ impl JobKind for SiteJob {
     fn profile(&self) -> JobProfile<'_> {
         let first = self.machines.first().filter(|_| self.task == SiteTask::Start);
         JobProfile {
-            word: "recovery",
+            word: values::JobKind::Recovery.word(),
             log_version: SITES_FORM,
             mode: Mode::Detached,
             host: Some(&self.host),

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -22,14 +23,14 @@ pub struct StoreJob {
 
 impl JobKind for StoreJob {
     fn profile(&self) -> JobProfile<'_> {
-        let (word, log_version) = match self.task {
-            StoreTask::Copy => ("copy", 7),
-            StoreTask::Verify(_) | StoreTask::Test => ("verify", 7),
-            StoreTask::Check => ("verify", CONDITIONS_FORM),
-            StoreTask::Empty => ("delete", 7),
+        let (kind, log_version) = match self.task {
+            StoreTask::Copy => (values::JobKind::Copy, 7),
+            StoreTask::Verify(_) | StoreTask::Test => (values::JobKind::Verify, 7),
+            StoreTask::Check => (values::JobKind::Verify, CONDITIONS_FORM),
+            StoreTask::Empty => (values::JobKind::Delete, 7),
         };
         JobProfile {
-            word,
+            word: kind.word(),
             log_version,
             mode: Mode::Background,
             host: None,
@@ -110,16 +111,16 @@ fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Re
     let row = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
     let row = row.ok_or(LeaseError::Missing("the store"))?;
     let (task, level) = match task {
-        StoreTask::Copy => ("copy", ""),
-        StoreTask::Verify(level) => ("verify", level.word()),
-        StoreTask::Test => ("test", ""),
-        StoreTask::Empty => ("empty", ""),
-        StoreTask::Check => ("check", ""),
+        StoreTask::Copy => (values::StoreTask::Copy, ""),
+        StoreTask::Verify(level) => (values::StoreTask::Verify, level.word()),
+        StoreTask::Test => (values::StoreTask::Test, ""),
+        StoreTask::Empty => (values::StoreTask::Empty, ""),
+        StoreTask::Check => (values::StoreTask::Check, ""),
     };
     let superseded = state.sites.get(&vault).and_then(|site| site.record.superseded());
     Ok(v1::StoreWork {
         store: number.into(),
-        task: task.to_owned(),
+        task: task.into(),
         level: level.to_owned(),
         done: row.done,
         whole: row.level,

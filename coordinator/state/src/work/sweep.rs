@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{SessionId, VaultId};
+use tresor_vocabulary::values;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -24,7 +25,7 @@ pub struct SweepJob {
 impl JobKind for SweepJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "sweep",
+            word: values::JobKind::Sweep.word(),
             log_version: 6,
             mode: Mode::Background,
             host: None,

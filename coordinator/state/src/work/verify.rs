@@ -6,6 +6,7 @@ use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::values;
 
 use super::kind::pinned;
 use super::{
@@ -28,7 +29,7 @@ pub struct VerifyJob {
 impl JobKind for VerifyJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
-            word: "verify",
+            word: values::JobKind::Verify.word(),
             log_version: 1,
             mode: Mode::Background,
             host: None,

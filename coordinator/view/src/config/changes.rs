@@ -16,6 +16,7 @@ use tresor_coordinator_state::reply::{Refusal, Reply};
 use tresor_coordinator_state::trial::Trial;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
+use tresor_vocabulary::values::ConfigAction;
 
 use self::retention::{ItemWithPoints, items_with_points};
 use super::file::{self, Entry, Settings, differences, located};
@@ -169,7 +170,7 @@ impl<'s> Planner<'s> {
         (self.seen.len() as u128).to_be_bytes()
     }
 
-    fn push(&mut self, action: &str, kind: &str, name: &str, differences: Vec<String>, requests: Vec<Request>) {
+    fn push(&mut self, action: ConfigAction, kind: &str, name: &str, differences: Vec<String>, requests: Vec<Request>) {
         let requests = requests
             .into_iter()
             .map(|request| v1::ConfigRequest { request: Some(request) })
@@ -188,7 +189,11 @@ impl<'s> Planner<'s> {
         if before != after {
             let differences = differences(before.as_ref(), &after.unwrap_or_default());
             self.push(
-                if before.is_some() { "change" } else { "add" },
+                if before.is_some() {
+                    ConfigAction::Change
+                } else {
+                    ConfigAction::Add
+                },
                 kind,
                 name,
                 differences,
@@ -351,7 +356,7 @@ impl<'s> Planner<'s> {
         }
         self.compare("item", &title, [before, after], requests);
         if let Some(change) = self.result.changes.last_mut().filter(|_| item != unused) {
-            change.action = String::from("change");
+            change.action = String::from(ConfigAction::Change);
             change
                 .differences
                 .push("it is protected again, and its policy applies to its old points".into());
@@ -401,7 +406,7 @@ impl<'s> Planner<'s> {
         }));
         match export::rule(self.state(), &name) {
             after if after == before => self.push(
-                "change",
+                ConfigAction::Change,
                 "rule",
                 &name,
                 vec!["it follows the rules above it".into()],
@@ -537,7 +542,11 @@ impl<'s> Planner<'s> {
             })),
         }
         self.push(
-            if before.is_some() { "change" } else { "add" },
+            if before.is_some() {
+                ConfigAction::Change
+            } else {
+                ConfigAction::Add
+            },
             "channel",
             &name,
             lines,
@@ -554,9 +563,9 @@ impl<'s> Planner<'s> {
         let changes = sites::changes(self.state(), vault, &plan, &members(self.state(), vault, &plan));
         if !changes.is_empty() {
             let action = if self.state().recovery_plan(vault).is_some() {
-                "change"
+                ConfigAction::Change
             } else {
-                "add"
+                ConfigAction::Add
             };
             let request = Request::ApplyRecoveryPlan(v1::ApplyRecoveryPlanRequest {
                 toml: entry.text,

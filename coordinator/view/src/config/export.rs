@@ -6,6 +6,7 @@ use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 use tresor_vocabulary::targets::folder_name;
+use tresor_vocabulary::values::ChannelKind;
 
 use super::file::{self, Settings, is_set, settings, write};
 use crate::{convert, fields, limits, machine, stores};
@@ -39,7 +40,7 @@ pub(super) fn vault(state: &State, id: VaultId) -> Option<Settings> {
     let spec = &state.vaults().get(&id)?.spec;
     let others = stores::messages(state, id)
         .into_iter()
-        .filter(|store| store.url != spec.url && store.state != "being deleted");
+        .filter(|store| store.url != spec.url && store.stays());
     Some(settings(&file::Vault {
         name: spec.name.clone(),
         store: spec.url.clone(),
@@ -110,7 +111,7 @@ pub(super) fn limit(state: &State, subject: &LimitSubject, rule: &LimitRule) -> 
 }
 
 pub(super) fn channel(row: &v1::ChannelRow) -> Settings {
-    let (is_mail, row) = (row.kind == "email", row.clone());
+    let (is_mail, row) = (row.kind() == Some(ChannelKind::Email), row.clone());
     let file = |has: bool, ending| {
         if has {
             format!("secrets/{}.{ending}", folder_name(&row.name))

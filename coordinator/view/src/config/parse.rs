@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use toml::{Spanned, Table, Value};
 use tresor_proto::v1;
+use tresor_vocabulary::values::ConfigKind as Kind;
 
 use super::file::{self, Entry, File, at, line_at, located, read};
 use crate::error::RequestError;
@@ -18,18 +19,6 @@ const RULES_MAX: usize = 1000;
 const PATTERN_BYTES_MAX: usize = 255;
 
 type Parsed<T = ()> = Result<T, RequestError>;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(field_identifier, rename_all = "lowercase")]
-enum Kind {
-    Vault,
-    Policy,
-    Item,
-    Rule,
-    Limit,
-    Channel,
-    Plan,
-}
 
 /// A file with a secret, as a channel names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +35,7 @@ pub fn secret_files(text: &str) -> Vec<SecretFile> {
     if !text.contains("_file") {
         return files;
     }
-    let is_channel = |kind: &str| kind == "channel";
+    let is_channel = |kind: &str| Kind::of(kind) == Some(Kind::Channel);
     _ = for_each_entry(text, is_channel, |kind, entry| {
         let text = |key| entry.value.get(key).and_then(Value::as_str).unwrap_or_default();
         for setting in ["url_file", "secret_file"] {
@@ -104,7 +93,11 @@ fn for_each_entry(
         return Err(at(1, "an array of entries may have only tables"));
     }
     let inline_rules = kinds.values().filter(|kind| **kind == Kind::Rule).count();
-    let rule_sections = outline.sections.iter().filter(|(name, _)| name == "rule").count();
+    let rule_sections = outline
+        .sections
+        .iter()
+        .filter(|(name, _)| Kind::of(name) == Some(Kind::Rule))
+        .count();
     if inline_rules + rule_sections > RULES_MAX {
         return Err(RequestError::invalid(
             "toml",

@@ -83,7 +83,7 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> 
         say(format!("Its policy is {}, since {}.", policy.spec.name, item.since));
     }
     Ok(Explanation {
-        what: format!("item {} in vault {vault}: {}", item.spec.name, standing.state.text()),
+        what: format!("item {} in vault {vault}: {}", item.spec.name, standing.state.word()),
         because,
     })
 }

@@ -44,7 +44,7 @@ fn label(state: ItemState) -> &'static str {
     match state {
         ItemState::NoSchedule => "no_schedule",
         ItemState::NeedsDrill => "needs_drill",
-        state => state.text(),
+        state => state.word(),
     }
 }
 
@@ -206,7 +206,7 @@ impl<'p> FleetScan<'p> {
                     .or_default() += 1;
                 fleet.recovery_ms_max = fleet.recovery_ms_max.max(pass.map_or(0, |pass| pass.recovery_ms));
             }
-            if crate::status::is_unsafe(standing.state) && fleet.not_safe.len() < UNSAFE_MAX {
+            if standing.state.is_unsafe() && fleet.not_safe.len() < UNSAFE_MAX {
                 let policy = item.spec.policy.and_then(|id| state.policies().get(&id));
                 let (vault, policy) = (
                     convert::vault_name(state, item.spec.vault),

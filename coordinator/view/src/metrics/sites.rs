@@ -1,6 +1,7 @@
 //! Metrics of recovery plans. Both sites export them, and `vault_id` is the same at both.
 
 use tresor_proto::v1::{RecoveryPlan, RecoveryRun};
+use tresor_vocabulary::values::{PlanRole, PlanState, RunState};
 
 use super::page::{Page, fact, float};
 
@@ -22,12 +23,12 @@ pub fn show_plans(page: &Page, plans: &[RecoveryPlan]) {
     each(
         "tresor_coordinator_plan_ready",
         "1 if nothing is known that would hinder a failover.",
-        |plan| Some(fact(plan.state == "ready")),
+        |plan| Some(fact(plan.state() == Some(PlanState::Ready))),
     );
     each(
         "tresor_coordinator_plan_primary",
         "1 if this site holds the vault of the plan.",
-        |plan| Some(fact(plan.role != "standby")),
+        |plan| Some(fact(plan.role() != Some(PlanRole::Standby))),
     );
     each(
         "tresor_coordinator_plan_term",
@@ -66,7 +67,7 @@ pub fn show_plans(page: &Page, plans: &[RecoveryPlan]) {
             Some(
                 plan.drill
                     .as_ref()
-                    .filter(|run| run.state == "done")
+                    .filter(|run| run.state() == Some(RunState::Done))
                     .map_or(0.0, |run| seconds(run.rto_ms)),
             )
         },

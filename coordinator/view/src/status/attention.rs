@@ -11,6 +11,7 @@ use tresor_coordinator_state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
+use tresor_vocabulary::values::{CoordinatorRole, WorkerState};
 
 use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
@@ -339,11 +340,15 @@ fn failed_claim(state: &State, vault: VaultId) -> Option<(JobId, String)> {
 fn coordinators(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let silent: Vec<&v1::Coordinator> = seen.coordinators.iter().filter(|node| !node.reachable).collect();
     if !silent.is_empty() {
-        let voters = seen.coordinators.iter().filter(|node| node.role == "voter").count();
+        let voters = seen
+            .coordinators
+            .iter()
+            .filter(|node| node.role() == Some(CoordinatorRole::Voter))
+            .count();
         let left = seen
             .coordinators
             .iter()
-            .filter(|node| node.role == "voter" && node.reachable)
+            .filter(|node| node.role() == Some(CoordinatorRole::Voter) && node.reachable)
             .count();
         let spare = left.saturating_sub(voters / 2 + 1);
         said.push(format!(
@@ -379,8 +384,8 @@ fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
         let Some(row) = state.workers().get(&id) else {
             continue;
         };
-        let stands = convert::worker_state(state, presence, id, row, seen.now_ms);
-        ready += usize::from(stands == "ready");
+        let stands = convert::state_of_worker(state, presence, id, row, seen.now_ms);
+        ready += usize::from(stands == WorkerState::Ready);
         if let Some(ends) = presence.certificate_ends(id) {
             let left = ends.saturating_mul(1000).saturating_sub(seen.now.0);
             if left < CERTIFICATE_MS {
@@ -407,7 +412,7 @@ fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
     let ClusterView { state, presence, .. } = seen;
     let is_silent = |id: &WorkerId| {
         let row = state.workers().get(id);
-        row.is_some_and(|row| convert::worker_state(state, presence, *id, row, seen.now_ms) == "silent")
+        row.is_some_and(|row| convert::state_of_worker(state, presence, *id, row, seen.now_ms) == WorkerState::Silent)
     };
     let silent = state.workers_by_name().filter(|(_, id)| is_silent(id));
     let silent: Vec<&str> = silent.map(|(name, _)| name).collect();

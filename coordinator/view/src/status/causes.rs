@@ -9,10 +9,11 @@ use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::rows::{Item, JobState};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
+use tresor_vocabulary::values::{CauseKind, WorkerState};
 use tresor_vocabulary::{failure, human, shell};
 
 use super::attention::WarningTopic;
-use super::census::{ItemStateFilter, is_unsafe, rank};
+use super::census::{ItemStateFilter, rank};
 use super::{ClusterView, failing_because, never_because};
 use crate::compliance::{ComplianceEvaluator, ItemCompliance, ItemState};
 use crate::convert;
@@ -78,7 +79,7 @@ impl<'s> Causes<'s> {
             for name in [&worker.name, &worker.facts.host] {
                 workers.entry(name).or_default().push(*id);
             }
-            if convert::worker_state(state, presence, *id, worker, seen.now_ms) == "silent" {
+            if convert::state_of_worker(state, presence, *id, worker, seen.now_ms) == WorkerState::Silent {
                 silent.push(*id);
             }
         }
@@ -115,7 +116,7 @@ impl<'s> Causes<'s> {
             *self.damaged.entry(item.spec.vault).or_default() += 1;
             return;
         }
-        if !is_unsafe(standing.state) {
+        if !standing.state.is_unsafe() {
             return;
         }
         let job = self.waiting(id);
@@ -207,8 +208,8 @@ impl<'s> Causes<'s> {
         told.extend(suspects.take(OWN_MAX).map(|(id, _)| suspect(state, id)));
         let dangers = warnings.iter().filter(|(about, _)| *about == WarningTopic::Danger);
         told.extend(dangers.map(|(_, sentence)| v1::Cause {
-            kind: String::from("store"),
-            state: ItemState::Failing.text().to_owned(),
+            kind: CauseKind::Store.into(),
+            state: ItemState::Failing.into(),
             what: sentence.clone(),
             ..v1::Cause::default()
         }));
@@ -232,10 +233,10 @@ impl<'s> Causes<'s> {
         let warnings = warnings.iter().filter(|(about, _)| is_news(*about));
         told.extend(warnings.map(|(about, sentence)| v1::Cause {
             kind: String::from(match about {
-                WarningTopic::Vault | WarningTopic::Damage => "vault",
-                WarningTopic::Store | WarningTopic::Danger => "store",
-                WarningTopic::Wait => "limit",
-                WarningTopic::Cluster | WarningTopic::Host => "cluster",
+                WarningTopic::Vault | WarningTopic::Damage => CauseKind::Vault,
+                WarningTopic::Store | WarningTopic::Danger => CauseKind::Store,
+                WarningTopic::Wait => CauseKind::Limit,
+                WarningTopic::Cluster | WarningTopic::Host => CauseKind::Cluster,
             }),
             state: WARNING.to_owned(),
             what: sentence.clone(),
@@ -252,9 +253,9 @@ impl<'s> Causes<'s> {
         }
         let (items, vault) = (self.damaged.get(&id).copied().unwrap_or(0), shell::word(name));
         Some(v1::Cause {
-            kind: String::from("damage"),
+            kind: CauseKind::Damage.into(),
             name: name.to_owned(),
-            state: ItemState::Damaged.text().to_owned(),
+            state: ItemState::Damaged.into(),
             what: match state.points_in(id).harmed {
                 _ if !self.scope.owns_vault(id) => format!("A verify found damage in vault {name}"),
                 0 => format!("A verify found damage in vault {name}"),
@@ -271,7 +272,7 @@ impl<'s> Causes<'s> {
             items,
             which: (items > 0).then(|| v1::ListItemsRequest {
                 vault: name.to_owned(),
-                ..with_state(ItemState::Damaged.text())
+                ..with_state(ItemState::Damaged.word())
             }),
             hint: match state.found_wrong(id) {
                 Some(verified) => format!("tresor job show {}", verified.job),
@@ -286,13 +287,13 @@ impl<'s> Causes<'s> {
         let vault = |id: &VaultId| convert::vault_name(state, *id);
         let in_vault = |id: &VaultId| v1::ListItemsRequest {
             vault: vault(id),
-            state: group.state.text().to_owned(),
+            state: group.state.into(),
             ..v1::ListItemsRequest::default()
         };
         let cause = match why {
-            CauseKey::Silent(worker) => return self.silent_worker(*worker, group.state.text()),
+            CauseKey::Silent(worker) => return self.silent_worker(*worker, group.state.word()),
             CauseKey::NoWorker(host) => v1::Cause {
-                kind: String::from("host"),
+                kind: CauseKind::Host.into(),
                 name: host.clone(),
                 what: format!("No worker runs on {host}"),
                 why: format!("It holds the disks of {items}. Start a worker on it, or change the items."),
@@ -301,7 +302,7 @@ impl<'s> Causes<'s> {
                 ..v1::Cause::default()
             },
             CauseKey::Full(id) => v1::Cause {
-                kind: String::from("store"),
+                kind: CauseKind::Store.into(),
                 name: vault(id),
                 what: match self.seen.presence.rooms.of(*id) {
                     Some(room) => format!("The store of vault {} has {} left", vault(id), human::size(room.free)),
@@ -314,7 +315,7 @@ impl<'s> Causes<'s> {
             },
             CauseKey::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
             CauseKey::Failed(id, message) => v1::Cause {
-                kind: String::from("vault"),
+                kind: CauseKind::Vault.into(),
                 name: vault(id),
                 what: format!("{items} failed for the same reason: {message}"),
                 why: hint_of(state, group.first),
@@ -323,7 +324,7 @@ impl<'s> Causes<'s> {
                 ..v1::Cause::default()
             },
             CauseKey::New => v1::Cause {
-                kind: String::from("item"),
+                kind: CauseKind::Item.into(),
                 name: match group.items {
                     1 => convert::item_name(state, group.first),
                     _ => String::new(),
@@ -333,25 +334,25 @@ impl<'s> Causes<'s> {
                     _ => format!("{items} have no recovery point yet"),
                 },
                 why: self.what(group.first),
-                which: Some(with_state(ItemState::Never.text())),
+                which: Some(with_state(ItemState::Never.word())),
                 hint: explain_item(state, group.first),
                 ..v1::Cause::default()
             },
             CauseKey::Own(id) => v1::Cause {
-                kind: String::from("item"),
+                kind: CauseKind::Item.into(),
                 name: convert::item_name(state, *id),
                 what: format!("{} is not safe", convert::item_name(state, *id)),
                 why: self.what(group.first),
                 which: Some(v1::ListItemsRequest {
                     text: convert::item_name(state, *id),
-                    ..with_state(group.state.text())
+                    ..with_state(group.state.word())
                 }),
                 hint: explain_item(state, *id),
                 ..v1::Cause::default()
             },
         };
         v1::Cause {
-            state: group.state.text().to_owned(),
+            state: group.state.into(),
             items: group.items,
             ..cause
         }
@@ -378,7 +379,7 @@ impl<'s> Causes<'s> {
         let heard = seen.presence.heard(id);
         let since = heard.map(|heard| seen.now.plus(-seen.now_ms.saturating_sub(heard.at).cast_signed()));
         v1::Cause {
-            kind: String::from("host"),
+            kind: CauseKind::Host.into(),
             what: match since {
                 Some(since) => format!("{name} has not answered since {since}"),
                 None => format!("{name} does not answer"),
@@ -423,7 +424,7 @@ impl<'s> Causes<'s> {
         let is_limit = limit.is_some() || matches!(waiting, Some((_, WaitReason::VaultBusy)));
         let why = limit.or_else(|| waiting.as_ref().map(|(_, waiting)| waiting.to_string()));
         v1::Cause {
-            kind: String::from(if is_limit { "limit" } else { "vault" }),
+            kind: String::from(if is_limit { CauseKind::Limit } else { CauseKind::Vault }),
             name: vault.to_owned(),
             what: format!("{} wait for their backups in vault {vault}", items_text(group.items)),
             why: why.unwrap_or_default(),
@@ -437,8 +438,8 @@ impl<'s> Causes<'s> {
 fn suspect(state: &State, id: ItemId) -> v1::Cause {
     let name = convert::item_name(state, id);
     v1::Cause {
-        kind: String::from("item"),
-        state: ItemState::Failing.text().to_owned(),
+        kind: CauseKind::Item.into(),
+        state: ItemState::Failing.into(),
         what: format!("Ransomware may have encrypted {name}"),
         why: crate::intruder::suspect(state, id).unwrap_or_default(),
         items: 1,
@@ -468,8 +469,8 @@ fn on_host(host: &str) -> v1::ListItemsRequest {
 /// Summarises the items that are not listed individually.
 fn more(worst: ItemState, count: u64) -> v1::Cause {
     v1::Cause {
-        kind: String::from("item"),
-        state: worst.text().to_owned(),
+        kind: CauseKind::Item.into(),
+        state: worst.into(),
         what: format!("{count} more are not safe, each for its own reason"),
         items: count,
         which: Some(with_state(ItemStateFilter::NOT_SAFE)),

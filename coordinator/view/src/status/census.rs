@@ -145,24 +145,8 @@ impl Census {
 
 /// A state's sort rank, the worst first.
 pub(super) fn rank(state: ItemState) -> usize {
-    match state {
-        ItemState::Damaged => 0,
-        ItemState::Failing => 1,
-        ItemState::Never => 2,
-        ItemState::Late => 3,
-        ItemState::NeedsDrill => 4,
-        ItemState::NoSchedule => 5,
-        ItemState::Ok => 6,
-        ItemState::Unprotected => 7,
-    }
-}
-
-/// Whether an item lacks an intact point that is as recent as its policy requires, or the proof that it boots.
-pub(crate) fn is_unsafe(state: ItemState) -> bool {
-    matches!(
-        state,
-        ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late | ItemState::NeedsDrill
-    )
+    let rank = ItemState::WORST_FIRST.iter().position(|known| *known == state);
+    rank.expect("the list has every state")
 }
 
 /// A search's filter on item states.
@@ -187,7 +171,7 @@ impl ItemStateFilter {
     fn has(self, state: ItemState) -> bool {
         match self {
             Self::All => true,
-            Self::NotSafe => is_unsafe(state),
+            Self::NotSafe => state.is_unsafe(),
             Self::Only(only) => state == only,
         }
     }

@@ -68,7 +68,7 @@ pub struct VmBackupResult {
     pub read_all: bool,
     /// The dirty bitmap missed a change.
     pub bitmap_lied: bool,
-    /// The instant shared with the consistency group, if the coordinator answered [`BarrierCommand::Together`].
+    /// The instant shared with the consistency group, if the coordinator answered [`BarrierAction::Together`].
     pub moment: Option<u64>,
     /// Further notes on the point, one sentence each.
     pub notes: Vec<String>,
@@ -94,36 +94,6 @@ pub struct DiscoveredVm {
     pub copy: tresor_proto::v1::VmCopy,
     /// The item from whose point a restore created this VM.
     pub restored_from: Option<ItemId>,
-}
-
-/// The step of the group barrier that all VMs of a lease have reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BarrierArrival {
-    /// The backup can begin.
-    Ready,
-    /// All guests are quiesced.
-    Held,
-    /// Each backup has begun.
-    Begun,
-    /// The guests run again.
-    Released,
-    /// A guest was not quiesced, or not for long enough.
-    Loose,
-}
-
-/// The next step of a consistency group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BarrierCommand {
-    /// Quiesce all guests.
-    Hold,
-    /// Begin all backups.
-    Begin,
-    /// Release all guests.
-    Release,
-    /// The points share one instant.
-    Together,
-    /// The points do not share one instant. The worker continues without waiting for others.
-    Alone,
 }
 
 /// A VM to create from a point.

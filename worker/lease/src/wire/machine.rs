@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId};
+use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 
 use super::{array, none_if_empty, point_made, some_id, unreadable};
 use crate::failure::Failure;
 use crate::port::guest::{FullReadReason, QuiescePolicy, VmRunState};
 use crate::port::machine::{
-    BarrierArrival, BarrierCommand, DiscoveredVm, Hook, MachineTarget, MachineWork, VmBackupResult, VmBackupResults,
-    VmLookupKey,
+    DiscoveredVm, Hook, MachineTarget, MachineWork, VmBackupResult, VmBackupResults, VmLookupKey,
 };
 use crate::port::{CallError, LeaseId, Life};
 
@@ -120,32 +120,18 @@ pub fn forget(message: v1::ReportMachinesResponse) -> Result<Vec<(MachineId, Ite
     marks.collect::<Result<_, _>>().map_err(unreadable)
 }
 
-pub fn gather(life: Life, lease: LeaseId, reached: BarrierArrival) -> v1::GatherRequest {
-    let word = match reached {
-        BarrierArrival::Ready => "ready",
-        BarrierArrival::Held => "held",
-        BarrierArrival::Begun => "begun",
-        BarrierArrival::Released => "released",
-        BarrierArrival::Loose => "loose",
-    };
+pub fn gather(life: Life, lease: LeaseId, reached: BarrierStep) -> v1::GatherRequest {
     v1::GatherRequest {
         life: life.0.to_vec().into(),
         lease: some_id(lease),
-        reached: word.to_owned(),
+        reached: reached.into(),
     }
 }
 
 /// Returns `None` while some jobs of the group have not reached the barrier.
-pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<BarrierCommand> {
-    Some(match message.next.as_str() {
-        "" => return None,
-        "hold" => BarrierCommand::Hold,
-        "begin" => BarrierCommand::Begin,
-        "release" => BarrierCommand::Release,
-        "together" => BarrierCommand::Together,
-        // This covers unknown values from a later version. Continuing alone is safe, because it claims no group consistency.
-        _ => BarrierCommand::Alone,
-    })
+pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<BarrierAction> {
+    // Continuing alone is safe after an unknown value, because it claims no group consistency.
+    (!message.next.is_empty()).then(|| message.next().unwrap_or(BarrierAction::Alone))
 }
 
 #[cfg(test)]
@@ -207,7 +193,7 @@ mod tests {
     fn who_hears_a_word_that_is_not_known_claims_no_common_moment() {
         let next = |word: &str| gathered(&v1::GatherResponse { next: word.to_owned() });
         assert_eq!(next(""), None);
-        assert_eq!(next("together"), Some(BarrierCommand::Together));
-        assert_eq!(next("of tomorrow"), Some(BarrierCommand::Alone));
+        assert_eq!(next("together"), Some(BarrierAction::Together));
+        assert_eq!(next("of tomorrow"), Some(BarrierAction::Alone));
     }
 }

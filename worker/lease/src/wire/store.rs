@@ -10,6 +10,7 @@ use tresor_storage::catalogue::NamedStore;
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::values;
 
 use super::super::port::store::{
     CopyJobResult, LeaseBacklogRow, LeaseStoreState, ReplicaProgress, StoreTask, StoreWork, VaultStore,
@@ -65,8 +66,8 @@ fn vault_store(store: v1::VaultStore) -> Result<VaultStore, String> {
 }
 
 pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
-    let task = match work.task.as_str() {
-        "copy" => StoreTask::Copy {
+    let task = match work.task() {
+        Some(values::StoreTask::Copy) => StoreTask::Copy {
             from: ReplicaProgress {
                 done: work.done,
                 level: work.whole,
@@ -76,14 +77,14 @@ pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
             keeps: work.keeps,
             superseded: (work.superseded_term, work.superseded_before),
         },
-        "verify" => {
+        Some(values::StoreTask::Verify) => {
             let level = Level::of(&work.level);
             StoreTask::Verify(level.ok_or_else(|| format!("this version knows no verify level {:?}", work.level))?)
         }
-        "test" => StoreTask::Test,
-        "empty" => StoreTask::Empty,
-        "check" => StoreTask::Check,
-        other => return Err(format!("nobody does {other:?} in a store")),
+        Some(values::StoreTask::Test) => StoreTask::Test,
+        Some(values::StoreTask::Empty) => StoreTask::Empty,
+        Some(values::StoreTask::Check) => StoreTask::Check,
+        None => return Err(format!("nobody does {:?} in a store", work.task)),
     };
     Ok(StoreWork {
         store: number(work.store)?,

@@ -128,7 +128,7 @@ fn archived(pieces: Streaming<v1::ArchivePiece>) -> Archived {
 fn entries(found: Streaming<v1::FilesFound>) -> Entries {
     let entry = |file: v1::FileFound| Entry {
         path: GuestPath::found(&file.path),
-        kind: FileKind::of(&file.kind),
+        kind: file.kind().unwrap_or(FileKind::Special),
         mode: file.mode,
         owner: file.owner,
         group: file.group,

@@ -152,32 +152,7 @@ fn end_of(line: &[u8]) -> Result<(u32, usize), ProtocolError> {
         .ok_or(ProtocolError("an answer ends in a wrong way"))
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileKind {
-    File,
-    Folder,
-    /// A symbolic link.
-    Link,
-    /// A device, a pipe or a socket.
-    Special,
-}
-
-impl FileKind {
-    /// The name in messages and JSON.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::File => "file",
-            Self::Folder => "folder",
-            Self::Link => "link",
-            Self::Special => "special",
-        }
-    }
-
-    pub(super) fn of(word: &str) -> Self {
-        let mut known = [Self::File, Self::Folder, Self::Link].into_iter();
-        known.find(|kind| kind.word() == word).unwrap_or(Self::Special)
-    }
-}
+pub use tresor_vocabulary::values::FileKind;
 
 /// A file's metadata as the image reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use tresor_storage::ids::PackId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::values::RestoreWay;
 use tresor_worker_disk::sink::{self, SinkError};
 use tresor_worker_disk::source::in_use;
 use tresor_worker_host::blocking::blocking;
@@ -28,10 +29,6 @@ use crate::error::WorkerError;
 const READS_MAX: Duration = Duration::from_secs(12);
 /// Time budget for comparing existing targets. The rest is extrapolated.
 const COMPARES_MAX: Duration = Duration::from_secs(5);
-
-/// Two of the write modes that [`DiskPlan`] lists.
-const CLONE: &str = "clone";
-const IN_PLACE: &str = "in place";
 
 /// Previews a restore of these disks to `to`. Fails if the point is unreadable.
 pub async fn outlook(
@@ -90,9 +87,11 @@ pub async fn outlook(
             comparing += found.took;
             reading += leave_out(&mut plan, &mut disk, found, root.segments());
             let differ = differing(found, root.segments());
-            if disk.way == CLONE && !promised.takes(&placed.target.path, differ).await {
+            if RestoreWay::of(&disk.way) == Some(RestoreWay::Clone)
+                && !promised.takes(&placed.target.path, differ).await
+            {
                 // The restore uses the same fallback.
-                disk.way = String::from(IN_PLACE);
+                disk.way = RestoreWay::InPlace.into();
             }
         }
         if placed.exists && existing != Existing::Refuse {
@@ -162,11 +161,11 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'
     let (way, user, free) = blocking(move || {
         let is_device = sink::is_device(&path);
         let way = match existing {
-            _ if is_device => IN_PLACE,
-            Existing::InPlace if sink::would_be_cloned(&path) => CLONE,
-            Existing::InPlace => IN_PLACE,
-            Existing::Overwrite if exists => "replace",
-            Existing::Overwrite | Existing::Refuse => "new",
+            _ if is_device => RestoreWay::InPlace,
+            Existing::InPlace if sink::would_be_cloned(&path) => RestoreWay::Clone,
+            Existing::InPlace => RestoreWay::InPlace,
+            Existing::Overwrite if exists => RestoreWay::Replace,
+            Existing::Overwrite | Existing::Refuse => RestoreWay::New,
         };
         let user = File::open(&path)
             .ok()
@@ -179,9 +178,9 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'
         (way, user, space_check::free(&path, existing))
     })
     .await;
-    disk.way = way.to_owned();
+    disk.way = way.into();
     disk.bytes_free = free;
-    if matches!(way, "new" | "replace") {
+    if !way.writes_differences() {
         disk.bytes_needed = disk.bytes_data.min(disk.size);
     }
     let lacks = free

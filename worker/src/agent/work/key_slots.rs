@@ -14,6 +14,7 @@ use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::revisions::{delete_superseded, open_keys, read_revisions};
 use tresor_vocabulary::key_manager::secret_id;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::{KeyGrant, SlotAction};
 use tresor_worker_lease::wire;
 
 use crate::agent::job::Job;
@@ -42,9 +43,6 @@ pub(super) fn draft(
 }
 
 fn change(keys: &OpenedKeys, work: &v1::KeysWork, asked: &v1::SlotChange) -> Result<Change, String> {
-    if asked.action == "upgrade" {
-        return Ok(Change::Upgrade);
-    }
     let slot = asked.slot.clone();
     // ◆ A store may keep the old revision. Without a new generation, the platform's key would read all future backups from there.
     let was_file = keys
@@ -52,12 +50,35 @@ fn change(keys: &OpenedKeys, work: &v1::KeysWork, asked: &v1::SlotChange) -> Res
         .slots()
         .any(|old| old.name == slot && old.kind == KeySlotKind::File);
     let compromised = |is_managed: bool| asked.compromised || was_file && is_managed && holds(Rule::Generation);
-    if asked.action == "remove" {
-        return Ok(Change::Remove {
+    match asked.action() {
+        Some(SlotAction::Upgrade) => Ok(Change::Upgrade),
+        Some(SlotAction::Remove) => Ok(Change::Remove {
             slot,
             compromised: compromised(keys.revision.slots().any(|other| other.managed.is_some())),
-        });
+        }),
+        Some(SlotAction::Rotate) => Ok(Change::Replace {
+            slot,
+            unlock: new_unlock(work, asked)?,
+            cost: Default::default(),
+            compromised: compromised(work.managed.is_some()),
+        }),
+        Some(SlotAction::Add) => Ok(Change::Add(NewKeySlot {
+            grant: grant(asked)?,
+            ..NewKeySlot::full(&slot, new_unlock(work, asked)?)
+        })),
+        Some(SlotAction::Check) | None => Err(format!("this version cannot {:?} a key slot", asked.action)),
     }
+}
+
+fn grant(asked: &v1::SlotChange) -> Result<Grant, &'static str> {
+    Ok(match asked.grant().ok_or("the grant must be full, read or sweep")? {
+        KeyGrant::Full => Grant::Full,
+        KeyGrant::Read => Grant::Read,
+        KeyGrant::Sweep => Grant::Sweep,
+    })
+}
+
+fn new_unlock(work: &v1::KeysWork, asked: &v1::SlotChange) -> Result<Unlock, String> {
     let key = Key::from_bytes(
         asked
             .secret
@@ -74,21 +95,7 @@ fn change(keys: &OpenedKeys, work: &v1::KeysWork, asked: &v1::SlotChange) -> Res
         _ if asked.kind == KeySlotKind::Kit.word() => Unlock::Kit(key),
         _ => Unlock::File(key),
     };
-    if asked.action == "rotate" {
-        return Ok(Change::Replace {
-            slot,
-            unlock,
-            cost: Default::default(),
-            compromised: compromised(work.managed.is_some()),
-        });
-    }
-    let grant = [Grant::Full, Grant::Read, Grant::Sweep]
-        .into_iter()
-        .find(|grant| grant.word() == asked.grant);
-    Ok(Change::Add(NewKeySlot {
-        grant: grant.ok_or("the grant must be full, read or sweep")?,
-        ..NewKeySlot::full(&slot, unlock)
-    }))
+    Ok(unlock)
 }
 
 /// ◆ Refuses a revision that locks the cluster out, or that leaves a key manager's key as the only one.

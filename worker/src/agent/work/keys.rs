@@ -11,6 +11,7 @@ use tresor_storage::keys::{RevisionObject, Unlock};
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::revisions::put_change;
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::values::SlotAction;
 
 use super::{AttemptSuccess, JobProfile, Mode, key_slots};
 use crate::agent::job::Job;
@@ -40,7 +41,7 @@ pub(super) async fn run(job: &Job, work: &v1::KeysWork) -> Result<AttemptSuccess
             },
             None,
         ),
-        Some(change) if change.action == "check" => {
+        Some(change) if change.action() == Some(SlotAction::Check) => {
             let listing = Box::pin(job.unless_stopped(key_slots::list(job, &vault, &unlock))).await?;
             return Ok(AttemptSuccess::Keyed(Outcome::Slots(listing), there));
         }

@@ -10,6 +10,7 @@ use tresor_storage::vault::claim::check_standing;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::lock::StoreTime;
+use tresor_vocabulary::values::LockTask;
 use tresor_worker_maintenance::locks;
 
 use super::{AttemptSuccess, JobProfile, Mode};
@@ -47,7 +48,7 @@ async fn prove(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Vec
     });
     let until = jiff::Timestamp::from_second(work.until)
         .ok()
-        .filter(|_| work.task == "lock");
+        .filter(|_| work.task() == Some(LockTask::Lock));
     let wanted = until.map(|until| Lock {
         until: StoreTime(until),
         is_governance: work.governance,
@@ -67,6 +68,8 @@ async fn prove(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Vec
 }
 
 async fn report(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<v1::LocksReport, JobError> {
+    let unknown = || JobError::Lease(format!("this version knows no lock task {:?}", work.task));
+    let task = work.task().ok_or_else(unknown)?;
     let (versions, vault) = (store.versions()?, &job.lease.vault);
     let began = versions.now().await?;
     let mut report = v1::LocksReport {
@@ -90,7 +93,7 @@ async fn report(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<v1
         };
         report = Box::pin(locks::maintain(&round, work)).await?;
     }
-    if !matches!(&*work.task, "probe" | "round") {
+    if task.proves_points() {
         report.points = Box::pin(prove(job, work, store)).await?;
         report.points_more = report.points.len().saturating_sub(POINTS_REPORTED) as u64;
         report.points.truncate(POINTS_REPORTED);

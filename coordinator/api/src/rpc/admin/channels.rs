@@ -16,6 +16,7 @@ use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
+use tresor_vocabulary::values::ChannelKind;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
@@ -161,14 +162,14 @@ fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
     let secret = message.secret.trim().to_owned();
     let has_mail = !message.to.is_empty() || !message.from.is_empty() || !message.smtp.is_empty();
     let either = "choose either a URL or mail addresses; make two channels for both";
-    match message.kind.as_str() {
-        "webhook" | "slack" if has_mail => Err(Refused::invalid("kind", either)),
-        "email" if !message.url.is_empty() => Err(Refused::invalid("kind", either)),
-        "webhook" | "slack" => {
+    match message.kind() {
+        Some(ChannelKind::Webhook | ChannelKind::Slack) if has_mail => Err(Refused::invalid("kind", either)),
+        Some(ChannelKind::Email) if !message.url.is_empty() => Err(Refused::invalid("kind", either)),
+        Some(kind @ (ChannelKind::Webhook | ChannelKind::Slack)) => {
             let url = message.url.trim();
             let origin = origin(url).ok_or_else(|| Refused::invalid("url", "must be https://… or http://…"))?;
-            let target = match message.kind.as_str() {
-                "webhook" => Target::Webhook { origin },
+            let target = match kind {
+                ChannelKind::Webhook => Target::Webhook { origin },
                 _ if secret.is_empty() => Target::Slack { origin },
                 _ => {
                     return Err(Refused::invalid(
@@ -180,7 +181,7 @@ fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
             let (url, console) = (url.to_owned(), String::new());
             Ok((target, Secret { url, secret, console }))
         }
-        "email" => {
+        Some(ChannelKind::Email) => {
             let server = Server::read(&message.smtp).map_err(|error| Refused::invalid("smtp", error.to_string()))?;
             if server.user.is_some() == secret.is_empty() {
                 let rule = "is the password of the server's user; give both or none";

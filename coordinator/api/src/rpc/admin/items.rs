@@ -153,7 +153,7 @@ impl Services {
         let wanted = match message.state.as_str() {
             "" => None,
             text => Some(ItemState::read(text).ok_or_else(|| {
-                let states = ItemState::ALL.map(ItemState::text);
+                let states = ItemState::WORDS;
                 Refused::invalid("state", format!("is one of {}", states.join(", ")))
             })?),
         };
@@ -283,7 +283,7 @@ impl Services {
                         vault: message.vault.clone(),
                         ..v1::ItemSpec::default()
                     }),
-                    state: ItemState::Unprotected.text().to_owned(),
+                    state: ItemState::Unprotected.into(),
                     ..v1::Item::default()
                 },
             })

@@ -14,6 +14,7 @@ use tresor_coordinator_view::{fields, keys, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
 use tresor_vocabulary::key_manager::{ManagedKey, Secret, secret_id};
+use tresor_vocabulary::values::{KeyGrant, SlotAction};
 
 use super::lending::{secret, vault_id};
 use super::vaults::read_key_file;
@@ -208,11 +209,9 @@ impl Services {
             fields::key(&message.idempotency_key)?,
             message.change.unwrap_or_default(),
         );
-        fields::one_of(
-            "change.action",
-            &change.action,
-            &["add", "rotate", "remove", "upgrade", CHECK],
-        )?;
+        let action = change
+            .action()
+            .ok_or_else(|| fields::not_one_of("change.action", &change.action, &SlotAction::WORDS))?;
         fields::line("change.slot", change.slot.clone(), 200)?;
         let opener = (!message.key.is_empty()).then(|| secret(&message.key)).transpose()?;
         let vault = self.vault_for_keys(&message.vault).await?;
@@ -229,21 +228,21 @@ impl Services {
             _ => {}
         }
         // ◆ After a removal, only the other secrets open the vault. So the key managers must give them now.
-        self.check_access(vault, change.action == "remove").await;
-        if change.action == CHECK {
+        self.check_access(vault, action == SlotAction::Remove).await;
+        if action == SlotAction::Check {
             return self.job_of(self.list_slots(caller.actor.clone(), key, vault, opener).await?, "keys");
         }
         let (mut new, mut managed) = (None, None);
-        if change.action == "remove" {
+        if action == SlotAction::Remove {
             self.handle
                 .read(|state| self.check_removal(state, vault, &change.slot))?;
-        } else if change.secret.is_empty() && change.action != "upgrade" {
+        } else if change.secret.is_empty() && action != SlotAction::Upgrade {
             let (own, secret) = self.new_secret(vault, &change, message.key_manager).await?;
             managed = (!own.manager.is_empty()).then(|| v1::ManagedSecret {
                 key_manager: own.manager.clone(),
                 wrapped: own.wrapped.clone().into(),
             });
-            (change.kind, change.grant, change.secret) = ("file".into(), "full".into(), secret.to_vec().into());
+            (change.kind, change.grant, change.secret) = ("file".into(), KeyGrant::Full.into(), secret.to_vec().into());
             new = Some(SlotSecret {
                 pending_since: Some(self.handle.read(|state| self.now(state))),
                 ..own
@@ -322,7 +321,7 @@ impl Services {
         opener: Option<Secret>,
     ) -> Answer<Subject> {
         let change = Some(v1::SlotChange {
-            action: CHECK.into(),
+            action: SlotAction::Check.into(),
             ..Default::default()
         });
         let work = v1::KeysWork {
@@ -354,7 +353,7 @@ impl Services {
             Ok::<_, Refused>((self.logged_secret(state, vault)?, opener))
         })?;
         let what = work.change.iter().map(|change| {
-            if change.action == "upgrade" {
+            if change.action() == Some(SlotAction::Upgrade) {
                 return String::from("upgrade to format 2");
             }
             format!(
@@ -362,7 +361,7 @@ impl Services {
                 change.action,
                 if change.compromised { "compromised " } else { "" },
                 change.slot,
-                if change.action == "add" {
+                if change.action() == Some(SlotAction::Add) {
                     format!(" ({}, {})", change.kind, change.grant)
                 } else {
                     String::new()

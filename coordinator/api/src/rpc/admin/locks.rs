@@ -11,6 +11,7 @@ use tresor_coordinator_view::{fields, intruder, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::lock::LockPolicy;
+use tresor_vocabulary::values::{LockCheck, LockMode};
 
 use super::jobs::vault_of_point;
 use super::points::point_named;
@@ -25,7 +26,11 @@ fn policy(period: &str, mode: &str) -> Answer<LockPolicy> {
     let ms = fields::span("period", period)?.filter(|ms| (1000..=10 * YEAR_MS).contains(ms));
     Ok(LockPolicy {
         period: ms.ok_or_else(|| Refused::invalid("period", "must be a span from a second to ten years"))? / 1000,
-        is_governance: !mode.is_empty() && fields::one_of("mode", mode, &["compliance", "governance"])? == "governance",
+        is_governance: match LockMode::of(mode) {
+            Some(mode) => mode == LockMode::Governance,
+            None if mode.is_empty() => false,
+            None => return Err(fields::not_one_of("mode", mode, &LockMode::WORDS).into()),
+        },
     })
 }
 
@@ -86,22 +91,25 @@ impl Services {
             {
                 return Err(Refused::invalid("point", "is in another vault"));
             }
-            let task = match &*fields::one_of("task", &message.task, &["probe", "round", "purge", "prove", "repair"])? {
-                "probe" => LockTask::Probe(policy(&message.period, &message.mode)?),
-                "round" => LockTask::Round(
+            let check = message
+                .task()
+                .ok_or_else(|| fields::not_one_of("task", &message.task, &LockCheck::WORDS))?;
+            let task = match check {
+                LockCheck::Probe => LockTask::Probe(policy(&message.period, &message.mode)?),
+                LockCheck::Round => LockTask::Round(
                     state
                         .store_locks(vault, store)
                         .map_or(0, |row| row.due(self.now(state), false, 0)),
                 ),
-                "purge" => LockTask::Round(0),
-                "prove" => LockTask::Prove(point),
-                _ => LockTask::Repair,
+                LockCheck::Purge => LockTask::Round(0),
+                LockCheck::Prove => LockTask::Prove(point),
+                LockCheck::Repair => LockTask::Repair,
             };
             // The leader may have been faster.
             let is_current = |job: &tresor_vocabulary::ids::JobId| {
                 state.store_locks(vault, store).is_some_and(|row| job.0 > row.since.0)
             };
-            let open = open_round(state, vault, store).filter(|job| message.task == "round" && is_current(job));
+            let open = open_round(state, vault, store).filter(|job| check == LockCheck::Round && is_current(job));
             Ok((vault, Work::Locks(LocksJob { store, task }), open))
         };
         let job = match self.look(build).await? {

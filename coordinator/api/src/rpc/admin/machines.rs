@@ -11,15 +11,13 @@ use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, WorkerId};
+use tresor_vocabulary::values::MachineStanding;
 
 use super::items::{give_policy, vault_for};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
-
-/// The protection states of listed VMs.
-const STANDINGS: [&str; 4] = ["new", "protected", "unprotected", "gone"];
 
 /// A request to protect a VM.
 pub(super) struct ProtectMachineArgs {
@@ -127,7 +125,7 @@ impl Services {
     ) -> Answer<v1::ListMachinesResponse> {
         let page = Page::<MachineCursor>::read("machines", &message.standing, message.page_size, &message.page_token)?;
         if !message.standing.is_empty() {
-            fields::one_of("standing", &message.standing, &STANDINGS)?;
+            fields::one_of("standing", &message.standing, &MachineStanding::WORDS)?;
         }
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.look_long(move |_, state| {

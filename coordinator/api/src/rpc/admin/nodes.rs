@@ -12,6 +12,7 @@ use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
+use tresor_vocabulary::values::CoordinatorRole;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
@@ -126,8 +127,8 @@ impl Services {
                     name: member.name.clone(),
                     address: member.address.clone(),
                     role: match known {
-                        Some(known) if known.votes => String::from("voter"),
-                        _ => String::from("learner"),
+                        Some(known) if known.votes => CoordinatorRole::Voter.into(),
+                        _ => CoordinatorRole::Learner.into(),
                     },
                     leader: leader == Some(*id),
                     term: if is_me { standing.term } else { 0 },

@@ -26,7 +26,7 @@ pub(super) fn is_search(message: &v1::ListItemsRequest) -> bool {
 
 fn wanted(state: &str) -> Answer<ItemStateFilter> {
     ItemStateFilter::read(state).ok_or_else(|| {
-        let states = ItemState::ALL.map(ItemState::text).join(", ");
+        let states = ItemState::WORDS.join(", ");
         Refused::invalid("state", format!("is one of {states}, {}", ItemStateFilter::NOT_SAFE))
     })
 }

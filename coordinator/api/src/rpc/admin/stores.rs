@@ -13,6 +13,7 @@ use tresor_coordinator_view::{convert, fields, resolve, stores};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::values::{StoreAction, StoreRole};
 
 use super::removal_checks::StoreChecks;
 use super::sweeps::check_ready;
@@ -26,11 +27,10 @@ const REGION_MAX: usize = 64;
 const POINTS_NAMED: usize = 100;
 
 fn role(text: &str) -> Answer<Option<bool>> {
-    match text {
-        "" => Ok(None),
-        "direct" => Ok(Some(false)),
-        "follows" => Ok(Some(true)),
-        _ => Err(Refused::invalid("role", "must be direct or follows")),
+    match StoreRole::of(text) {
+        Some(role) => Ok(Some(role == StoreRole::Follows)),
+        None if text.is_empty() => Ok(None),
+        None => Err(Refused::invalid("role", "must be direct or follows")),
     }
 }
 
@@ -87,11 +87,11 @@ impl Services {
     pub(crate) async fn set_store(&self, caller: &Caller, message: v1::SetStoreRequest) -> Answer<v1::Store> {
         let role = role(&message.role)?;
         let read_every = fields::span("read_every", &message.read_every)?;
-        let drained = match message.action.as_str() {
-            "" => None,
-            "drain" => Some(true),
-            "fill" => Some(false),
-            _ => return Err(Refused::invalid("action", "must be drain or fill")),
+        let drained = match message.action() {
+            Some(StoreAction::Drain) => Some(true),
+            Some(StoreAction::Fill) => Some(false),
+            None if message.action.is_empty() => None,
+            None => return Err(Refused::invalid("action", "must be drain or fill")),
         };
         let changes = [
             role.map(StoreChange::Follows),

@@ -7,6 +7,7 @@ use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_view::{fields, resolve, sweep};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::SweepAction;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
@@ -29,15 +30,15 @@ impl Services {
     /// Returns the garbage collection status after the action.
     pub(crate) async fn sweep_vault(&self, caller: &Caller, message: v1::SweepVaultRequest) -> Answer<v1::Sweep> {
         let min_age = fields::span("min_age", &message.min_age)?;
-        let (begins, paused) = match message.action.as_str() {
-            "due" => return self.sweep_what_is_due(&message.name).await,
-            "verify" => return self.verify_what_is_due(&message.name).await,
-            "now" => (Some(SweepKind::Now), None),
-            "try" => (Some(SweepKind::Dry), None),
-            "pause" => (None, Some(true)),
-            "resume" => (None, Some(false)),
-            "" if min_age.is_some() => (None, None),
-            _ => {
+        let (begins, paused) = match message.action() {
+            Some(SweepAction::Due) => return self.sweep_what_is_due(&message.name).await,
+            Some(SweepAction::Verify) => return self.verify_what_is_due(&message.name).await,
+            Some(SweepAction::Now) => (Some(SweepKind::Now), None),
+            Some(SweepAction::Try) => (Some(SweepKind::Dry), None),
+            Some(SweepAction::Pause) => (None, Some(true)),
+            Some(SweepAction::Resume) => (None, Some(false)),
+            None if message.action.is_empty() && min_age.is_some() => (None, None),
+            None => {
                 return Err(Refused::invalid(
                     "action",
                     "must be now, try, due, verify, pause or resume",

@@ -87,8 +87,7 @@ async fn step(watching: Option<JobWatch>) -> Option<(Result<v1::Job, Status>, Op
 
 impl JobWatch {
     fn unless_ended(self) -> Option<Self> {
-        let has_ended = matches!(self.sent.state.as_str(), "done" | "failed" | "cancelled");
-        (!has_ended).then_some(self)
+        (!self.sent.has_ended()).then_some(self)
     }
 
     /// Waits until the job differs from the last one sent.

@@ -9,6 +9,7 @@ use tresor_coordinator_view::resolve;
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId, WorkerId};
+use tresor_vocabulary::values::ClaimState;
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, report_parsing};
@@ -81,10 +82,10 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
             // A store that awaits a resync gets our claim from its copy job.
             let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
             let had_claim = row.is_none_or(Store::counts);
-            let fault = Fault::ALL.into_iter().find(|fault| fault.word() == access.state);
+            let fault = access.state().and_then(Fault::of);
             let fault = fault.filter(|fault| *fault != Fault::Lost || had_claim);
             let before = known.and_then(|known| known.fault.as_ref()).map(|(fault, ..)| *fault);
-            let stays_fenced = before == Some(Fault::TakenOver) && access.state != "ours";
+            let stays_fenced = before == Some(Fault::TakenOver) && access.state() != Some(ClaimState::Ours);
             let is_news =
                 claim.is_some_and(|claim| claim.cluster == access.cluster) && fault != before && !stays_fenced;
             is_news.then(|| StoreFinding::Access(fault.map(|fault| (fault, report_parsing::cut(&access.why)))))

@@ -60,28 +60,11 @@ pub(super) fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)>
 }
 
 fn reached(word: &str) -> Answer<BarrierStep> {
-    match word {
-        "ready" => Ok(BarrierStep::Ready),
-        "held" => Ok(BarrierStep::Held),
-        "begun" => Ok(BarrierStep::Begun),
-        "released" => Ok(BarrierStep::Released),
-        "loose" => Ok(BarrierStep::Loose),
-        _ => Err(Refused::invalid(
-            "reached",
-            "must be ready, held, begun, released or loose",
-        )),
-    }
+    BarrierStep::of(word).ok_or_else(|| Refused::invalid("reached", "must be ready, held, begun, released or loose"))
 }
 
 fn next_word(next: Option<BarrierAction>) -> &'static str {
-    match next {
-        None => "",
-        Some(BarrierAction::Hold) => "hold",
-        Some(BarrierAction::Begin) => "begin",
-        Some(BarrierAction::Release) => "release",
-        Some(BarrierAction::Together) => "together",
-        Some(BarrierAction::Alone) => "alone",
-    }
+    next.map_or("", BarrierAction::word)
 }
 
 impl AgentService {

@@ -13,6 +13,7 @@ use tresor_coordinator_state::{
 };
 use tresor_coordinator_view::{convert, machine};
 use tresor_vocabulary::ids::{MemberId, VaultId, WorkerId};
+use tresor_vocabulary::values::{CoordinatorRole, MachineStanding};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
 use super::stores::show_stores;
@@ -106,7 +107,7 @@ pub(super) fn show_state(page: &Page, state: &State) {
 
 /// VMs that workers see, and protected VMs that no worker sees.
 pub(super) fn show_machines(page: &Page, state: &State, presence: &Presence, now_ms: u64) {
-    let mut counts = BTreeMap::from(["new", "protected", "unprotected", "gone"].map(|standing| (standing, 0_usize)));
+    let mut counts = BTreeMap::from(MachineStanding::WORDS.map(|standing| (standing, 0_usize)));
     for machine in machine::machines(state, presence, now_ms) {
         if let Some(count) = counts.get_mut(machine.standing.as_str()) {
             *count += 1;
@@ -191,7 +192,8 @@ pub(super) fn show_raft(page: &Page, standing: &NodeStatus, is_leader: bool, has
         "tresor_coordinator_members",
         "Coordinators, by role.",
         ["role"],
-        [("voter", voters), ("learner", learners)].map(|(role, count)| ([role], float(count))),
+        [(CoordinatorRole::Voter, voters), (CoordinatorRole::Learner, learners)]
+            .map(|(role, count)| ([role.word()], float(count))),
     );
     page.counts(
         "tresor_coordinator_snapshots_total",
@@ -260,7 +262,7 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
     let rows = all.filter_map(|(name, id)| Some((name, id, state.workers().get(&id)?)));
     let rows: Vec<_> = rows.collect();
     for (_, id, row) in &rows {
-        let word = convert::worker_state(state, presence, *id, row, now_ms);
+        let word = convert::state_of_worker(state, presence, *id, row, now_ms).word();
         *by_state.entry(word).or_default() += 1;
     }
     page.gauges(

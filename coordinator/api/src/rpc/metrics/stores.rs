@@ -4,7 +4,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::backlog::ReplicationLag;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::stores::FIRST_STORE;
-use tresor_coordinator_view::stores::state_text;
+use tresor_coordinator_view::stores::store_state;
 use tresor_vocabulary::ids::VaultId;
 
 use super::page::{Page, float, seconds};
@@ -26,7 +26,7 @@ fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> 
         url: &store.url,
         state: match store.away {
             Some(_) => "away",
-            None => state_text(state, id, *number),
+            None => store_state(state, id, *number).word(),
         },
         behind: state.behind(id, *number),
         read: store.read_at().unwrap_or(store.added),
@@ -35,7 +35,7 @@ fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> 
     let only = only.map(|only| Row {
         vault,
         url: &only.spec.url,
-        state: state_text(state, id, state.stores().get(&id).map_or(FIRST_STORE, |row| row.main)),
+        state: store_state(state, id, state.stores().get(&id).map_or(FIRST_STORE, |row| row.main)).word(),
         behind: ReplicationLag::default(),
         read: state.read_whole_at(id).unwrap_or(only.added),
     });

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tresor_coordinator_leader::rules::fits;
 use tresor_coordinator_state::command::Command;
 use tresor_proto::v1::{self, config_request::Request};
+use tresor_vocabulary::values::ConfigAction;
 
 use super::{Planned, Planner};
 use crate::config::export::{self, is_ours};
@@ -50,7 +51,7 @@ impl Planner<'_> {
                 ..Default::default()
             });
             self.push(
-                "remove",
+                ConfigAction::Remove,
                 "item",
                 &title,
                 vec!["its backups end, and its points stay".into()],
@@ -146,7 +147,7 @@ impl Planner<'_> {
         for (kind, name, command, request) in gone {
             match command.map(|command| self.trial.apply(command)) {
                 Some(Err(refusal)) => notes.push(format!("{kind} {name} stays: {refusal}")),
-                _ => self.push("remove", kind, &name, Vec::new(), vec![request]),
+                _ => self.push(ConfigAction::Remove, kind, &name, Vec::new(), vec![request]),
             }
         }
         self.result.notes.extend(notes);

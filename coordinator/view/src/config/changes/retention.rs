@@ -15,6 +15,7 @@ use tresor_coordinator_state::approvals::keeps_less;
 use tresor_coordinator_state::command::PolicySpec;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, MachineId, PolicyId, VaultId};
+use tresor_vocabulary::values::ConfigAction;
 
 use super::Planner;
 use crate::expiry::{self, NewRetention};
@@ -83,7 +84,7 @@ fn interim_change(old: &PolicySpec, new: &PolicySpec, version: u64) -> v1::Confi
         ..Default::default()
     });
     v1::ConfigChange {
-        action: String::from("change"),
+        action: ConfigAction::Change.into(),
         kind: String::from("policy"),
         name: old.name.clone(),
         differences: vec![difference],

@@ -5,6 +5,7 @@ use tresor_coordinator_state::command::{Command, StoreChange, StoreSpec, VaultOr
 use tresor_coordinator_state::rows::VaultState;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::StoreRole;
 
 use super::{Planned, Planner};
 use crate::config::{export, file};
@@ -101,7 +102,7 @@ impl Planner<'_> {
         let listed = entry.replicas.len() + 1;
         if stores::messages(self.state(), id)
             .iter()
-            .filter(|store| store.state != "being deleted")
+            .filter(|store| store.stays())
             .count()
             > listed
         {
@@ -149,9 +150,10 @@ impl Planner<'_> {
 
     fn replica(&mut self, id: VaultId, vault: &str, entry: &file::Replica) -> Planned<Option<Request>> {
         let (url, role) = (fields::store_url("replicas.store", &entry.store)?, entry.role.clone());
-        let follows = match &*role {
-            "" => None,
-            role => Some(fields::one_of("replicas.role", role, &["direct", "follows"])? == "follows"),
+        let follows = match StoreRole::of(&role) {
+            Some(role) => Some(role == StoreRole::Follows),
+            None if role.is_empty() => None,
+            None => return Err(fields::not_one_of("replicas.role", &role, &StoreRole::WORDS)),
         };
         let Ok(store) = resolve::store(self.state(), id, &url) else {
             let (vault, region) = (vault.to_owned(), entry.region.clone());

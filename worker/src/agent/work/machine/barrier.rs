@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
+use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_hypervisor::live::LiveError;
 use tresor_worker_hypervisor::live::guard::steps::HOLD_MAX;
 use tresor_worker_hypervisor::live::job::{LiveJob, PreparedVmBackup};
@@ -12,7 +13,6 @@ use tresor_worker_hypervisor::live::job::{LiveJob, PreparedVmBackup};
 use super::{Machine, source_check};
 use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::job::Job;
-use crate::agent::port::machine::{BarrierArrival, BarrierCommand};
 
 /// How long to wait for the group's other VMs while no guest is quiesced. The leader times out earlier.
 const MEET_MAX: Duration = Duration::from_secs(600);
@@ -95,11 +95,11 @@ impl<'a> BarrierParticipant<'a> {
                     Err(error) => party.lost.push((machine, error, None)),
                 }
             }
-            party.wait(BarrierArrival::Ready, MEET_MAX).await;
-            party.step(BarrierArrival::Held).await;
-            party.wait(BarrierArrival::Held, HOLD_MAX).await;
-            party.step(BarrierArrival::Begun).await;
-            party.wait(BarrierArrival::Begun, HOLD_MAX).await;
+            party.wait(BarrierStep::Ready, MEET_MAX).await;
+            party.step(BarrierStep::Held).await;
+            party.wait(BarrierStep::Held, HOLD_MAX).await;
+            party.step(BarrierStep::Begun).await;
+            party.wait(BarrierStep::Begun, HOLD_MAX).await;
             let mut released: Vec<Step<Result<LiveJob, LiveError>>> = Vec::with_capacity(party.ready.len());
             for (machine, prepared) in std::mem::take(&mut party.ready) {
                 released.push(Box::pin(async move { (machine, prepared.release().await) }));
@@ -113,9 +113,9 @@ impl<'a> BarrierParticipant<'a> {
             }
             let are_still = !live.is_empty() && live.iter().all(|(_, live)| live.is_still);
             let reached = if are_still {
-                BarrierArrival::Released
+                BarrierStep::Released
             } else {
-                BarrierArrival::Loose
+                BarrierStep::Loose
             };
             party.ask(reached, MEET_MAX).await;
             if !party.is_alone {
@@ -134,12 +134,12 @@ impl<'a> BarrierParticipant<'a> {
     }
 
     /// Quiesces all guests, or begins all backups.
-    async fn step(&mut self, to: BarrierArrival) {
+    async fn step(&mut self, to: BarrierStep) {
         let mut steps: Vec<Step<(PreparedVmBackup, Result<(), LiveError>)>> = Vec::with_capacity(self.ready.len());
         for (machine, mut prepared) in std::mem::take(&mut self.ready) {
             steps.push(Box::pin(async move {
                 let done = match to {
-                    BarrierArrival::Begun => prepared.begin().await,
+                    BarrierStep::Begun => prepared.begin().await,
                     _ => prepared.hold().await,
                 };
                 (machine, (prepared, done))
@@ -157,18 +157,18 @@ impl<'a> BarrierParticipant<'a> {
         }
     }
 
-    async fn wait(&mut self, reached: BarrierArrival, limit: Duration) {
+    async fn wait(&mut self, reached: BarrierStep, limit: Duration) {
         // If no VM is left, the group need not wait for this job.
         let is_empty = self.ready.is_empty() && self.resting.is_empty();
-        let reached = if is_empty { BarrierArrival::Loose } else { reached };
+        let reached = if is_empty { BarrierStep::Loose } else { reached };
         self.ask(reached, limit).await;
     }
 
     /// Waits until all jobs of the group reach this step. After a timeout or an error, these VMs continue alone.
-    async fn ask(&mut self, reached: BarrierArrival, limit: Duration) {
+    async fn ask(&mut self, reached: BarrierStep, limit: Duration) {
         if !self.is_alone {
             let next = tokio::time::timeout(limit, next(self.job, reached)).await;
-            self.is_alone = next.unwrap_or(BarrierCommand::Alone) == BarrierCommand::Alone;
+            self.is_alone = next.unwrap_or(BarrierAction::Alone) == BarrierAction::Alone;
             if self.is_alone {
                 tracing::warn!("the VMs of the consistency group do not share one instant this time");
             }
@@ -177,7 +177,7 @@ impl<'a> BarrierParticipant<'a> {
 }
 
 /// Reports the step that this job has reached, waits for the group's other jobs, and returns the next step.
-async fn next(job: &Job, reached: BarrierArrival) -> BarrierCommand {
+async fn next(job: &Job, reached: BarrierStep) -> BarrierAction {
     loop {
         let call = || job.coordinator.gather(job.life, job.lease.id, reached);
         let answer = repeat("meet the group", CallRetryPolicy::WORKING, &job.stop.token(), call).await;
@@ -186,7 +186,7 @@ async fn next(job: &Job, reached: BarrierArrival) -> BarrierCommand {
             Ok(Some(next)) => return next,
             Err(error) => {
                 tracing::warn!(%error, "could not ask for the other VMs of the group");
-                return BarrierCommand::Alone;
+                return BarrierAction::Alone;
             }
         }
     }

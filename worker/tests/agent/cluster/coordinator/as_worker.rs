@@ -9,8 +9,9 @@ use tresor_proto::v1::{self, ReportStoreRequest, RestorePlan, UnfinishedDisk};
 use tresor_storage::catalogue::SoftDeletion;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, SessionId, WorkerId};
+use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker::agent::Failure;
-use tresor_worker::agent::port::machine::{BarrierArrival, BarrierCommand, DiscoveredVm};
+use tresor_worker::agent::port::machine::DiscoveredVm;
 use tresor_worker::agent::port::store::{CopyJobResult, LeaseBacklogRow};
 use tresor_worker::agent::port::sweep::ItemShare;
 use tresor_worker::agent::port::{
@@ -372,19 +373,14 @@ impl Coordinator for AsWorker {
     }
 
     /// No worker has others to wait for here.
-    async fn gather(
-        &self,
-        life: Life,
-        _: LeaseId,
-        reached: BarrierArrival,
-    ) -> Result<Option<BarrierCommand>, CallError> {
+    async fn gather(&self, life: Life, _: LeaseId, reached: BarrierStep) -> Result<Option<BarrierAction>, CallError> {
         self.check_life(life)?;
         Ok(Some(match reached {
-            BarrierArrival::Ready => BarrierCommand::Hold,
-            BarrierArrival::Held => BarrierCommand::Begin,
-            BarrierArrival::Begun => BarrierCommand::Release,
-            BarrierArrival::Released => BarrierCommand::Together,
-            BarrierArrival::Loose => BarrierCommand::Alone,
+            BarrierStep::Ready => BarrierAction::Hold,
+            BarrierStep::Held => BarrierAction::Begin,
+            BarrierStep::Begun => BarrierAction::Release,
+            BarrierStep::Released => BarrierAction::Together,
+            BarrierStep::Loose => BarrierAction::Alone,
         }))
     }
 }

@@ -1,0 +1,70 @@
+//! Nodes, tokens, approvals, notification channels and configuration files.
+
+closed_set! {
+    /// The state of a worker.
+    WorkerState {
+        Ready = "ready",
+        Drained = "drained",
+        /// It has sent no recent heartbeat.
+        Silent = "silent",
+        /// It has never registered.
+        Joined = "joined",
+    }
+}
+
+closed_set! {
+    /// Whether a coordinator counts for the quorum.
+    CoordinatorRole {
+        Voter = "voter",
+        Learner = "learner",
+    }
+}
+
+closed_set! {
+    /// What a token is for.
+    TokenKind {
+        Api = "api",
+        Join = "join",
+    }
+}
+
+closed_set! {
+    /// The state of a request under the two-person rule.
+    ApprovalState {
+        Waiting = "waiting",
+        Approved = "approved",
+    }
+}
+
+closed_set! {
+    /// How a notification channel delivers.
+    ChannelKind {
+        Webhook = "webhook",
+        Slack = "slack",
+        Email = "email",
+    }
+}
+
+closed_set! {
+    /// What `apply` does with an entry.
+    ConfigAction {
+        Add = "add",
+        Change = "change",
+        Remove = "remove",
+    }
+}
+
+closed_set! {
+    /// The kinds of entries in a configuration file.
+    #[derive(serde::Deserialize)]
+    #[serde(field_identifier, rename_all = "lowercase")]
+    ConfigKind {
+        Vault = "vault",
+        Policy = "policy",
+        Item = "item",
+        Rule = "rule",
+        Limit = "limit",
+        Channel = "channel",
+        Plan = "plan",
+    }
+}
