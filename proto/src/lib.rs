@@ -33,6 +33,8 @@ pub mod metrics;
 pub mod points;
 mod refused;
 pub mod site;
+#[doc(hidden)]
+pub mod stored_texts;
 pub mod tls;
 pub mod token;
 pub mod trace;

@@ -2,6 +2,7 @@
 
 use askama::Template;
 use futures::try_join;
+use tresor_proto::stored_texts::AuditFacts;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::hex;
 
@@ -54,7 +55,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let entries = list.entries.into_iter().map(|entry| Entry {
         number: count(entry.seq),
         time: clock.short(&entry.time),
-        is_done: entry.outcome.starts_with("done"),
+        is_done: AuditFacts::from(&entry).is_done,
         actor: entry.actor,
         action: entry.action,
         object: entry.object,

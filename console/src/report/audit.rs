@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_proto::stored_texts::AuditFacts;
 use tresor_proto::{some, v1};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::hex;
+use tresor_vocabulary::values::{AuditAction, AuditCategory};
 
 use super::Head;
 use super::page::{Cell, Days, Grid, Page, Section, Series, Tone};
@@ -18,14 +20,11 @@ const TOP: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    /// A change of configuration, or any action that fits no other kind.
+    /// Also an action that this version does not know.
     Change,
     Restore,
-    /// Tokens were created or revoked, or nodes joined or left.
     Access,
-    /// Points or data were deleted, by a user or by retention.
     Removal,
-    /// A read of sensitive data: the audit trail, or a cluster backup.
     Look,
     Refused,
 }
@@ -62,15 +61,14 @@ impl Kind {
         }
     }
 
-    fn of(action: &str, outcome: &str) -> Self {
-        match action {
-            _ if !outcome.starts_with("done") => Self::Refused,
-            "start restore" | "restore by command" => Self::Restore,
-            "list audit" | "back up cluster" => Self::Look,
-            "remove points" | "give up points" | "remove vault" | "delete data" | "data deleted" => Self::Removal,
-            "create token" | "create join token" | "revoke token" | "add worker" | "remove worker"
-            | "add coordinator" | "remove coordinator" | "index keys" => Self::Access,
-            _ => Self::Change,
+    fn of(entry: AuditFacts<'_>) -> Self {
+        match entry.action().map(AuditAction::category) {
+            _ if !entry.is_done => Self::Refused,
+            Some(AuditCategory::Restore) => Self::Restore,
+            Some(AuditCategory::Access) => Self::Access,
+            Some(AuditCategory::Removal) => Self::Removal,
+            Some(AuditCategory::Look) => Self::Look,
+            Some(AuditCategory::Change) | None => Self::Change,
         }
     }
 }
@@ -197,12 +195,8 @@ impl Fold {
             return false;
         }
         let Some(day) = self.window.day(time) else { return true };
-        // In a `note` entry, the object starts with the real action.
-        let (action, object) = match entry.object.split_once(": ") {
-            Some((action, object)) if entry.action == "note" => (action.to_owned(), object.to_owned()),
-            _ => (entry.action, entry.object),
-        };
-        let kind = Kind::of(&action, &entry.outcome);
+        let facts = AuditFacts::from(&entry);
+        let (kind, action, object) = (Kind::of(facts), facts.word.to_owned(), facts.object.to_owned());
         self.seen += 1;
         *self.kinds.entry(kind.word()).or_insert(0) += 1;
         *self.days[day].entry(kind.word()).or_insert(0) += 1;
@@ -555,5 +549,24 @@ mod tests {
             "audit-csv",
             super::super::csv::draw(report.page().grids().last().unwrap())
         );
+    }
+
+    #[test]
+    fn deletions_for_good_count_as_removals_and_reads_of_data_as_restores() {
+        for (action, object, kind) in [
+            ("forget points", "", Kind::Removal),
+            ("data of points deleted", "", Kind::Removal),
+            ("serve point", "", Kind::Restore),
+            ("note", "read files: /etc", Kind::Restore),
+            ("note", "export key: vault main", Kind::Access),
+            ("allow group", "", Kind::Access),
+            ("an action of a later version", "", Kind::Change),
+        ] {
+            assert_eq!(
+                Kind::of(AuditFacts::of(action, object, "done: 1")),
+                kind,
+                "{action} {object}"
+            );
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_vocabulary::values::AuditAction;
 
 use crate::{Plan, Record, RunKind, RunMachine, RunOptions, Stamp};
 
@@ -90,22 +91,27 @@ pub struct MachineResult {
 }
 
 impl SiteChange {
-    /// The action in the audit trail.
+    #[doc(hidden)]
+    #[deprecated(note = "use `audit_action`")]
     pub fn action(&self) -> &'static str {
+        self.audit_action().word()
+    }
+
+    pub fn audit_action(&self) -> AuditAction {
         match self {
-            Self::Apply(..) => "apply plan",
-            Self::Remove => "remove plan",
-            Self::Check => "check plan",
-            Self::Start(RunKind::Drill, _) => "drill plan",
-            Self::Start(RunKind::Release, _) => "release plan",
-            Self::Start(_, options) if options.is_planned => "start planned failover",
-            Self::Start(_, options) if options.is_confirmed => "confirm fencing and start failover",
-            Self::Start(..) => "start failover",
-            Self::Continue { skips: true, .. } => "skip step",
-            Self::Continue { .. } => "continue run",
-            Self::Cancel { .. } => "cancel run",
-            Self::Commit => "commit failover",
-            Self::Members(_) | Self::Expire(_) | Self::Step { .. } => "maintain plan",
+            Self::Apply(..) => AuditAction::ApplyPlan,
+            Self::Remove => AuditAction::RemovePlan,
+            Self::Check => AuditAction::CheckPlan,
+            Self::Start(RunKind::Drill, _) => AuditAction::DrillPlan,
+            Self::Start(RunKind::Release, _) => AuditAction::ReleasePlan,
+            Self::Start(_, options) if options.is_planned => AuditAction::StartPlannedFailover,
+            Self::Start(_, options) if options.is_confirmed => AuditAction::ConfirmFencingAndStartFailover,
+            Self::Start(..) => AuditAction::StartFailover,
+            Self::Continue { skips: true, .. } => AuditAction::SkipStep,
+            Self::Continue { .. } => AuditAction::ContinueRun,
+            Self::Cancel { .. } => AuditAction::CancelRun,
+            Self::Commit => AuditAction::CommitFailover,
+            Self::Members(_) | Self::Expire(_) | Self::Step { .. } => AuditAction::MaintainPlan,
         }
     }
 }

@@ -8,7 +8,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::table::Table;
 use tresor_coordinator_base::texts::{check_count, check_label, check_labels};
 use tresor_vocabulary::ids::{TokenId, VaultId};
-use tresor_vocabulary::values::Role;
+use tresor_vocabulary::values::{AuditAction, Role};
 
 use super::State;
 use super::audit::vault_name;
@@ -212,7 +212,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn audit_access(&self, change: &AccessChange) -> (&'static str, String) {
+    pub(super) fn audit_access(&self, change: &AccessChange) -> (AuditAction, String) {
         let rights = |role: &str, scope: &Scope| {
             let vaults = String::from_iter(
                 scope
@@ -233,22 +233,22 @@ impl State {
             AccessChange::Token(spec, access) => {
                 let token = format!("{} ({}), {}", spec.name, rights(&spec.role, &access.scope), spec.token);
                 match &access.person {
-                    Some(subject) => ("single sign-on", format!("{token}, subject {subject}")),
-                    None => ("create token", token),
+                    Some(subject) => (AuditAction::SingleSignOn, format!("{token}, subject {subject}")),
+                    None => (AuditAction::CreateToken, token),
                 }
             }
             AccessChange::Provider(new) => (
-                "set sign-in",
+                AuditAction::SetSignIn,
                 format!("{} -> {}", provider(self.sign_in_provider()), provider(new.as_ref())),
             ),
             AccessChange::Group(group, new) => (
-                "allow group",
+                AuditAction::AllowGroup,
                 format!("{group}: {} -> {}", grant(self.grants.get(group)), grant(new.as_ref())),
             ),
             AccessChange::Quota(vault, new) => {
                 let old = self.quota(*vault).map(|(bytes, _)| bytes);
                 (
-                    "set quota",
+                    AuditAction::SetQuota,
                     format!("{}: {} -> {}", vault_name(self, *vault), quota(old), quota(*new)),
                 )
             }

@@ -10,7 +10,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_count, shortened};
 use tresor_vocabulary::ids::{PointId, TokenId};
 use tresor_vocabulary::rule::{Rule, holds};
-use tresor_vocabulary::values::Role;
+use tresor_vocabulary::values::{AuditAction, Role};
 
 use super::State;
 use super::command::Command;
@@ -340,7 +340,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn audit_approval(&self, change: &ApprovalChange) -> (&'static str, String) {
+    pub(super) fn audit_approval(&self, change: &ApprovalChange) -> (AuditAction, String) {
         let request = |id| {
             format!(
                 "{id}: {}",
@@ -350,7 +350,7 @@ impl State {
             )
         };
         match change {
-            ApprovalChange::Require(None) => ("end approvals", String::new()),
+            ApprovalChange::Require(None) => (AuditAction::EndApprovals, String::new()),
             ApprovalChange::Require(Some(rule)) => {
                 let people = Vec::from_iter(
                     rule.people
@@ -361,12 +361,12 @@ impl State {
                     .delay
                     .map_or(String::from("never"), |delay| format!("{} s", delay / 1000));
                 (
-                    "require approvals",
+                    AuditAction::RequireApprovals,
                     format!("delay {delay}, people [{}]", people.join(", ")),
                 )
             }
-            ApprovalChange::Approve(id) => ("approve request", request(id)),
-            ApprovalChange::Reject(id) => ("reject request", request(id)),
+            ApprovalChange::Approve(id) => (AuditAction::ApproveRequest, request(id)),
+            ApprovalChange::Reject(id) => (AuditAction::RejectRequest, request(id)),
         }
     }
 }

@@ -7,7 +7,9 @@
 
 use tresor_coordinator_base::reply::Reply;
 use tresor_coordinator_base::texts::shortened;
+use tresor_proto::stored_texts;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::command::{Command, ItemSpec, StoreChange, StoreFinding, SweepKind, Work};
 use super::differences::{differences, of_item, of_limit, of_policy};
@@ -22,13 +24,6 @@ const CONTEXT: &str = "tresor 2026 audit trail entry";
 pub const VALUES_FORM: u16 = 15;
 /// Longest text of an object or outcome, bytes.
 const TEXT_MAX: usize = 512;
-/// Actions that other modules search the trail for.
-pub(super) const STOPPED: &str = "stop expiry";
-pub(super) const CONFIRMED: &str = "confirm clock";
-pub(super) const NOTED: &str = "note";
-pub(super) const TURNED: &str = "turn clock back";
-pub(super) const BELIEVED: &str = "believe clock";
-pub(super) const REFOUNDED: &str = "found cluster again";
 
 /// The first entry whose hash chain check fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,15 +34,15 @@ pub struct AuditBroken {
 
 /// The audit text of a log entry. It is built before the entry is applied, because the object may be gone afterwards.
 pub(super) struct AuditDescription {
-    action: String,
+    action: AuditAction,
     object: String,
 }
 
 impl AuditDescription {
     /// Describes an event that is not a log entry.
-    pub(super) fn new(action: &str, object: &str) -> Self {
+    pub(super) fn new(action: AuditAction, object: &str) -> Self {
         Self {
-            action: action.to_owned(),
+            action,
             object: shortened(object, TEXT_MAX),
         }
     }
@@ -170,119 +165,141 @@ fn limit_name(state: &State, subject: &LimitSubject, windows: Option<&[String]>)
     }
 }
 
-pub(super) fn describe(state: &State, command: &Command) -> (&'static str, String) {
+pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String) {
     match command {
-        Command::Found(founding) => ("found cluster", founding.name.clone()),
-        Command::Site { vault, change } => (change.action(), vault_name(state, *vault)),
-        Command::QueueForSite { spec, .. } => spec.work.kind().audit(state, spec.vault),
+        Command::Found(founding) => (AuditAction::FoundCluster, founding.name.clone()),
+        Command::Site { vault, change } => (change.audit_action(), vault_name(state, *vault)),
+        Command::QueueForSite { spec, .. } => spec.work.kind().audit_entry(state, spec.vault),
         Command::Keys { vault, change } => change.audit(state, *vault),
-        Command::AddStandby(spec) => ("add standby", format!("vault {} at {}", spec.name, spec.url)),
-        Command::AdoptTagged { vault, .. } => ("adopt points", vault_name(state, *vault)),
-        Command::RaiseVersion { to } => ("raise version", to.to_string()),
-        Command::StopExpiry { step } => (STOPPED, format!("the clock stepped by {step} ms")),
-        Command::ConfirmClock => (CONFIRMED, String::new()),
-        Command::AddMember(spec) => ("add coordinator", format!("{} at {}", spec.name, spec.address)),
+        Command::AddStandby(spec) => (AuditAction::AddStandby, format!("vault {} at {}", spec.name, spec.url)),
+        Command::AdoptTagged { vault, .. } => (AuditAction::AdoptPoints, vault_name(state, *vault)),
+        Command::RaiseVersion { to } => (AuditAction::RaiseVersion, to.to_string()),
+        Command::StopExpiry { step } => (AuditAction::StopExpiry, format!("the clock stepped by {step} ms")),
+        Command::ConfirmClock => (AuditAction::ConfirmClock, String::new()),
+        Command::AddMember(spec) => (
+            AuditAction::AddCoordinator,
+            format!("{} at {}", spec.name, spec.address),
+        ),
         Command::RemoveMember { member } => {
             let name = state.members().get(member).map_or("?", |member| &member.name);
-            ("remove coordinator", format!("{name} ({member})"))
+            (AuditAction::RemoveCoordinator, format!("{name} ({member})"))
         }
-        Command::AddVault(spec) => ("add vault", format!("{} at {}", spec.name, spec.url)),
-        Command::RemoveVault { vault } => ("remove vault", vault_name(state, *vault)),
-        Command::CreatePolicy { spec, .. } => ("create policy", spec.name.clone()),
-        Command::UpdatePolicy { spec, .. } => ("change policy", spec.name.clone()),
+        Command::AddVault(spec) => (AuditAction::AddVault, format!("{} at {}", spec.name, spec.url)),
+        Command::RemoveVault { vault } => (AuditAction::RemoveVault, vault_name(state, *vault)),
+        Command::CreatePolicy { spec, .. } => (AuditAction::CreatePolicy, spec.name.clone()),
+        Command::UpdatePolicy { spec, .. } => (AuditAction::ChangePolicy, spec.name.clone()),
         Command::RemovePolicy { policy } => {
             let name = state.policies().get(policy).map(|policy| policy.spec.name.clone());
-            ("remove policy", name.unwrap_or_else(|| policy.to_string()))
+            (AuditAction::RemovePolicy, name.unwrap_or_else(|| policy.to_string()))
         }
         Command::Protect { spec, .. } | Command::ProtectMachine { spec, .. } => (
-            "protect item",
+            AuditAction::ProtectItem,
             format!("{} in {}", spec.name, vault_name(state, spec.vault)),
         ),
-        Command::UpdateItem { spec, .. } | Command::SetMachine { spec, .. } => ("change item", spec.name.clone()),
-        Command::Unprotect { item } => ("unprotect item", item_name(state, *item)),
-        Command::Hold { point, reason } => ("hold point", format!("{}: {reason}", point_name(state, *point))),
-        Command::Release { point } => ("release point", point_name(state, *point)),
-        Command::HidePoints { points, .. } => ("remove points", points_names(state, points)),
-        Command::ShowPoint { point } => ("undelete point", point_name(state, *point)),
-        Command::GiveUpPoints { points } => ("give up points", points_names(state, points)),
+        Command::UpdateItem { spec, .. } | Command::SetMachine { spec, .. } => {
+            (AuditAction::ChangeItem, spec.name.clone())
+        }
+        Command::Unprotect { item } => (AuditAction::UnprotectItem, item_name(state, *item)),
+        Command::Hold { point, reason } => (
+            AuditAction::HoldPoint,
+            format!("{}: {reason}", point_name(state, *point)),
+        ),
+        Command::Release { point } => (AuditAction::ReleasePoint, point_name(state, *point)),
+        Command::HidePoints { points, .. } => (AuditAction::RemovePoints, points_names(state, points)),
+        Command::ShowPoint { point } => (AuditAction::UndeletePoint, point_name(state, *point)),
+        Command::GiveUpPoints { points } => (AuditAction::GiveUpPoints, points_names(state, points)),
         Command::AdoptPoints { vault, points } => (
-            "adopt points",
+            AuditAction::AdoptPoints,
             format!("{} in {}", points.len(), vault_name(state, *vault)),
         ),
-        Command::Enqueue(spec) => spec.work.kind().audit(state, spec.vault),
-        Command::Lease { job, .. } => ("lease", format!("job {job}")),
-        Command::ExpireLease { job, .. } => ("expire lease", format!("job {job}")),
-        Command::Complete(completion) => ("complete", format!("job {}", completion.job)),
-        Command::Fail { job, .. } => ("fail", format!("job {job}")),
-        Command::Cancel { job } => ("cancel job", job.to_string()),
-        Command::Retry { job } => ("retry job", job.to_string()),
-        Command::AddWorker(spec) => ("add worker", spec.name.clone()),
-        Command::Register { worker, .. } => ("register worker", worker.to_string()),
+        Command::Enqueue(spec) => spec.work.kind().audit_entry(state, spec.vault),
+        Command::Lease { job, .. } => (AuditAction::Lease, format!("job {job}")),
+        Command::ExpireLease { job, .. } => (AuditAction::ExpireLease, format!("job {job}")),
+        Command::Complete(completion) => (AuditAction::Complete, format!("job {}", completion.job)),
+        Command::Fail { job, .. } => (AuditAction::Fail, format!("job {job}")),
+        Command::Cancel { job } => (AuditAction::CancelJob, job.to_string()),
+        Command::Retry { job } => (AuditAction::RetryJob, job.to_string()),
+        Command::AddWorker(spec) => (AuditAction::AddWorker, spec.name.clone()),
+        Command::Register { worker, .. } => (AuditAction::RegisterWorker, worker.to_string()),
         Command::Drain { worker, drained } => {
-            let action = if *drained { "drain worker" } else { "undrain worker" };
+            let action = if *drained {
+                AuditAction::DrainWorker
+            } else {
+                AuditAction::UndrainWorker
+            };
             (action, worker_name(state, *worker).to_owned())
         }
         Command::RemoveWorker { worker } => {
             let name = worker_name(state, *worker);
-            ("remove worker", format!("{name} ({worker})"))
+            (AuditAction::RemoveWorker, format!("{name} ({worker})"))
         }
-        Command::GrantSlots { grants, .. } => ("grant slots", grants.len().to_string()),
-        Command::ReportFindings { vault, .. } => ("report findings", vault_name(state, *vault)),
-        Command::CreateApiToken(spec) => ("create token", format!("{} ({}), {}", spec.name, spec.role, spec.token)),
-        Command::CreateJoinToken(spec) => ("create join token", format!("{} ({})", spec.token, spec.role)),
-        Command::RevokeToken { token } => ("revoke token", token.to_string()),
-        Command::StartVisit(spec) => ("sign in", spec.from.clone()),
+        Command::GrantSlots { grants, .. } => (AuditAction::GrantSlots, grants.len().to_string()),
+        Command::ReportFindings { vault, .. } => (AuditAction::ReportFindings, vault_name(state, *vault)),
+        Command::CreateApiToken(spec) => (
+            AuditAction::CreateToken,
+            format!("{} ({}), {}", spec.name, spec.role, spec.token),
+        ),
+        Command::CreateJoinToken(spec) => (AuditAction::CreateJoinToken, format!("{} ({})", spec.token, spec.role)),
+        Command::RevokeToken { token } => (AuditAction::RevokeToken, token.to_string()),
+        Command::StartVisit(spec) => (AuditAction::SignIn, spec.from.clone()),
         Command::EndVisit { visit } => {
             let from = state.visits.get(visit).map(|visit| visit.from.clone());
-            ("sign out", from.unwrap_or_default())
+            (AuditAction::SignOut, from.unwrap_or_default())
         }
-        Command::Note { action, object } => (NOTED, format!("{action}: {object}")),
-        Command::SetLimit { subject, rule } => ("set limit", limit_name(state, subject, Some(&rule.windows))),
-        Command::RemoveLimit { subject, windows } => ("remove limit", limit_name(state, subject, windows.as_deref())),
-        Command::AddChannel(spec) => ("add channel", format!("{} to {}", spec.name, spec.target)),
-        Command::RemoveChannel { name } => ("remove channel", name.clone()),
-        Command::Tell(telling) => ("tell", telling.messages.len().to_string()),
-        Command::NoteSent { message, .. } => ("note sent", message.to_string()),
-        Command::KeepLog { job, .. } => ("keep log", format!("job {job}")),
-        Command::NoteTested { channel } => ("note tested", channel.clone()),
-        Command::NoteCertificates { used } => ("note certificates", used.len().to_string()),
-        Command::TurnClockBack { to } => (TURNED, format!("to {to}")),
-        Command::MoveVault { vault, url } => ("move vault", format!("{} to {url}", vault_name(state, *vault))),
-        Command::BelieveClock => (BELIEVED, String::new()),
+        Command::Note { action, object } => (AuditAction::Note, stored_texts::note_object(action, object)),
+        Command::SetLimit { subject, rule } => (AuditAction::SetLimit, limit_name(state, subject, Some(&rule.windows))),
+        Command::RemoveLimit { subject, windows } => {
+            (AuditAction::RemoveLimit, limit_name(state, subject, windows.as_deref()))
+        }
+        Command::AddChannel(spec) => (AuditAction::AddChannel, format!("{} to {}", spec.name, spec.target)),
+        Command::RemoveChannel { name } => (AuditAction::RemoveChannel, name.clone()),
+        Command::Tell(telling) => (AuditAction::Tell, telling.messages.len().to_string()),
+        Command::NoteSent { message, .. } => (AuditAction::NoteSent, message.to_string()),
+        Command::KeepLog { job, .. } => (AuditAction::KeepLog, format!("job {job}")),
+        Command::NoteTested { channel } => (AuditAction::NoteTested, channel.clone()),
+        Command::NoteCertificates { used } => (AuditAction::NoteCertificates, used.len().to_string()),
+        Command::TurnClockBack { to } => (AuditAction::TurnClockBack, format!("to {to}")),
+        Command::MoveVault { vault, url } => (
+            AuditAction::MoveVault,
+            format!("{} to {url}", vault_name(state, *vault)),
+        ),
+        Command::BelieveClock => (AuditAction::BelieveClock, String::new()),
         Command::SetTogether {
             version: None, spec, ..
-        } => ("create policy", spec.name.clone()),
-        Command::SetTogether { spec, .. } => ("change policy", spec.name.clone()),
-        Command::AddRule { name, .. } => ("add rule", name.clone()),
-        Command::RemoveRule { name } => ("remove rule", name.clone()),
-        Command::DeclineMachine { machine, item } => {
-            ("decline machine", format!("{machine} of {}", item_name(state, *item)))
-        }
+        } => (AuditAction::CreatePolicy, spec.name.clone()),
+        Command::SetTogether { spec, .. } => (AuditAction::ChangePolicy, spec.name.clone()),
+        Command::AddRule { name, .. } => (AuditAction::AddRule, name.clone()),
+        Command::RemoveRule { name } => (AuditAction::RemoveRule, name.clone()),
+        Command::DeclineMachine { machine, item } => (
+            AuditAction::DeclineMachine,
+            format!("{machine} of {}", item_name(state, *item)),
+        ),
         Command::BeginSweep { vault, spec } => match spec.kind {
-            SweepKind::Dry => ("try to free space", vault_name(state, *vault)),
-            SweepKind::Daily | SweepKind::Now | SweepKind::Again => ("free space", vault_name(state, *vault)),
+            SweepKind::Dry => (AuditAction::TryToFreeSpace, vault_name(state, *vault)),
+            SweepKind::Daily | SweepKind::Now | SweepKind::Again => (AuditAction::FreeSpace, vault_name(state, *vault)),
         },
         Command::EndSweep { vault, begin, .. } => {
             let what = format!("{}, cycle {begin}", vault_name(state, *vault));
-            ("stop freeing space", what)
+            (AuditAction::StopFreeingSpace, what)
         }
         Command::CountList { vault, begin } => {
             let what = format!("{}, cycle {begin}", vault_name(state, *vault));
-            ("count list of packs", what)
+            (AuditAction::CountListOfPacks, what)
         }
         Command::SetSweeping { vault, paused, min_age } => {
             let paused = paused.map(|paused| if paused { ", paused" } else { ", resumed" });
             let min_age = min_age.map(|age| format!(", spares packs of {} hours", age / 3_600_000));
             let vault = vault_name(state, *vault);
             let what = format!("{vault}{}{}", paused.unwrap_or(""), min_age.unwrap_or_default());
-            ("set freeing of space", what)
+            (AuditAction::SetFreeingOfSpace, what)
         }
-        Command::ForgetPoints { points, .. } => ("forget points", points_names(state, points)),
-        Command::DropGivenUp { points, .. } => ("drop points", points.len().to_string()),
-        Command::LosePoints { points, .. } => ("lose points", points_names(state, points)),
-        Command::AddStore { vault, spec } | Command::AddStoreAt { vault, spec, .. } => {
-            ("add store", format!("{} to {}", spec.url, vault_name(state, *vault)))
-        }
+        Command::ForgetPoints { points, .. } => (AuditAction::ForgetPoints, points_names(state, points)),
+        Command::DropGivenUp { points, .. } => (AuditAction::DropPoints, points.len().to_string()),
+        Command::LosePoints { points, .. } => (AuditAction::LosePoints, points_names(state, points)),
+        Command::AddStore { vault, spec } | Command::AddStoreAt { vault, spec, .. } => (
+            AuditAction::AddStore,
+            format!("{} to {}", spec.url, vault_name(state, *vault)),
+        ),
         Command::SetStore { vault, store, change } => {
             let change = match change {
                 StoreChange::Follows(true) => "follows",
@@ -295,7 +312,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
                 StoreChange::Kept => "stays in the vault",
             };
             (
-                "change store",
+                AuditAction::ChangeStore,
                 format!("{} {change}", store_name(state, *vault, *store)),
             )
         }
@@ -308,7 +325,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
             let deletes = if *deletes { ", and delete its data" } else { "" };
             let is_lost = if *is_lost { ", which is lost" } else { "" };
             (
-                "remove store",
+                AuditAction::RemoveStore,
                 format!("{}{is_lost}{deletes}", store_name(state, *vault, *store)),
             )
         }
@@ -319,11 +336,12 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
             } else {
                 ""
             };
-            ("fail over", format!("to {}{waits}", names.join(", ")))
+            (AuditAction::FailOver, format!("to {}{waits}", names.join(", ")))
         }
-        Command::DoubtStore { vault, store, why, .. } => {
-            ("doubt store", format!("{}: {why}", store_name(state, *vault, *store)))
-        }
+        Command::DoubtStore { vault, store, why, .. } => (
+            AuditAction::DoubtStore,
+            format!("{}: {why}", store_name(state, *vault, *store)),
+        ),
         Command::NoteStore { vault, store, finding } => {
             let what = match finding {
                 StoreFinding::Access(Some((fault, why))) => format!(" is {}: {why}", fault.word()),
@@ -331,15 +349,18 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
                 StoreFinding::Evicted(bytes) => format!(" was full: {bytes} bytes were deleted without a list"),
                 _ => String::new(),
             };
-            ("note store", format!("{}{what}", store_name(state, *vault, *store)))
+            (
+                AuditAction::NoteStore,
+                format!("{}{what}", store_name(state, *vault, *store)),
+            )
         }
         Command::SetPolicy {
             version, spec, drills, ..
         } => {
             let action = if version.is_some() {
-                "change policy"
+                AuditAction::ChangePolicy
             } else {
-                "create policy"
+                AuditAction::CreatePolicy
             };
             let drills = if drills.is_some() { "with" } else { "without" };
             (action, format!("{}, {drills} drills", spec.name))
@@ -351,7 +372,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
         } => {
             let exempt = if *is_exempt { ", exempt" } else { "" };
             (
-                "set drills",
+                AuditAction::SetDrills,
                 format!(
                     "{}{exempt}, checks [{}]",
                     item_name(state, *item),
@@ -359,10 +380,13 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
                 ),
             )
         }
-        Command::RecordDrill { job, .. } => ("record drill", format!("job {job}")),
+        Command::RecordDrill { job, .. } => (AuditAction::RecordDrill, format!("job {job}")),
         Command::Access(change) => state.audit_access(change),
         Command::Approval(change) => state.audit_approval(change),
-        Command::AcceptItem { clean, .. } => ("accept change", format!("after {}", point_name(state, *clean))),
+        Command::AcceptItem { clean, .. } => (
+            AuditAction::AcceptChange,
+            format!("after {}", point_name(state, *clean)),
+        ),
         Command::SetLock { vault, store, policy } => {
             let mode = |is_governance| if is_governance { "governance" } else { "compliance" };
             let period = |seconds: i64| {
@@ -375,22 +399,28 @@ pub(super) fn describe(state: &State, command: &Command) -> (&'static str, Strin
             let lock = policy.map_or(String::from("off"), |lock| {
                 format!("{}, {}", period(lock.period), mode(lock.is_governance))
             });
-            ("set locks", format!("{}: {lock}", store_name(state, *vault, *store)))
+            (
+                AuditAction::SetLocks,
+                format!("{}: {lock}", store_name(state, *vault, *store)),
+            )
         }
-        Command::ConfirmKeyCopy => ("confirm copy of cluster.key", String::new()),
-        Command::NoteCopied { job, .. } => ("note copied", format!("job {job}")),
-        Command::NoteDeleted { points, .. } => ("note deleted", points.len().to_string()),
-        Command::Observe(_) => ("record observation", String::new()),
-        Command::LocateItem { item, worker } => ("locate item", format!("{} on {worker}", item_name(state, *item))),
-        Command::NoteHosts { hosts } => ("note hosts", hosts.len().to_string()),
-        Command::LeaveOut { points, .. } => ("leave out", points.len().to_string()),
+        Command::ConfirmKeyCopy => (AuditAction::ConfirmKeyCopy, String::new()),
+        Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),
+        Command::NoteDeleted { points, .. } => (AuditAction::NoteDeleted, points.len().to_string()),
+        Command::Observe(_) => (AuditAction::RecordObservation, String::new()),
+        Command::LocateItem { item, worker } => (
+            AuditAction::LocateItem,
+            format!("{} on {worker}", item_name(state, *item)),
+        ),
+        Command::NoteHosts { hosts } => (AuditAction::NoteHosts, hosts.len().to_string()),
+        Command::LeaveOut { points, .. } => (AuditAction::LeaveOut, points.len().to_string()),
         Command::SetLeast { vault, least } => (
-            "set copies",
+            AuditAction::SetCopies,
             format!("{least} at least in {}", vault_name(state, *vault)),
         ),
         Command::DatePoints { points } => {
             let points: Vec<_> = points.iter().map(|(point, _)| *point).collect();
-            ("date points", points_names(state, &points))
+            (AuditAction::DatePoints, points_names(state, &points))
         }
     }
 }
@@ -420,7 +450,7 @@ impl State {
         let mut entry = AuditRecord {
             time: self.clock.now,
             actor: actor.clone(),
-            action: what.action,
+            action: what.action.into(),
             object: what.object,
             outcome: shortened(&outcome, TEXT_MAX),
             previous: self.clock.audit_head,
@@ -429,6 +459,7 @@ impl State {
         entry.hash = chain(seq, &entry);
         self.clock.audit_head = entry.hash;
         self.clock.audit_next += 1;
+        self.note_clock_event(seq, &entry);
         self.audit.insert(seq, entry);
         for _ in 0..self.audit.len().saturating_sub(AUDIT_MAX).min(2) {
             if let Some((&oldest, _)) = self.audit.first() {

@@ -13,57 +13,51 @@
 //! are set back if something waits for them. Points keep their times here, and are corrected from their manifests ([`super::dates`]).
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_vocabulary::values::AuditAction;
 
-use super::audit::{BELIEVED, CONFIRMED, NOTED, REFOUNDED, STOPPED, TURNED};
+use super::clock_events::{ClockEvent, ClockEventKind};
 use super::command::Command;
-use super::entry::{Actor, Time};
-use super::rows::{AuditRecord, JobState};
+use super::entry::Time;
+use super::rows::JobState;
 use super::{FOUNDED_AGAIN, State, UNDO_MS};
 
 /// 2026-01-01. A clock that shows a time before this program was written is wrong.
 pub(super) const WRITTEN: Time = Time(1_767_225_600_000);
 /// How far the log's clock may run ahead of elapsed time, in milliseconds, because its stamps are slewed towards a wall clock.
 const SLACK_MS: i64 = 60 * 1000;
-/// The note that a leader writes after a clock step that it did not observe, because the cluster was off.
-const RESTED: &str = "rest";
+
 /// A log up to this age, in milliseconds, may have started with a clock that was ahead.
 const YOUNG_MS: i64 = 24 * 3600 * 1000;
-
-/// Whether an audit entry made the clock trusted again.
-pub(super) fn settles(entry: &AuditRecord) -> bool {
-    matches!(entry.action.as_str(), CONFIRMED | BELIEVED) && entry.outcome == "done"
-}
 
 impl State {
     /// The note that directly follows a clock step that stopped expiry, if the cluster was off before the step.
     pub fn rested() -> Command {
-        Command::note(RESTED, "no coordinator ran before the clock stepped")
+        Command::audit_note(AuditAction::Rest, "no coordinator ran before the clock stepped")
     }
 
-    /// Whether downtime explains every clock step that stopped expiry since the clock was last trusted, according to the audit trail.
+    /// Whether downtime explains every clock step that stopped expiry since the clock was last trusted.
     ///
-    /// Leaders of the previous version do not note downtime, and the trail drops its oldest entries. A step without a note needs a user.
+    /// Leaders of an earlier version do not note downtime. A step without a note needs a user.
     pub fn has_only_rested(&self) -> bool {
-        let mut is_noted = false;
-        let mut has_rested = false;
-        for entry in self.audit.values().rev().take_while(|entry| !settles(entry)) {
-            match entry.action.as_str() {
-                STOPPED if is_noted => (is_noted, has_rested) = (false, true),
-                STOPPED | TURNED | REFOUNDED => return false,
-                NOTED => is_noted = entry.actor == Actor::Cluster && entry.object.starts_with(RESTED),
-                _ => is_noted = false,
+        let (mut noted_at, mut has_rested) = (None, false);
+        for event in self.clock_events().rev().take_while(|event| !event.settles()) {
+            match event.kind {
+                ClockEventKind::Rested => noted_at = Some(event.seq),
+                ClockEventKind::Stopped if noted_at == Some(event.seq + 1) => has_rested = true,
+                ClockEventKind::Stopped | ClockEventKind::TurnedBack | ClockEventKind::Refounded => return false,
+                ClockEventKind::Confirmed | ClockEventKind::Believed | ClockEventKind::Compared(_) => {}
             }
         }
         has_rested
     }
 
-    /// Whether the clock was trusted automatically less than `UNDO_MS` ago, and no user has confirmed it since. Scans that period's audit trail.
+    /// Whether the clock was trusted automatically less than `UNDO_MS` ago, and no user has confirmed it since.
     pub fn believed_lately(&self, now: Time) -> bool {
-        let newest = self.audit.values().rev();
-        let mut lately = newest.take_while(|entry| now.since(entry.time) < UNDO_MS);
+        let newest = self.clock_events().rev();
+        let mut lately = newest.take_while(|event| now.since(event.time) < UNDO_MS);
         lately
-            .find(|entry| settles(entry))
-            .is_some_and(|entry| entry.action == BELIEVED)
+            .find(ClockEvent::settles)
+            .is_some_and(|event| event.kind == ClockEventKind::Believed)
     }
 
     /// Trusts the clock again without a user's confirmation. The leader ensures that only downtime caused the step (`node::clock`).
@@ -89,19 +83,18 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The time of the last clock step that stopped expiry, according to the audit trail.
+    /// The time of the last clock step that stopped expiry.
     pub fn clock_stepped_at(&self) -> Option<Time> {
-        let mut newest = self.audit.values().rev();
-        let step = newest.find(|entry| matches!(entry.action.as_str(), STOPPED | TURNED));
-        step.map(|entry| entry.time)
+        let mut newest = self.clock_events().rev();
+        let step = newest.find(|event| matches!(event.kind, ClockEventKind::Stopped | ClockEventKind::TurnedBack));
+        step.map(|event| event.time)
     }
 
     /// The number of clock steps that stopped expiry since the last confirmation, and the time of the first.
     pub fn steps_in_doubt(&self) -> (usize, Option<Time>) {
-        let newest = self.audit.values().rev();
-        let since = newest.take_while(|entry| !settles(entry));
-        let steps = since.filter(|entry| entry.action == STOPPED);
-        steps.fold((0, None), |(count, _), entry| (count + 1, Some(entry.time)))
+        let since = self.clock_events().rev().take_while(|event| !event.settles());
+        let steps = since.filter(|event| event.kind == ClockEventKind::Stopped);
+        steps.fold((0, None), |(count, _), event| (count + 1, Some(event.time)))
     }
 
     /// The times of all audit entries, jobs and points, unordered.
@@ -138,9 +131,8 @@ impl State {
             return after.since(wall) > lasted && done_in <= YOUNG_MS;
         };
         let is_step = self
-            .audit
-            .values()
-            .any(|entry| entry.action == STOPPED && entry.time == after);
+            .clock_events()
+            .any(|event| event.kind == ClockEventKind::Stopped && event.time == after);
         is_step
             && after.since(before) > lasted
             && wall.since(before) <= after.since(wall)

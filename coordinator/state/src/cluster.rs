@@ -4,6 +4,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_blob, check_label};
 
 use super::command::BootstrapSpec;
+use super::observations::OBSERVATIONS_FORM;
 use super::rows::Cluster;
 use super::{FIRST_FORM, State};
 
@@ -42,6 +43,9 @@ impl State {
             return Err(Refusal::invalid("to", "forms are raised one by one"));
         }
         self.clock.form = to;
+        if to == OBSERVATIONS_FORM {
+            self.adopt_clock_events();
+        }
         Ok(Reply::Done)
     }
 }

@@ -9,6 +9,7 @@ use tresor_vocabulary::ids::{
     Epoch, ItemId, JobId, MachineId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId,
 };
 use tresor_vocabulary::lineage::Lineage;
+use tresor_vocabulary::values::AuditAction;
 
 use super::bounds::BOUNDS_FORM;
 use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
@@ -499,7 +500,12 @@ pub enum Command {
 }
 
 impl Command {
-    /// A note for the audit trail.
+    /// A note for the audit trail, about something that changes no row.
+    pub fn audit_note(action: AuditAction, object: impl Into<String>) -> Self {
+        Self::note(action.word(), object)
+    }
+
+    /// A note with any action. Reports count an unknown one as a change, so Tresor itself uses [`Self::audit_note`].
     pub fn note(action: &str, object: impl Into<String>) -> Self {
         Self::Note {
             action: action.to_owned(),

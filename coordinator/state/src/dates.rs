@@ -4,7 +4,7 @@
 //! after an unconfirmed step. It was also wrong after a home's command whose clock was ahead. Points from such times have a wrong date
 //! here and the right one in their manifests. A worker reads those manifests when it writes the vault's next catalogue, and reports them.
 //!
-//! The audit trail shows when the clock was untrusted, and when a vault's dates were last compared. So each manifest is read
+//! The clock events show when the clock was untrusted, and when a vault's dates were last compared. So each manifest is read
 //! about once, and none is read if the cluster never had such a step.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,42 +12,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::ids::{Epoch, ItemId, PointId, VaultId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::State;
-use super::audit::{NOTED, STOPPED, TURNED};
-use super::clock::{WRITTEN, settles};
+use super::clock::WRITTEN;
+use super::clock_events::ClockEventKind;
 use super::command::Command;
 use super::entry::Time;
 use super::indexes::Change;
 use super::rows::{JobState, VaultState};
 use crate::work::BackupJob;
 
-/// The audit action that records a comparison of a vault's dates.
-const COMPARED: &str = "compare dates";
 /// How much older a point's date may be than its manifest's, in milliseconds, because workers have their own clocks.
 const FAR_MS: i64 = 3600 * 1000;
 
 impl State {
     /// The note to propose after reading all manifests that [`Self::undated`] asked for.
     pub fn dates_compared(vault: VaultId) -> Command {
-        Command::note(COMPARED, format!("vault {vault}"))
+        Command::audit_note(AuditAction::CompareDates, format!("vault {vault}"))
     }
 
     /// The periods of untrusted clock since a vault's dates were last compared (the last may be open), and whether the clock went back since.
     fn doubted_since_compared(&self, vault: VaultId) -> (Vec<(Time, Time)>, bool) {
-        let compared = format!("{COMPARED}: vault {vault}");
         let (mut spans, mut since, mut went_back) = (Vec::new(), None, false);
-        for entry in self.audit.values() {
-            match entry.action.as_str() {
-                STOPPED if since.is_none() => since = Some(entry.time),
-                _ if settles(entry) => spans.extend(since.take().map(|since| (since, entry.time))),
-                TURNED => went_back = true,
-                NOTED if entry.object == compared => {
+        for event in self.clock_events() {
+            match event.kind {
+                ClockEventKind::Stopped => since = since.or(Some(event.time)),
+                ClockEventKind::Confirmed | ClockEventKind::Believed => {
+                    spans.extend(since.take().map(|since| (since, event.time)));
+                }
+                ClockEventKind::TurnedBack => went_back = true,
+                ClockEventKind::Compared(compared) if compared == vault => {
                     spans.clear();
-                    since = since.map(|_| entry.time);
+                    since = since.map(|_| event.time);
                     went_back = false;
                 }
-                _ => {}
+                ClockEventKind::Compared(_) | ClockEventKind::Rested | ClockEventKind::Refounded => {}
             }
         }
         spans.extend(since.map(|since| (since, Time(i64::MAX))));
@@ -57,7 +57,7 @@ impl State {
     /// The points of a vault whose dates have to be compared with their manifests, the oldest first.
     ///
     /// Points dated after now were made before the log's clock went back. They are compared then, and again when the clock is trusted.
-    /// Scans the whole audit trail and every item of the vault.
+    /// Scans all clock events and every item of the vault.
     pub fn undated(&self, vault: VaultId) -> Vec<PointId> {
         let now = self.now();
         let (spans, went_back) = self.doubted_since_compared(vault);

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line};
 use tresor_proto::drill::DrillResult;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, hex};
+use tresor_vocabulary::values::AuditAction;
 
 use super::State;
 use super::audit::{AuditDescription, point_name};
@@ -274,7 +275,11 @@ impl State {
         );
         let is_of_newest = self.newest_point(drill.item) == Some(drill.point);
         self.change_drills(drill.item, |row| row.note(record, is_of_newest));
-        self.remember(AuditDescription::new("record drill", &object), actor, &Reply::Done);
+        self.remember(
+            AuditDescription::new(AuditAction::RecordDrill, &object),
+            actor,
+            &Reply::Done,
+        );
         Ok(Reply::Done)
     }
 

@@ -11,7 +11,7 @@ use tresor_coordinator_base::texts::{check_blob, check_count};
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
 use tresor_vocabulary::key_manager::SecretId;
 use tresor_vocabulary::rule::{Rule, holds};
-use tresor_vocabulary::values::KeyGrant;
+use tresor_vocabulary::values::{AuditAction, KeyGrant};
 
 use super::audit::vault_name;
 use super::command::{JobSpec, VaultOrigin, VaultSpec, Work};
@@ -156,7 +156,7 @@ pub enum KeyChange {
 }
 
 impl KeyChange {
-    pub(super) fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+    pub(super) fn audit(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let name = vault_name(state, vault);
         match self {
             Self::AddVault {
@@ -164,15 +164,19 @@ impl KeyChange {
                 is_standby,
                 secret,
             } => (
-                if *is_standby { "add standby" } else { "add vault" },
+                if *is_standby {
+                    AuditAction::AddStandby
+                } else {
+                    AuditAction::AddVault
+                },
                 format!("{} at {} with key manager {}", spec.name, spec.url, secret.manager),
             ),
-            Self::Job(job, _) if job.revision == CHECK => ("check keys", name),
-            Self::Job(job, _) => ("change keys", format!("{name}: {}", job.what)),
-            Self::Import(_) => ("import key", name),
-            Self::AllowSingle => ("confirm single key", name),
-            Self::Lock(true) => ("lock vault", name),
-            Self::Lock(false) => ("unlock vault", name),
+            Self::Job(job, _) if job.revision == CHECK => (AuditAction::CheckKeys, name),
+            Self::Job(job, _) => (AuditAction::ChangeKeys, format!("{name}: {}", job.what)),
+            Self::Import(_) => (AuditAction::ImportKey, name),
+            Self::AllowSingle => (AuditAction::ConfirmSingleKey, name),
+            Self::Lock(true) => (AuditAction::LockVault, name),
+            Self::Lock(false) => (AuditAction::UnlockVault, name),
         }
     }
 }

@@ -19,8 +19,9 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_blob, check_label, shortened};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId, PointId, PolicyId, VaultId};
+use tresor_vocabulary::values::AuditAction;
 
-use super::audit::{AuditDescription, REFOUNDED};
+use super::audit::AuditDescription;
 use super::command::{ApiTokenSpec, Failure, JobSpec, MemberSpec, VaultOrigin, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change::Goes;
@@ -91,6 +92,7 @@ impl State {
         if self.audit.is_empty() {
             // A catalogue does not contain the audit trail, so a new one begins.
             (self.clock.audit_next, self.clock.audit_head) = (0, [0; 32]);
+            self.clock_events.clear();
         }
         let jobs = self.end_jobs_of_lost();
         self.drop_sweeps_of_lost();
@@ -122,7 +124,7 @@ impl State {
         let member = self.begin_cluster(index, refounding);
         let vaults = self.claim_vaults_anew(index);
         self.clock.vaults = index;
-        let what = AuditDescription::new(REFOUNDED, &refounding.from);
+        let what = AuditDescription::new(AuditAction::FoundClusterAgain, &refounding.from);
         self.remember(what, &Actor::Founder, &Reply::Done);
         self.marks.insert((), self.clock.clone());
         let checked = self.check_invariants(index);

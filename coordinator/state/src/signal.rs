@@ -7,6 +7,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_site::FAILOVER_HOLD;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::AuditAction;
 
 use super::State;
 use super::audit::{AuditDescription, point_name};
@@ -180,7 +181,7 @@ impl State {
                         .or_else(|| Some(CLEAN_HOLD.into()));
                 });
                 self.remember(
-                    AuditDescription::new("hold last clean point", &point_name(self, clean.0)),
+                    AuditDescription::new(AuditAction::HoldLastCleanPoint, &point_name(self, clean.0)),
                     &Actor::Cluster,
                     &Reply::Done,
                 );

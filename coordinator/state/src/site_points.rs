@@ -7,6 +7,7 @@ use tresor_coordinator_site::{BRANCH_HOLD, FAILOVER_HOLD, Fork, PointTag, Record
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::AuditAction;
 
 use super::command::AdoptedPoint;
 use super::entry::Time;
@@ -113,7 +114,7 @@ impl State {
         }
         if self.clock.now.since(site.expired.1) >= 3600 * 1000 {
             let (count, _) = std::mem::replace(&mut site.expired, (0, self.clock.now));
-            self.audit_site(vault, "give up short points", &count.to_string());
+            self.audit_site(vault, AuditAction::GiveUpShortPoints, &count.to_string());
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use tresor_coordinator_site::{
     StepSlot,
 };
 use tresor_vocabulary::ids::{JobId, VaultId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::State;
 use super::command::JobSpec;
@@ -245,7 +246,7 @@ impl State {
                 "{kind} {id} of version {} {state}, RPO {rpo} ms, RTO {rto} ms",
                 run.version
             );
-            self.audit_site(vault, "end run", &what);
+            self.audit_site(vault, AuditAction::EndRun, &what);
             if (run.kind, run.state) == (RunKind::Drill, Progress::Done) {
                 site.drill_passed = Some((now, run.version));
             }

@@ -7,6 +7,7 @@ use tresor_coordinator_base::texts::{check_count, check_name, shortened};
 use tresor_coordinator_site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange};
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::AuditAction;
 
 use super::State;
 use super::audit::{AuditDescription, vault_name};
@@ -148,7 +149,7 @@ impl State {
         self.catalogue_falls_behind(vault);
     }
 
-    pub(super) fn audit_site(&mut self, vault: VaultId, action: &str, what: &str) {
+    pub(super) fn audit_site(&mut self, vault: VaultId, action: AuditAction, what: &str) {
         let what = AuditDescription::new(action, &format!("{}: {what}", vault_name(self, vault)));
         self.remember(what, &Actor::Cluster, &Reply::Done);
     }
@@ -217,7 +218,7 @@ impl State {
         }
         (site.seen, site.detached, site.hosts, site.jobs) = Default::default();
         let what = format!("site {} has term {}", record.primary, record.stamp.term);
-        self.audit_site(vault, "become standby", &what);
+        self.audit_site(vault, AuditAction::BecomeStandby, &what);
     }
 
     /// Returns whether the item has changed.

@@ -14,6 +14,7 @@ use tresor_coordinator_base::texts::check_batch;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::AuditAction;
 
 use super::audit::{AuditDescription, points_names};
 use super::command::{Failure, Work};
@@ -290,10 +291,10 @@ impl State {
             if let Some(row) = self.forgotten.remove(&entry) {
                 let versioned = self.stores_with(id, |lifecycle| lifecycle.has_versions);
                 let what = match versioned.is_empty() {
-                    true => AuditDescription::new("data of points deleted", &row.what),
+                    true => AuditDescription::new(AuditAction::DataOfPointsDeleted, &row.what),
                     false => {
                         let what = format!("old versions stay in {}: {}", versioned.join(", "), row.what);
-                        AuditDescription::new("data of points marked as deleted", &what)
+                        AuditDescription::new(AuditAction::DataOfPointsMarkedAsDeleted, &what)
                     }
                 };
                 self.remember(what, &row.by, &Reply::Done);

@@ -57,6 +57,18 @@ closed_set! {
 }
 
 closed_set! {
+    /// A cause of a failure that some caller treats specially. The failure's kind gives the general remedy.
+    FailureCause {
+        /// The two-person rule has recorded a request. The same command passes after an approval.
+        NeedsApproval = "needs_approval",
+        /// A key opens no slot of the vault.
+        WrongKey = "wrong_key",
+        /// A worker starts no VM until a person has continued the run.
+        Unconfirmed = "unconfirmed",
+    }
+}
+
+closed_set! {
     /// What `explain` can describe.
     Explainable {
         Job = "job",

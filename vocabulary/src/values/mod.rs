@@ -51,6 +51,7 @@ macro_rules! closed_set {
     };
 }
 
+mod audit;
 mod cluster;
 mod jobs;
 mod protection;
@@ -58,6 +59,7 @@ mod recovery;
 mod roles;
 mod vaults;
 
+pub use audit::*;
 pub use cluster::*;
 pub use jobs::*;
 pub use protection::*;

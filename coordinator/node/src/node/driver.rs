@@ -24,6 +24,7 @@ use tresor_coordinator_raft::store::{Store, StoreError};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::Command;
 use tresor_coordinator_state::entry::{Actor, Entry, IdempotencyKey, Time};
+use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_coordinator_state::reply::{Refusal, Reply};
 use tresor_coordinator_state::stores::STORES_FORM;
 use tresor_coordinator_state::sweeps::SWEEP_FORM;
@@ -443,7 +444,10 @@ impl<T: Tables> Driver<T> {
                 commands.extend(certificates::used_certificates(state, presence, at));
                 commands
             }));
-            commands.extend(self.believes_its_clock(now).then_some(Command::BelieveClock));
+            if self.believes_its_clock(now) {
+                // Only this log version keeps the event once the audit trail has dropped it. An older member refuses only the first command.
+                commands.extend([Command::RaiseVersion { to: OBSERVATIONS_FORM }, Command::BelieveClock]);
+            }
             // Standalone mode has only one host.
             if upkeep == Upkeep::All && !self.is_embedded {
                 commands.extend(self.look(now, |state, _, _, _, _| hosts::due(state).into_iter().collect()));

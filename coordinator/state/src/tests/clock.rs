@@ -101,6 +101,35 @@ fn the_cluster_believes_a_clock_after_a_rest_that_its_leader_noted_and_after_not
 }
 
 #[test]
+fn a_believed_clock_is_remembered_after_the_audit_trail_has_dropped_it() {
+    let raise = |bench: &mut Bench| {
+        for to in 2..=crate::observations::OBSERVATIONS_FORM {
+            bench.by(Actor::Cluster, Command::RaiseVersion { to });
+        }
+    };
+    for is_raised_first in [true, false] {
+        let mut bench = Bench::founded();
+        if is_raised_first {
+            raise(&mut bench);
+        }
+        bench.by(Actor::Cluster, Command::StopExpiry { step: 30 * DAY });
+        bench.by(Actor::Cluster, State::rested());
+        assert!(bench.state.has_only_rested());
+        bench.by(Actor::Cluster, Command::BelieveClock);
+        raise(&mut bench);
+        // As after 100,000 later entries.
+        bench.state.audit.clear();
+        let now = bench.state.now();
+        assert!(
+            bench.state.believed_lately(now.plus(crate::UNDO_MS - 1)),
+            "{is_raised_first}"
+        );
+        assert!(!bench.state.believed_lately(now.plus(crate::UNDO_MS)));
+        assert_eq!(bench.state.clock_stepped_at(), Some(now));
+    }
+}
+
+#[test]
 fn forms_are_raised_one_by_one_whatever_this_program_knows() {
     let mut bench = Bench::founded();
     assert_eq!(bench.state.marks().form, 1);

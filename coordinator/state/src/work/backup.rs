@@ -7,6 +7,7 @@ use tresor_vocabulary::ids::{ItemId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -43,8 +44,8 @@ impl JobKind for BackupJob {
         state.check_backup(self.item, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
-        ("start backup", item_name(state, self.item))
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
+        (AuditAction::StartBackup, item_name(state, self.item))
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
@@ -102,9 +103,9 @@ impl JobKind for GroupBackupJob {
         state.check_together(&self.items, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         let items: Vec<String> = self.items.iter().map(|item| item_name(state, *item)).collect();
-        ("start backup", items.join(", "))
+        (AuditAction::StartBackup, items.join(", "))
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

@@ -4,6 +4,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -32,8 +33,8 @@ impl JobKind for CatalogueJob {
         open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
-        ("start catalogue", vault_name(state, vault))
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
+        (AuditAction::StartCatalogue, vault_name(state, vault))
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

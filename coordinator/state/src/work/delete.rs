@@ -5,6 +5,7 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -34,8 +35,8 @@ impl JobKind for DeleteJob {
         open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
-        ("delete data", vault_name(state, vault))
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
+        (AuditAction::DeleteData, vault_name(state, vault))
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
@@ -72,7 +73,11 @@ impl State {
                 what.push_str("; their old versions stay in the bucket");
             }
             let by = job.by.clone();
-            self.remember(AuditDescription::new("data deleted", &what), &by, &Reply::Done);
+            self.remember(
+                AuditDescription::new(AuditAction::DataDeleted, &what),
+                &by,
+                &Reply::Done,
+            );
         }
     }
 }

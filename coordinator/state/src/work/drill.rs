@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::kind::pinned;
 use super::{
@@ -105,9 +106,9 @@ impl JobKind for DrillJob {
         }
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         (
-            "start drill",
+            AuditAction::StartDrill,
             format!("{} on {}", point_name(state, self.point), self.host),
         )
     }

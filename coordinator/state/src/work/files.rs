@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::kind::pinned;
 use super::{
@@ -38,9 +39,9 @@ impl JobKind for FilesJob {
         state.check_reader(self.point, &self.host, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         let what = format!("{} on {}", point_name(state, self.point), self.host);
-        ("open files", what)
+        (AuditAction::OpenFiles, what)
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

@@ -8,6 +8,7 @@ use tresor_coordinator_base::texts::{check_blob, check_line};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -47,8 +48,11 @@ impl JobKind for KeysJob {
         check_blob("key", &self.key)
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
-        ("change keys", format!("{}: {}", vault_name(state, vault), self.what))
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
+        (
+            AuditAction::ChangeKeys,
+            format!("{}: {}", vault_name(state, vault), self.what),
+        )
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

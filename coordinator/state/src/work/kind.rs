@@ -4,6 +4,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::{JobSpec, Work};
 use crate::State;
@@ -19,7 +20,14 @@ pub trait JobKind {
     fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal>;
 
     /// The action and object for the audit trail. The chain's hash covers both, so a text changes only with a new log version.
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String);
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String);
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `audit_entry`")]
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        let (action, object) = self.audit_entry(state, vault);
+        (action.word(), object)
+    }
 
     /// Continues the sentence "Job 7 …".
     fn describe(&self, state: &State, names: &JobSubjectNames) -> String;

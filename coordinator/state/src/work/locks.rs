@@ -6,6 +6,7 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -80,16 +81,16 @@ impl JobKind for LocksJob {
         }
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let store = store_name(state, vault, self.store);
         match self.task {
             LockTask::Lock(point, until) => (
-                "lock point",
+                AuditAction::LockPoint,
                 format!("{} until {until} in {store}", point_name(state, point)),
             ),
-            LockTask::Round(_) => ("maintain versions", store),
-            LockTask::Repair => ("repair versions", store),
-            LockTask::Probe(_) | LockTask::Prove(_) => ("check locks", store),
+            LockTask::Round(_) => (AuditAction::MaintainVersions, store),
+            LockTask::Repair => (AuditAction::RepairVersions, store),
+            LockTask::Probe(_) | LockTask::Prove(_) => (AuditAction::CheckLocks, store),
         }
     }
 

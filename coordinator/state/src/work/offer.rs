@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{VaultId, is_name};
+use tresor_vocabulary::values::AuditAction;
 
 use super::{AttemptEnding, BackupJob, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError};
 use crate::State;
@@ -50,8 +51,8 @@ impl JobKind for OfferJob {
         self.backup.admit(state, spec)
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
-        self.backup.audit(state, vault)
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
+        self.backup.audit_entry(state, vault)
     }
 
     fn describe(&self, state: &State, names: &JobSubjectNames) -> String {

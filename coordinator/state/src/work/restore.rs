@@ -9,6 +9,7 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::provider::TARGET;
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::kind::pinned;
 use super::{
@@ -46,7 +47,7 @@ impl JobKind for RestoreJob {
         state.check_restore(self.point, &self.host, &self.target, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         audit(state, self.point, &self.host, &self.target)
     }
 
@@ -93,7 +94,7 @@ impl JobKind for MachineRestoreJob {
         state.check_restore(self.point, &self.host, &self.target, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         audit(state, self.point, &self.host, &self.target)
     }
 
@@ -147,7 +148,7 @@ impl JobKind for InstantRestoreJob {
         state.check_restore(self.point, &self.host, &self.target, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         audit(state, self.point, &self.host, &self.target)
     }
 
@@ -245,9 +246,9 @@ impl RestoreTarget {
     }
 }
 
-fn audit(state: &State, point: PointId, host: &str, target: &RestoreTarget) -> (&'static str, String) {
+fn audit(state: &State, point: PointId, host: &str, target: &RestoreTarget) -> (AuditAction, String) {
     let object = format!("{} to {host}:{}", point_name(state, point), target.path);
-    ("start restore", object)
+    (AuditAction::StartRestore, object)
 }
 
 impl State {

@@ -6,6 +6,7 @@ use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::kind::pinned;
 use super::{
@@ -48,9 +49,9 @@ impl JobKind for ServeJob {
         state.check_reader(self.point, &self.host, spec)
     }
 
-    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, _: VaultId) -> (AuditAction, String) {
         let what = format!("{} on {}", point_name(state, self.point), self.host);
-        ("serve point", what)
+        (AuditAction::ServePoint, what)
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

@@ -6,6 +6,7 @@ use tresor_coordinator_site::{SITES_FORM, SiteTask};
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -61,8 +62,11 @@ impl JobKind for SiteJob {
             .map_or(Ok(()), |point| state.check_point_in(point, spec))
     }
 
-    fn audit(&self, _: &State, _: VaultId) -> (&'static str, String) {
-        ("adopt replica", format!("{}:{}", self.host, self.arguments.join(", ")))
+    fn audit_entry(&self, _: &State, _: VaultId) -> (AuditAction, String) {
+        (
+            AuditAction::AdoptReplica,
+            format!("{}:{}", self.host, self.arguments.join(", ")),
+        )
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

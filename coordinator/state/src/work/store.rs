@@ -6,6 +6,7 @@ use tresor_coordinator_base::texts::check_batch;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -45,11 +46,11 @@ impl JobKind for StoreJob {
         state.check_store_task(spec.vault, self.store, self.task)
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let action = match self.task {
-            StoreTask::Copy => "copy to store",
-            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => "verify store",
-            StoreTask::Empty => "delete data of store",
+            StoreTask::Copy => AuditAction::CopyToStore,
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => AuditAction::VerifyStore,
+            StoreTask::Empty => AuditAction::DeleteDataOfStore,
         };
         (action, store_name(state, vault, self.store))
     }

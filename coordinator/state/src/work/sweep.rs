@@ -7,6 +7,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::{
     AttemptEnding, Completed, Grant, JobKind, JobProfile, JobSpec, JobSubjectNames, LeaseError, Mode, StoreRequirement,
@@ -40,14 +41,14 @@ impl JobKind for SweepJob {
         state.check_part(spec.vault, self.begin, self.part)
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let what = format!(
             "{}, {} of cycle {}",
             vault_name(state, vault),
             self.part.word(),
             self.begin
         );
-        ("free space", what)
+        (AuditAction::FreeSpace, what)
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

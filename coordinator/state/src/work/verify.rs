@@ -7,6 +7,7 @@ use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values;
+use tresor_vocabulary::values::AuditAction;
 
 use super::kind::pinned;
 use super::{
@@ -48,11 +49,11 @@ impl JobKind for VerifyJob {
         self.point.map_or(Ok(()), |point| state.check_point_in(point, spec))
     }
 
-    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+    fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let what = self
             .point
             .map_or_else(|| vault_name(state, vault), |point| point_name(state, point));
-        ("start verify", format!("{what}, {}", self.level))
+        (AuditAction::StartVerify, format!("{what}, {}", self.level))
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {

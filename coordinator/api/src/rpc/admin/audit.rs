@@ -3,6 +3,7 @@
 use tresor_coordinator_state::command::Command;
 use tresor_coordinator_view::convert;
 use tresor_proto::v1;
+use tresor_vocabulary::values::AuditAction;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
@@ -32,7 +33,7 @@ impl Services {
                 "" => String::from("all"),
                 text => format!("entries with {text:?}"),
             };
-            let note = Command::note("list audit", object);
+            let note = Command::audit_note(AuditAction::ListAudit, object);
             self.handle.change(caller.actor.clone(), None, note).await?;
         }
         self.look(|state| {
@@ -84,7 +85,7 @@ impl Services {
             )
         });
         if is_old {
-            let note = Command::note("list audit", format!("entries from {}", message.from));
+            let note = Command::audit_note(AuditAction::ListAudit, format!("entries from {}", message.from));
             self.handle.change(caller.actor.clone(), None, note).await?;
         }
         Ok(v1::ListAuditResponse {

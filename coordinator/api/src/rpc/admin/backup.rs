@@ -11,6 +11,7 @@ use tonic::Status;
 use tresor_coordinator_state::archive::Archive;
 use tresor_coordinator_state::command::Command;
 use tresor_proto::v1;
+use tresor_vocabulary::values::AuditAction;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{MessageStream, Services};
@@ -25,7 +26,7 @@ pub(super) async fn backup_cluster(
     let permit = Arc::clone(backups)
         .try_acquire_owned()
         .map_err(|_| Refused::Busy("another backup of the cluster is running"))?;
-    let note = Command::note("back up cluster", "all rows");
+    let note = Command::audit_note(AuditAction::BackUpCluster, "all rows");
     let noted = services.handle.change(caller.actor.clone(), None, note).await?;
     let archive = services
         .look_long(move |_, state| Archive::new(state, noted.index))

@@ -19,6 +19,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::provider;
+use tresor_vocabulary::values::AuditAction;
 
 use super::items::vault_for;
 use super::machines::ProtectMachineArgs;
@@ -293,7 +294,7 @@ impl Services {
             let point = point_named(state, &message.point)?;
             let damage = if message.allow_damage { ", damage allowed" } else { "" };
             let object = format!("point {point} to {host}:{path}{damage}");
-            Ok(Command::note("restore by command", object))
+            Ok(Command::audit_note(AuditAction::RestoreByCommand, object))
         })
         .await?;
         Ok(v1::Empty {})

@@ -12,7 +12,7 @@ use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
-use tresor_vocabulary::values::CoordinatorRole;
+use tresor_vocabulary::values::{AuditAction, CoordinatorRole};
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
@@ -203,7 +203,7 @@ impl Services {
             .look(|state| Ok(resolve::named(&message.to, |name| resolve::member(state, name))?))
             .await?;
         let object = to.map_or_else(|| String::from("to any"), |to| format!("to coordinator {to}"));
-        let note = Command::note("transfer lead", object);
+        let note = Command::audit_note(AuditAction::TransferLead, object);
         self.handle.change(caller.actor.clone(), None, note).await?;
         let mut leadership = self.handle.leadership();
         self.handle.transfer(to).await?;

@@ -11,6 +11,7 @@ use tresor_coordinator_view::{convert, drills, fields, plan_file, resolve, sites
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{VaultId, random_bytes};
+use tresor_vocabulary::values::AuditAction;
 use tresor_vocabulary::{key_file, zone};
 
 use super::super::caller::Caller;
@@ -111,7 +112,7 @@ impl Services {
             .change(
                 caller.actor.clone(),
                 None,
-                Command::note("export key", format!("vault {}", spec.name)),
+                Command::audit_note(AuditAction::ExportKey, format!("vault {}", spec.name)),
             )
             .await?;
         Ok(v1::VaultKeyFile {

@@ -10,6 +10,7 @@ use tresor_coordinator_state::work::FilesJob;
 use tresor_coordinator_view::fields::line;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, own_attempt, report_parsing};
@@ -80,7 +81,7 @@ impl AgentService {
             _ => Err(Refused::invalid("id", "is of a job that reads no files")),
         })?;
         for paths in texts(&request.paths) {
-            let note = Command::note("read files", format!("by {by}, of point {point}: {paths}"));
+            let note = Command::audit_note(AuditAction::ReadFiles, format!("by {by}, of point {point}: {paths}"));
             handle.change(Actor::Worker(worker), None, note).await?;
         }
         Ok(v1::NoteFilesResponse {})

@@ -21,6 +21,7 @@ use tresor_coordinator_state::{State, WORKERS_MAX};
 use tresor_proto::damage::SPAN_BYTES;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
+use tresor_vocabulary::values::AuditAction;
 
 use super::super::refused::{Answer, Refused};
 use super::contents::MessageStream;
@@ -234,7 +235,7 @@ impl AgentService {
         if !handle.read(is_server) {
             return Err(denied(format!("worker {worker} answers for no slots of the index")));
         }
-        let note = Command::note("index keys", format!("given to worker {worker}"));
+        let note = Command::audit_note(AuditAction::IndexKeys, format!("given to worker {worker}"));
         handle
             .change(Actor::Worker(worker), Some(note_key(worker, life)), note)
             .await?;
