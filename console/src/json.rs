@@ -131,7 +131,7 @@ fn kind_of(status: &Status) -> Kind {
     }
 }
 
-/// `{"error": {"kind": …, "field": …, "message": …, "hint": …}}`
+/// `{"error": {"kind": …, "field": …, "message": …, "hint": …, "cause": …}}`
 fn error(status: &Status) -> Vec<u8> {
     let info = ErrorInfo::of(status).unwrap_or_else(|| ErrorInfo {
         kind: kind_of(status).word().to_owned(),
@@ -142,6 +142,7 @@ fn error(status: &Status) -> Vec<u8> {
         "field": info.field,
         "message": status.message(),
         "hint": info.hint,
+        "cause": info.cause,
     }});
     error.to_string().into_bytes()
 }

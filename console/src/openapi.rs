@@ -105,8 +105,9 @@ pub(crate) fn describe(admin: &ServiceDescriptor) -> Value {
         });
         paths.insert(format!("{PREFIX}{}", method.name()), json!({"post": operation}));
     }
-    let error =
-        Map::from_iter(["kind", "field", "message", "hint"].map(|name| (name.into(), json!({"type": "string"}))));
+    let error = Map::from_iter(
+        ["kind", "field", "message", "hint", "cause"].map(|name| (name.into(), json!({"type": "string"}))),
+    );
     schemas.insert(
         "Refused".into(),
         json!({"type": "object", "properties": {"error": {"type": "object", "properties": error}}}),

@@ -65,6 +65,7 @@ mod tests {
             field: String::from("version"),
             hint: String::from("read it again"),
             leader: String::from("c2:7700"),
+            cause: String::new(),
         };
         let status = info.clone().into_status("somebody else changed it");
         assert_eq!(status.code(), Code::FailedPrecondition);

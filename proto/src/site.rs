@@ -101,6 +101,6 @@ pub fn lineage_message(lineage: Lineage) -> Option<v1::Lineage> {
     })
 }
 
-/// The failure of a start that a person must confirm. The leader halts the run when it sees this.
+/// The failure of a start that a person must confirm. The leader halts the run when it sees this, so the text never changes.
 pub const UNCONFIRMED: &str =
     "the worker restarted, or the step timed out; continue if the other site does not run the VM";

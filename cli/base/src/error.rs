@@ -10,6 +10,7 @@ use tresor_storage::keys::KeyError;
 use tresor_storage::vault::VaultError;
 use tresor_vocabulary::causes::sources;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::FailureCause;
 use tresor_worker::WorkerError;
 use tresor_worker::control::ControlError;
 use tresor_worker::guest_files::FilesError;
@@ -68,7 +69,13 @@ impl From<ProviderError> for CliError {
 impl CliError {
     /// Whether the log has refused a change under the two-person rule, and recorded a request.
     pub fn needs_approval(&self) -> bool {
-        self.failure().code() == crate::exit::Code::Denied && self.chain().contains("needs an approval. Repeat")
+        match self {
+            Self::While(_, source) => source.needs_approval(),
+            Self::Cluster(ClusterError::Refused(refusal)) => {
+                refusal.kind == Kind::Denied && refusal.cause == Some(FailureCause::NeedsApproval)
+            }
+            _ => false,
+        }
     }
 
     pub fn usage(message: impl Into<String>) -> Self {

@@ -70,6 +70,12 @@ pub enum Refusal {
         /// The session that commits.
         session: SessionId,
     },
+    /// The two-person rule has recorded a request. Released clients recognise this message by its words.
+    #[error("request {request} needs an approval. Repeat the command within a day after {ways}")]
+    NeedsApproval { request: u64, ways: String },
+    /// The caller may not approve this request.
+    #[error("{0}")]
+    NotApprover(String),
 }
 
 impl Refusal {
@@ -79,7 +85,7 @@ impl Refusal {
             Self::Exists { .. } | Self::Held(_) | Self::Fenced(_) => failure::Kind::Fenced,
             Self::Moved { .. } => failure::Kind::Retry,
             Self::Invalid { .. } => failure::Kind::Invalid,
-            Self::Denied(_) => failure::Kind::Denied,
+            Self::Denied(_) | Self::NeedsApproval { .. } | Self::NotApprover(_) => failure::Kind::Denied,
             Self::Full { .. } => failure::Kind::Full,
         }
     }
@@ -93,7 +99,7 @@ impl Refusal {
             Self::Held(_) => String::from("held"),
             Self::Fenced(_) => String::from("fenced"),
             Self::Invalid { field, .. } => format!("invalid {field}"),
-            Self::Denied(_) => String::from("denied"),
+            Self::Denied(_) | Self::NeedsApproval { .. } | Self::NotApprover(_) => String::from("denied"),
             Self::Full { what, .. } => format!("full {what}"),
             Self::Moved { slot, .. } => format!("moved slot {slot}"),
         }

@@ -18,14 +18,10 @@ pub use record::*;
 pub use run::*;
 pub use site::*;
 pub use tresor_proto::site::SiteTask;
+pub use tresor_proto::stored_texts::{BRANCH_HOLD, FAILOVER_HOLD};
 
 /// The log version that introduced site recovery.
 pub const SITES_FORM: u16 = 14;
 
 /// The most VMs in a plan. Its record must fit into one log entry.
 pub const MEMBERS_MAX: usize = 1500;
-
-/// The reason of the holds that a commit releases.
-pub const FAILOVER_HOLD: &str = "a failover started from it";
-
-pub const BRANCH_HOLD: &str = "branch point: it has writes that a failover left behind";

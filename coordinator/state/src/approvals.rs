@@ -124,9 +124,7 @@ impl Approvals {
         };
         let people = (!self.rule.people.is_empty()).then(|| format!("{who} `tresor approval approve {id}`"));
         let ways = Vec::from_iter(people.into_iter().chain(delay)).join(", or ");
-        Err(Refusal::denied(format!(
-            "request {id} needs an approval. Repeat the command within a day after {ways}"
-        )))
+        Err(Refusal::NeedsApproval { request: id, ways })
     }
 
     pub fn approve(&mut self, id: u64, by: Option<TokenId>, now: Time) -> Result<(), Refusal> {
@@ -135,10 +133,12 @@ impl Approvals {
             .find(|(known, _)| **known == id)
             .ok_or_else(|| Refusal::missing("request", id))?;
         let by = by.filter(|by| self.rule.people.contains(by));
-        let by = by.ok_or_else(|| Refusal::denied("only the people that `tresor approval list` names may approve"))?;
+        let by = by.ok_or_else(|| {
+            Refusal::NotApprover("only the people that `tresor approval list` names may approve".into())
+        })?;
         if self.person(request.by) == Some(by) {
-            return Err(Refusal::denied(
-                "you cannot approve your own request, or that of a token that you made",
+            return Err(Refusal::NotApprover(
+                "you cannot approve your own request, or that of a token that you made".into(),
             ));
         }
         self.requests

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::shortened;
 use tresor_proto::damage::Damage;
+use tresor_proto::stored_texts;
 use tresor_vocabulary::ids::{PointId, SessionId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::{ClaimState, StoreState};
@@ -271,13 +272,10 @@ impl State {
 
     /// Adds a caveat to the audit text of purge requests. An eviction deletes their recipes, so no run can find their chunks in surviving packs.
     fn note_rests(&mut self, id: VaultId) {
-        const RESTS: &str = "the store was full, so chunks may stay in packs of other points: ";
-        let rows = self
-            .forgotten
-            .iter()
-            .filter(|(_, row)| row.vault == id && !row.what.starts_with(RESTS));
-        for entry in rows.map(|(entry, _)| *entry).collect::<Vec<_>>() {
-            self.forgotten.change(&entry, |row| row.what.insert_str(0, RESTS));
+        let rows = self.forgotten.iter().filter(|(_, row)| row.vault == id);
+        let texts = rows.filter_map(|(entry, row)| Some((*entry, stored_texts::with_eviction_caveat(&row.what)?)));
+        for (entry, what) in texts.collect::<Vec<_>>() {
+            self.forgotten.change(&entry, |row| row.what = what);
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_batch, check_label};
+use tresor_proto::stored_texts::Hold;
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -86,7 +87,7 @@ impl State {
             return Err(Refusal::held(format!("point {id} is not held")));
         }
         // ◆ Only an accepted change ends the hold on the last clean point.
-        let rest = self.is_last_clean(id).then(|| super::signal::CLEAN_HOLD.into());
+        let rest = self.is_last_clean(id).then(|| Hold::LastClean.text().into());
         if self.point(id)?.held == rest {
             return Err(Refusal::held(format!(
                 "point {id} is the last clean one; `tresor item accept` releases it"

@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
-use tresor_coordinator_site::FAILOVER_HOLD;
+use tresor_proto::stored_texts::Hold;
+
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::AuditAction;
@@ -177,8 +178,8 @@ impl State {
                     row.held = row
                         .held
                         .take()
-                        .filter(|why| **why != *FAILOVER_HOLD)
-                        .or_else(|| Some(CLEAN_HOLD.into()));
+                        .filter(|why| Hold::of(why) != Hold::Failover)
+                        .or_else(|| Some(Hold::LastClean.text().into()));
                 });
                 self.remember(
                     AuditDescription::new(AuditAction::HoldLastCleanPoint, &point_name(self, clean.0)),
@@ -196,7 +197,9 @@ impl State {
             .filter(|suspect| suspect.clean == clean)
             .ok_or_else(|| Refusal::held("the item has no suspect change"))?;
         self.signals.change(&item, |signal| _ = signal.accept());
-        self.change_point(clean, |row| _ = row.held.take_if(|why| **why == *CLEAN_HOLD));
+        self.change_point(clean, |row| {
+            _ = row.held.take_if(|why| Hold::of(why) == Hold::LastClean);
+        });
         Ok(Reply::Done)
     }
 }

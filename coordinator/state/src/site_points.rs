@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
-use tresor_coordinator_site::{BRANCH_HOLD, FAILOVER_HOLD, Fork, PointTag, Record, Site};
+use tresor_coordinator_site::{Fork, PointTag, Record, Site};
+use tresor_proto::stored_texts::Hold;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -64,8 +65,8 @@ impl State {
     pub(super) fn mark_branch(&mut self, point: PointId) {
         self.change_tag(point, |tag| tag.is_branch = true);
         self.change_point(point, |row| {
-            if row.held.as_deref().is_none_or(|why| why == FAILOVER_HOLD) {
-                row.held = Some(BRANCH_HOLD.into());
+            if row.held.as_deref().is_none_or(|why| Hold::of(why) == Hold::Failover) {
+                row.held = Some(Hold::Branch.text().into());
             }
         });
     }

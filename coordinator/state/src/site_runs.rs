@@ -2,9 +2,9 @@
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_site::{
-    Action, FAILOVER_HOLD, PeriodicJob, Progress, Run, RunKind, RunOptions, Site, SiteChange, SiteTask, StepEvent,
-    StepSlot,
+    Action, PeriodicJob, Progress, Run, RunKind, RunOptions, Site, SiteChange, SiteTask, StepEvent, StepSlot,
 };
+use tresor_proto::stored_texts::Hold;
 use tresor_vocabulary::ids::{JobId, VaultId};
 use tresor_vocabulary::values::AuditAction;
 
@@ -73,7 +73,9 @@ impl State {
         };
         run.state = Progress::Committed;
         for (point, _) in run.machines.values().filter_map(|machine| machine.point) {
-            self.change_point(point, |row| drop(row.held.take_if(|why| **why == *FAILOVER_HOLD)));
+            self.change_point(point, |row| {
+                drop(row.held.take_if(|why| Hold::of(why) == Hold::Failover));
+            });
         }
     }
 
@@ -261,7 +263,9 @@ impl State {
             if let Some((point, _)) = machine.point {
                 site.record.fork(*item, point, self.rank(point).unwrap_or_default());
                 self.mark_branches(&site.record, *item);
-                self.change_point(point, |row| row.held = row.held.take().or(Some(FAILOVER_HOLD.into())));
+                self.change_point(point, |row| {
+                    row.held = row.held.take().or(Some(Hold::Failover.text().into()));
+                });
                 // The failover relies on an existing hold, so a tenant may no longer release it.
                 self.hold_owners.remove(&point);
             }

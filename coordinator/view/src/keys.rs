@@ -6,9 +6,10 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::key_slots::{ListedSlot, SlotSecret};
 use tresor_coordinator_state::rows::VaultState;
 use tresor_coordinator_state::site::SiteTask;
-use tresor_proto::v1;
+use tresor_proto::{stored_texts, v1};
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, MemberId, VaultId};
+use tresor_vocabulary::values::FailureCause;
 
 use crate::fields::time_text;
 
@@ -111,9 +112,11 @@ fn outdated(state: &State, vault: VaultId) -> Option<KeyWarning> {
         .get(&vault)
         .is_none_or(|keys| keys.changed < last.session.0);
     let name = &row.spec.name;
-    (is_current && last.failure.as_ref()?.message.contains("does not open vault")).then(|| KeyWarning {
-        why: format!("This cluster's key does not open vault {name}; it may have been rotated"),
-        cure: format!("Name the present key file or key manager to: tresor vault key import --vault {name}"),
+    (is_current && stored_texts::cause_in(&last.failure.as_ref()?.message) == Some(FailureCause::WrongKey)).then(|| {
+        KeyWarning {
+            why: format!("This cluster's key does not open vault {name}; it may have been rotated"),
+            cure: format!("Name the present key file or key manager to: tresor vault key import --vault {name}"),
+        }
     })
 }
 
@@ -179,10 +182,7 @@ pub fn message(state: &State, presence: &Presence, vault: VaultId) -> Option<v1:
 /// The owner and cause of the first secret that the newest point of a protected VM lacks.
 pub fn missing_in_point(state: &State, item: ItemId) -> Option<&str> {
     let note = state.notes().get(&state.newest_point(item)?)?;
-    let missing = note
-        .more
-        .lines()
-        .find_map(|line| line.strip_prefix(human::MISSING_SECRET))?;
+    let missing = stored_texts::missing_secret(&note.more)?;
     state.items().get(&item)?.protected.then_some(missing)
 }
 

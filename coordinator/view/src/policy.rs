@@ -10,7 +10,7 @@ use tresor_coordinator_schedule::{PointView, Retention, Schedule, Verdict, Windo
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{GroupQuiesce, PolicySpec};
 use tresor_coordinator_state::entry::Time;
-use tresor_proto::v1;
+use tresor_proto::{stored_texts, v1};
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::compliance::LATE_GRACE_MS;
@@ -271,7 +271,7 @@ pub fn preview(
         is_simulated: true,
     }) = held
     {
-        words.push(format!("In the long run an item has at most {points_max} points."));
+        words.push(stored_texts::points_held_sentence(points_max));
     }
     let verdict = |verdict: &Verdict<PointId>| v1::PointVerdict {
         point: verdict.id.to_string(),

@@ -68,6 +68,14 @@ pub enum JobError {
     DrillFailed(String),
     #[error("{0}")]
     Recovery(String),
+    /// A task of a recovery plan failed.
+    #[error("{why}")]
+    Site {
+        kind: Kind,
+        why: String,
+        /// The hypervisor or a local disk failed, and not a store.
+        of_host: bool,
+    },
     /// ◆ A VM reads its disks from the point, so its job must go on.
     #[error("{0}")]
     Streaming(String),
@@ -80,7 +88,7 @@ impl JobError {
         match self {
             Self::Worker(e) => e.kind(),
             Self::Lease(_) | Self::NotAsMade { .. } | Self::SamePlace(..) | Self::LastCopy { .. } => Kind::Invalid,
-            Self::Refused { kind, .. } => *kind,
+            Self::Refused { kind, .. } | Self::Site { kind, .. } => *kind,
             Self::Call { source, .. } => source.kind(),
             Self::Header { .. } | Self::OtherVault { .. } | Self::Damaged { .. } => Kind::Corrupt,
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,

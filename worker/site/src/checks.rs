@@ -33,7 +33,7 @@ async fn hook(
         .iter()
         .map(|vm| json!({ "item": vm.name, "old_addresses": vm.old_addresses, "addresses": vm.addresses }))
         .collect();
-    let mut command = hooks::command(&hooks::program(folder, name).map_err(SiteError)?);
+    let mut command = hooks::command(&hooks::program(folder, name).map_err(SiteError::invalid)?);
     let (private, machines) = (PrivateFolder::new()?, machines.to_string());
     let file = private.0.join("machines.json");
     std::fs::write(&file, &machines).map_err(at(&file))?;
@@ -73,7 +73,7 @@ impl SiteHost<'_> {
             .work
             .arguments
             .iter()
-            .map(|check| check.parse().map_err(SiteError))
+            .map(|check| check.parse().map_err(SiteError::invalid))
             .collect::<Result<_>>()?;
         let mut known = v1::SiteMachine {
             name: vm.name.clone(),

@@ -6,6 +6,7 @@
 
 mod autostart;
 mod checks;
+mod error;
 mod fence;
 mod inspect;
 mod mapping;
@@ -16,46 +17,24 @@ mod replica;
 use std::path::Path;
 use std::sync::Arc;
 
+use error::{at, fail};
 use futures::future::join_all;
 use tresor_proto::site::{SiteTask, UNCONFIRMED};
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
-use tresor_vocabulary::causes::chain;
+
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
 use tresor_worker_hypervisor::live::{self, MachineConfig};
-use tresor_worker_lease::job_error::JobError;
+
 use tresor_worker_pipeline::control::manifests::read_logged;
 
 pub use autostart::guests_service;
 pub use checks::run_hook;
+pub use error::SiteError;
 pub use promote::{Promotion, started_from};
 
-/// Why a task failed, in words for the person who decides how the run goes on.
-#[derive(Debug)]
-pub struct SiteError(pub String);
-
 type Result<T> = std::result::Result<T, SiteError>;
-
-impl<E: std::error::Error + 'static> From<E> for SiteError {
-    fn from(error: E) -> Self {
-        Self(chain(&error))
-    }
-}
-
-impl From<SiteError> for JobError {
-    fn from(error: SiteError) -> Self {
-        Self::Recovery(error.0)
-    }
-}
-
-fn fail<T>(why: impl Into<String>) -> Result<T> {
-    Err(SiteError(why.into()))
-}
-
-fn at(path: &Path) -> impl Fn(std::io::Error) -> SiteError {
-    move |error| SiteError(format!("{}: {error}", path.display()))
-}
 
 #[derive(Debug, Clone)]
 pub struct Vm {
@@ -136,15 +115,13 @@ impl SiteHost<'_> {
             }));
         }
         let done = join_all(tasks).await;
-        let failures: Vec<String> = vms
+        let failures = vms
             .iter()
             .zip(&done)
-            .filter_map(|(vm, done)| Some(format!("{}: {}", vm.name, done.as_ref().err()?.0)))
-            .collect();
-        if failures.is_empty() {
-            done.into_iter().collect()
-        } else {
-            fail(failures.join("; "))
+            .filter_map(|(vm, done)| Some((vm.name.as_str(), done.as_ref().err()?)));
+        match SiteError::of_all(failures) {
+            Some(error) => Err(error),
+            None => done.into_iter().collect(),
         }
     }
 

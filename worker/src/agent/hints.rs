@@ -1,11 +1,14 @@
 //! Turns the error of a job into a [`Failure`] with a hint for the operator.
 
+use tresor_proto::stored_texts;
 use tresor_storage::Error;
 use tresor_storage::backend::BackendError;
+use tresor_storage::keys::KeyError;
 use tresor_storage::vault::VaultError;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
+use tresor_vocabulary::values::FailureCause;
 use tresor_worker_hypervisor::live::LiveError;
 use tresor_worker_maintenance::copies::CopyError;
 use tresor_worker_maintenance::sweep::SweepError;
@@ -20,7 +23,18 @@ use super::job_error::JobError;
 pub(super) fn failure_of(error: &JobError, vault: (&str, &str), item: Option<&str>) -> Failure {
     Failure {
         of_machine: is_of_machine(error),
-        ..Failure::new(error.kind(), chain(error), hint(error, vault, item))
+        ..Failure::new(error.kind(), message(error), hint(error, vault, item))
+    }
+}
+
+/// The error with its causes. The log stores only this text, so it must show a cause on which the coordinator decides.
+fn message(error: &JobError) -> String {
+    let JobError::Worker(WorkerError::Storage(storage)) = error else {
+        return chain(error);
+    };
+    match cause(storage) {
+        Error::Key(KeyError::Wrong(..)) => stored_texts::with_cause(chain(error), FailureCause::WrongKey),
+        _ => chain(error),
     }
 }
 

@@ -3,10 +3,12 @@
 use std::error::Error as _;
 
 use tonic::{Code, Status};
+use tresor_proto::stored_texts;
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::causes::innermost;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::FailureCause;
 
 use crate::exit::Failure;
 
@@ -59,6 +61,7 @@ pub struct Refusal {
     pub leader: String,
     /// Whether the cluster sent this refusal. Otherwise the connection broke.
     pub said: bool,
+    pub cause: Option<FailureCause>,
 }
 
 fn because(why: &str) -> String {
@@ -87,6 +90,8 @@ impl From<&Status> for Refusal {
         if let Some(info) = ErrorInfo::of(status) {
             return Self {
                 kind: info.kind(),
+                // An older coordinator sends no cause.
+                cause: info.cause().or_else(|| stored_texts::cause_in(status.message())),
                 message: status.message().to_owned(),
                 field: info.field,
                 hint: info.hint,
@@ -119,6 +124,7 @@ impl From<&Status> for Refusal {
             hint: String::new(),
             leader: String::new(),
             said: false,
+            cause: None,
         }
     }
 }
@@ -189,7 +195,7 @@ impl Refusal {
             return Some(self.hint.clone());
         }
         let text = match self.kind {
-            Kind::Denied if self.to_string().contains("approv") => {
+            Kind::Denied if self.cause == Some(FailureCause::NeedsApproval) => {
                 "`tresor approval list` shows the rule and the requests"
             }
             Kind::Denied => {

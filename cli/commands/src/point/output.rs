@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Serialize;
+use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1;
 use tresor_storage::manifest::ManifestDisk;
 use tresor_vocabulary::human::{self, Table};
@@ -147,12 +148,7 @@ impl PointOutput {
         let words = [
             (matches!(self.known, PointDetails::Log { harmed: true, .. }), "HARMED"),
             (self.removed_at.is_some(), "removed"),
-            (
-                self.held.as_deref().is_some_and(|why| {
-                    why.starts_with("branch point:") || why.starts_with("saved from a returning store")
-                }),
-                "branch",
-            ),
+            (self.held.as_deref().map(Hold::of) == Some(Hold::Branch), "branch"),
             (self.held.is_some(), "held"),
             (self.suspect.is_some(), "suspect"),
             (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),

@@ -1,13 +1,10 @@
 //! Output formats of a policy and its preview.
 
 use serde::Serialize;
-use tresor_proto::v1;
+use tresor_proto::{stored_texts, v1};
 use tresor_vocabulary::human::{self, Table};
 
 use crate::output::some;
-
-/// Words in the sentence that says how many points an item will have.
-const LONG_RUN: &str = "the long run";
 
 #[derive(Debug, Serialize)]
 pub(super) struct PolicyOutput {
@@ -154,9 +151,8 @@ impl PreviewOutput {
     pub(super) fn text(&self) -> String {
         let mut parts = vec![sentences(&self.words)];
         // A cluster that has simulated the retention sends this sentence itself.
-        if self.points_held > 0 && !self.words.iter().any(|sentence| sentence.contains(LONG_RUN)) {
-            let held = human::count(self.points_held);
-            parts.push(format!("In {LONG_RUN} an item has at most {held} points."));
+        if self.points_held > 0 && !stored_texts::states_points_held(&self.words) {
+            parts.push(stored_texts::points_held_sentence(human::count(self.points_held)));
         }
         if !self.runs.is_empty() {
             let runs: Vec<String> = self

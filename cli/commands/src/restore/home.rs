@@ -13,6 +13,7 @@ use tresor_cli_base::embedded::NodeDirectory;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
+use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1::NoteRestoreRequest;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
@@ -77,7 +78,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let points = points?;
     let manifest = &app.resolve(&points, point)?.manifest;
     let is_clean = |other: &&tresor_worker::home::KnownPoint| {
-        other.manifest.item == manifest.item && other.held.as_deref() == Some(human::CLEAN_HOLD)
+        other.manifest.item == manifest.item && other.held.as_deref().map(Hold::of) == Some(Hold::LastClean)
     };
     if let Some(clean) = points
         .points

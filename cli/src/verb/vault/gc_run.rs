@@ -248,6 +248,7 @@ pub(super) fn failure(message: String) -> CliError {
         hint: String::new(),
         leader: String::new(),
         said: true,
+        cause: None,
     };
     CliError::Cluster(ClusterError::from(Box::new(refusal)))
 }

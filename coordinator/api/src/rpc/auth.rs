@@ -66,6 +66,7 @@ pub(crate) fn refusal(code: Code, kind: &str, message: impl Into<String>, hint: 
         field: String::new(),
         hint: hint.to_owned(),
         leader: leader.to_owned(),
+        cause: String::new(),
     };
     Status::with_details(code, message, prost::Message::encode_to_vec(&info).into())
 }

@@ -11,6 +11,7 @@ use tresor_coordinator_view::error::list_hint;
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId};
+use tresor_vocabulary::values::FailureCause;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
@@ -122,8 +123,16 @@ impl Refused {
             Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "job" => {
                 format!("`tresor job watch {name}` waits for it")
             }
+            Self::Node(NodeError::Refused(Refusal::NotApprover(_))) => {
+                String::from("`tresor approval list` shows the rule and the requests")
+            }
             _ => String::new(),
         }
+    }
+
+    fn cause(&self) -> Option<FailureCause> {
+        let needs_approval = matches!(self, Self::Node(NodeError::Refused(Refusal::NeedsApproval { .. })));
+        needs_approval.then_some(FailureCause::NeedsApproval)
     }
 
     /// The member that leads instead of this one, if it is known.
@@ -146,6 +155,7 @@ impl Refused {
             field: self.field().to_owned(),
             hint: self.hint(),
             leader: leader.to_owned(),
+            cause: self.cause().map(String::from).unwrap_or_default(),
         };
         info.into_status(self.to_string())
     }

@@ -15,6 +15,42 @@ use crate::inventory::PowerState;
 /// The memory that a VM or host counts with until a readiness check has measured it.
 const UNKNOWN_MEMORY: u64 = 1 << 30;
 
+/// Why a run can start or release no VMs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChoiceError {
+    #[error("the plan has no VM")]
+    NoVm,
+    #[error("{}", Vec::from_iter(.0.iter().map(Gap::to_string)).join("; "))]
+    Gaps(Vec<Gap>),
+}
+
+/// One thing that a run lacks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Gap {
+    /// A VM or a group lacks a fitting point.
+    #[error("{0}")]
+    Points(String),
+    #[error("the other site's store is unreachable or not in sync")]
+    PeerBehind,
+    #[error("no host has {0}")]
+    NoHostHas(String),
+    #[error("no host can run {0}")]
+    NoHostFits(String),
+    #[error("the released point of {0} is gone")]
+    ReleasedPointGone(String),
+}
+
+impl ChoiceError {
+    /// Whether a VM lacks a host. The next report of a worker may change that.
+    pub fn lacks_host(&self) -> bool {
+        let is_of_host = |gap: &Gap| match gap {
+            Gap::NoHostHas(_) | Gap::NoHostFits(_) => true,
+            Gap::Points(_) | Gap::PeerBehind | Gap::ReleasedPointGone(_) => false,
+        };
+        matches!(self, Self::Gaps(gaps) if gaps.iter().any(is_of_host))
+    }
+}
+
 /// The other site's store.
 pub(super) fn peer<'s>(state: &'s State, vault: VaultId, site: &Site) -> Option<(u16, &'s Store)> {
     state
@@ -186,15 +222,26 @@ impl<'s> SiteView<'s> {
         members.into_iter().filter_map(place).collect()
     }
 
-    /// The VMs of a run, or what keeps it from starting them.
+    #[doc(hidden)]
+    #[deprecated(note = "use `choose_machines`")]
     pub fn choose(self, kind: RunKind, options: &RunOptions) -> Result<BTreeMap<ItemId, RunMachine>, String> {
+        self.choose_machines(kind, options).map_err(|error| error.to_string())
+    }
+
+    /// The VMs of a run, or what keeps it from starting them.
+    pub fn choose_machines(
+        self,
+        kind: RunKind,
+        options: &RunOptions,
+    ) -> Result<BTreeMap<ItemId, RunMachine>, ChoiceError> {
         let (state, site) = (self.state, self.site);
         let stays = kind == RunKind::Release || options.uses_old_disks;
-        let ((points, mut gaps), hosts) = if stays {
+        let ((points, gaps), hosts) = if stays {
             Default::default()
         } else {
             (self.points(options), self.placement())
         };
+        let mut gaps = Vec::from_iter(gaps.into_iter().map(Gap::Points));
         if kind == RunKind::Release
             && !peer(state, self.vault, site).is_some_and(|(number, store)| {
                 store.is_present()
@@ -204,7 +251,7 @@ impl<'s> SiteView<'s> {
                         .is_none_or(|known| known.fault.is_none())
             })
         {
-            gaps.push(String::from("the other site's store is unreachable or not in sync"));
+            gaps.push(Gap::PeerBehind);
         }
         let mut machines = BTreeMap::new();
         for (&item, member) in &site.record.members {
@@ -229,16 +276,13 @@ impl<'s> SiteView<'s> {
                 (true, _) => (seen.map(|(host, _)| host), None),
             };
             let Some(host) = host else {
-                gaps.push(format!(
-                    "no host {} {}",
-                    if stays { "has" } else { "can run" },
-                    member.name
-                ));
+                let gap = if stays { Gap::NoHostHas } else { Gap::NoHostFits };
+                gaps.push(gap(member.name.clone()));
                 continue;
             };
             let point = point.and_then(|id| Some((id, state.points().get(&id)?.time)));
             if point.is_none() && !stays {
-                gaps.push(format!("the released point of {} is gone", member.name));
+                gaps.push(Gap::ReleasedPointGone(member.name.clone()));
                 continue;
             }
             let stays_off = match kind {
@@ -258,8 +302,8 @@ impl<'s> SiteView<'s> {
             );
         }
         match (gaps.is_empty(), machines.is_empty()) {
-            (true, true) => Err(String::from("the plan has no VM")),
-            (false, none) if none || !options.accepts_gaps => Err(gaps.join("; ")),
+            (true, true) => Err(ChoiceError::NoVm),
+            (false, none) if none || !options.accepts_gaps => Err(ChoiceError::Gaps(gaps)),
             _ => Ok(machines),
         }
     }

@@ -24,6 +24,7 @@ use crate::inventory::PowerState;
 use crate::placement::{machine_of, unreached_store};
 use crate::sources::{VmCopies, awaits_fence};
 
+pub use choice::{ChoiceError, Gap};
 pub use readiness::Readiness;
 pub(crate) use replication::is_needed;
 

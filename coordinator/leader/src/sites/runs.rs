@@ -8,8 +8,10 @@ use tresor_coordinator_state::site::{
 use tresor_coordinator_state::work::{BackupJob, DrillJob, SiteJob};
 use tresor_proto::drill::DrillResult;
 use tresor_proto::site::UNCONFIRMED;
+use tresor_proto::stored_texts;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::values::FailureCause;
 
 use super::choice::peer;
 use super::{HOUR, MINUTE, SiteView, by_host};
@@ -136,14 +138,14 @@ impl SiteView<'_> {
             Action::Record => once(SiteTask::Record, self.any_worker(), false, &[])?,
             Action::Choose => {
                 return self
-                    .choose(run.kind, &run.options)
+                    .choose_machines(run.kind, &run.options)
                     .map(StepEvent::Chosen)
                     .map_err(|why| {
-                        let may_pass = why.contains("no host") || run.kind == RunKind::Release;
+                        let may_pass = why.lacks_host() || run.kind == RunKind::Release;
                         match may_pass && self.now.since(run.since) < MINUTE {
                             // Workers report their VMs twice a minute, and a failed copy job is soon repeated.
-                            true => Pending::Waits(why),
-                            false => Pending::Failed(why),
+                            true => Pending::Waits(why.to_string()),
+                            false => Pending::Failed(why.to_string()),
                         }
                     });
             }
@@ -342,7 +344,7 @@ impl SiteView<'_> {
                 (Some(JobState::Leased), _) => open.push(key),
                 // A start with prepared disks never fails for good, but no retry helps before a person continues.
                 (Some(JobState::Queued { .. }), _)
-                    if self.failure(id) == Some(UNCONFIRMED)
+                    if self.failure(id).and_then(stored_texts::cause_in) == Some(FailureCause::Unconfirmed)
                         && work.host().is_some_and(|host| run.is_unconfirmed(host, self.now)) =>
                 {
                     failed.push(format!("{key}: {UNCONFIRMED}"));

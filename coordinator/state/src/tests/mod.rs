@@ -305,7 +305,7 @@ impl Bench {
         let changes = self.state.take_changes();
         if let Reply::Refused(refusal) = &reply {
             assert!(!refusal.to_string().is_empty(), "{entry:?}");
-            let is_request = refusal.to_string().contains("needs an approval");
+            let is_request = matches!(refusal, Refusal::NeedsApproval { .. });
             for change in &changes {
                 assert!(
                     WRITTEN_BY_REFUSALS.contains(&change.table) || is_request && change.table == APPROVALS,

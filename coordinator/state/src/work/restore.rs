@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_path};
+use tresor_proto::stored_texts;
+use tresor_proto::stored_texts::RestoreFormat;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::provider::TARGET;
@@ -211,7 +213,7 @@ impl MachineTarget {
 
 impl RestoreTarget {
     /// The suffix of `format` for `--decrypt`. Released logs have this struct, so it cannot get another field.
-    pub const DECRYPT: &str = "+decrypt";
+    pub const DECRYPT: &str = stored_texts::DECRYPT;
 
     /// The provider that creates the disks, if one does.
     pub fn provider(&self) -> Option<&str> {
@@ -220,7 +222,7 @@ impl RestoreTarget {
 
     /// An older leader would take the suffix for a format.
     fn log_version(&self, otherwise: u16) -> u16 {
-        if self.format.ends_with(Self::DECRYPT) {
+        if RestoreFormat::of(&self.format).decrypts {
             KEYS_FORM
         } else if self.path.starts_with(TARGET) {
             PROVIDERS_FORM
@@ -230,15 +232,15 @@ impl RestoreTarget {
     }
 
     pub fn message(&self, state: &State, id: PointId) -> Result<v1::RestoreWork, LeaseError> {
-        let point = pinned(state, id)?;
+        let (point, format) = (pinned(state, id)?, RestoreFormat::of(&self.format));
         Ok(v1::RestoreWork {
             point: id.0.to_vec().into(),
             item: point.item.0.to_vec().into(),
             manifest: point.manifest.to_vec().into(),
             disk: self.disk.clone(),
             path: self.path.clone(),
-            format: self.format.trim_end_matches(Self::DECRYPT).to_owned(),
-            decrypt: self.format.ends_with(Self::DECRYPT),
+            format: format.name.to_owned(),
+            decrypt: format.decrypts,
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::BytesMut;
+use tresor_proto::stored_texts::Hold;
 use tresor_storage::index::MemoryIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader, names};
@@ -125,7 +126,7 @@ impl Copier<'_> {
         let name = names::point(branch.item, point);
         let catalogue = read_newest(main).await?.catalogue;
         if let ManifestProbe::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
-            saved.held = Some(format!("saved from a returning store; was point {}", branch.point));
+            saved.held = Some(Hold::saved_from(branch.point));
             self.engine.port.adopt(&[*saved]).await?;
         }
         // ◆ Confirm the adoption, because the old manifest is deleted next.

@@ -62,7 +62,7 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             let (host, reader) = (host(job, work)?, job.open_vault().await?.reader(None));
             let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader, streams).boxed())).await;
             match begun.map_err(|error| match error {
-                JobError::Recovery(why) if streams => JobError::Streaming(why),
+                JobError::Recovery(why) | JobError::Site { why, .. } if streams => JobError::Streaming(why),
                 other => other,
             })? {
                 Some((promotion, restore)) => start::run(job, &restore, Some(&promotion)).boxed().await,

@@ -15,6 +15,7 @@ use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::scope::has_job;
 use tresor_coordinator_view::status::has_word;
 use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
+use tresor_proto::stored_texts::RestoreFormat;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
@@ -71,7 +72,11 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
         } else {
             provider_path(message)?
         },
-        format: fields::format("format", &message.format)? + if message.decrypt { RestoreTarget::DECRYPT } else { "" },
+        format: RestoreFormat {
+            name: &fields::format("format", &message.format)?,
+            decrypts: message.decrypt,
+        }
+        .to_string(),
         overwrite: message.overwrite,
         in_place: message.in_place,
     })

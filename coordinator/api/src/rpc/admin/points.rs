@@ -8,13 +8,14 @@ use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{RequestError, convert, resolve};
+use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::page::Page;
-use crate::rpc::refused::Answer;
+use crate::rpc::refused::{Answer, Refused};
 
 /// The page cursor for points: by item name, then newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +79,13 @@ impl Services {
 
     /// Puts a point under legal hold, which overrides retention.
     pub(crate) async fn hold_point(&self, caller: &Caller, message: v1::HoldPointRequest) -> Answer<v1::Point> {
+        // ◆ A row knows the cluster's own holds only by their text, and the cluster releases some of them by itself.
+        if !matches!(Hold::of(&message.reason), Hold::Person(_)) {
+            return Err(Refused::invalid(
+                "reason",
+                "is reserved for holds that Tresor places; use other words",
+            ));
+        }
         if caller.scope.is_limited() && self.handle.read(|state| state.marks().form) < OBSERVATIONS_FORM {
             // Only this log version records the owner. During a rolling upgrade, the hold counts as the admin's.
             let raise = Command::RaiseVersion { to: OBSERVATIONS_FORM };

@@ -322,7 +322,7 @@ impl Services {
             }
             // The claim fences the other site, so a failover that can start nothing is refused before it.
             if message.now
-                && let Err(why) = view.choose(
+                && let Err(why) = view.choose_machines(
                     RunKind::Failover,
                     &RunOptions {
                         accepts_gaps: true,

@@ -20,6 +20,7 @@ use tresor_coordinator_state::limits::LimitSubject;
 use tresor_coordinator_view::fields::{line, path};
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
 use tresor_proto::drill::DrillResult;
+use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1;
 use tresor_proto::v1::complete_request::Outcome as OutcomeMessage;
 use tresor_vocabulary::consistency::Consistency;
@@ -368,7 +369,7 @@ pub(super) fn failure(request: &v1::FailRequest) -> Failure {
 pub(super) fn held(points: &[v1::AdoptedPoint]) -> Answer<Vec<(PointId, String)>> {
     let held = points.iter().filter(|point| !point.held.is_empty());
     // The site that made a failover releases its hold with the commit.
-    let held = held.filter(|point| point.held != tresor_coordinator_state::site::FAILOVER_HOLD);
+    let held = held.filter(|point| Hold::of(&point.held) != Hold::Failover);
     let read = |point: &v1::AdoptedPoint| {
         let mut reason: String = point
             .held

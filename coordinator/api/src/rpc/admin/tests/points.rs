@@ -99,6 +99,13 @@ async fn a_held_point_is_not_removed_before_it_is_released() {
         reason: reason.to_owned(),
     };
     refused_for(call!(cluster, hold_point, hold(1, "")), "reason");
+    // A take-over would drop the first of these, and an accepted change the second.
+    for reserved in [
+        "a failover started from it",
+        "the last clean point before a suspect change",
+    ] {
+        refused_for(call!(cluster, hold_point, hold(1, reserved)), "reason");
+    }
     let held = call!(cluster, hold_point, hold(2, "audit 2026")).unwrap();
     assert_eq!(
         (held.id.as_str(), held.held.as_str()),
