@@ -1,38 +1,39 @@
 //! What workers and coordinators share about site recovery.
 
 use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::lineage::Lineage;
 
 use crate::v1;
 
-/// What a job of a recovery plan does. The order is part of the log's format.
+/// What a job of a recovery plan does. `SiteOperation` adds its parameters. The order is part of the log's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SiteTask {
     /// Reads the claims and the plan from the stores. A standby also adopts new points.
     Read,
-    /// Claims the vault. `force`: also above a rival.
+    /// Claims the vault.
     Claim,
     /// Checks whether a host of the standby can start its VMs.
     Inspect,
-    /// Replaces libvirt's autostart at the primary site. `force`: start although the other store is silent.
+    /// Replaces libvirt's autostart at the primary site.
     Autostart,
-    /// Updates warm replicas, or adopts the images in the arguments.
+    /// Updates warm replicas, or adopts images.
     Replicate,
-    /// Forgets warm replicas. `force`: also deletes their images.
+    /// Forgets warm replicas.
     Discard,
-    /// Starts one VM from its replica or from the store. It ends when the disks are complete. Without `force`, the VM stays off.
+    /// Starts one VM from its replica or from the store. It ends when the disks are complete.
     Start,
-    /// Defines one VM with the disks that it had here. `force`: also starts it.
+    /// Defines one VM with the disks that it had here.
     Restart,
-    /// Waits until VMs run and pass their checks. `force`: only asks for their addresses.
+    /// Waits until VMs run and pass their checks.
     Check,
-    /// Runs a hook. `force`: it may run twice.
+    /// Runs a hook.
     Hook,
     /// Shuts guests down.
     Stop,
-    /// Undefines stopped VMs, and compares their disks with the last points. `force`: stops them, and compares nothing.
+    /// Undefines stopped VMs, and compares their disks with the last points.
     Retire,
-    /// Undefines and stops the VMs of an earlier term. `force`: also running ones.
+    /// Undefines and stops the VMs of an earlier term.
     Fence,
     /// Backs up a fenced VM's disks as a held point.
     Save,
@@ -65,10 +66,11 @@ impl SiteTask {
         Self::WORDS[self as usize].1
     }
 
-    /// Whether a repeated step runs this task again after its success, because the result may be out of date.
+    #[doc(hidden)]
+    #[deprecated(note = "the meaning of `force` depends on the task")]
     #[must_use]
     pub fn is_repeated(self, force: bool) -> bool {
-        matches!(self, Self::Read | Self::Record) || self == Self::Check && force
+        SiteOperation::decode(self, force, &[]).is_repeated()
     }
 
     /// Parses [`Self::word`].
@@ -78,6 +80,138 @@ impl SiteTask {
             .iter()
             .find(|(_, known)| *known == word)
             .map(|(task, _)| *task)
+    }
+}
+
+/// A task with its parameters. Rows and messages carry those as a flag `force` and a list `arguments`, which only this type reads and writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum SiteOperation {
+    Read,
+    Claim {
+        /// Also above a claim that this site does not know.
+        above_rival: bool,
+    },
+    Inspect {
+        /// The checks and hooks that the host would have to run.
+        checks: Vec<String>,
+    },
+    Autostart {
+        /// Starts the VMs although the other site's store is silent.
+        despite_silence: bool,
+    },
+    Replicate {
+        /// The paths of existing images that become the replica.
+        adopt: Vec<String>,
+    },
+    Discard {
+        delete_images: bool,
+    },
+    Start {
+        power_on: bool,
+    },
+    Restart {
+        power_on: bool,
+    },
+    Check {
+        checks: Vec<String>,
+    },
+    /// Asks the guests for their addresses, and waits for nothing.
+    ReadAddresses,
+    Hook {
+        name: String,
+        arguments: Vec<String>,
+        /// The hook may run twice.
+        is_repeatable: bool,
+    },
+    Stop,
+    /// Undefines stopped VMs, and compares their disks with the last points.
+    Retire,
+    /// Stops and undefines the VMs, and compares nothing.
+    Evict,
+    Fence {
+        /// ◆ VMs that may be the live ones, and stay as they are.
+        spare: Vec<ItemId>,
+        also_running: bool,
+    },
+    Save,
+    Record,
+}
+
+impl SiteOperation {
+    pub fn decode(task: SiteTask, force: bool, arguments: &[String]) -> Self {
+        let list = arguments.to_vec();
+        match task {
+            SiteTask::Read => Self::Read,
+            SiteTask::Claim => Self::Claim { above_rival: force },
+            SiteTask::Inspect => Self::Inspect { checks: list },
+            SiteTask::Autostart => Self::Autostart { despite_silence: force },
+            SiteTask::Replicate => Self::Replicate { adopt: list },
+            SiteTask::Discard => Self::Discard { delete_images: force },
+            SiteTask::Start => Self::Start { power_on: force },
+            SiteTask::Restart => Self::Restart { power_on: force },
+            SiteTask::Check if force => Self::ReadAddresses,
+            SiteTask::Check => Self::Check { checks: list },
+            SiteTask::Hook => Self::Hook {
+                name: arguments.first().cloned().unwrap_or_default(),
+                arguments: list.into_iter().skip(1).collect(),
+                is_repeatable: force,
+            },
+            SiteTask::Stop => Self::Stop,
+            SiteTask::Retire if force => Self::Evict,
+            SiteTask::Retire => Self::Retire,
+            SiteTask::Fence => Self::Fence {
+                spare: arguments.iter().filter_map(|item| item.parse().ok()).collect(),
+                also_running: force,
+            },
+            SiteTask::Save => Self::Save,
+            SiteTask::Record => Self::Record,
+        }
+    }
+
+    /// Returns the task, `force` and `arguments`.
+    pub fn encode(self) -> (SiteTask, bool, Vec<String>) {
+        let none = Vec::new();
+        match self {
+            Self::Read => (SiteTask::Read, false, none),
+            Self::Claim { above_rival } => (SiteTask::Claim, above_rival, none),
+            Self::Inspect { checks } => (SiteTask::Inspect, false, checks),
+            Self::Autostart { despite_silence } => (SiteTask::Autostart, despite_silence, none),
+            Self::Replicate { adopt } => (SiteTask::Replicate, false, adopt),
+            Self::Discard { delete_images } => (SiteTask::Discard, delete_images, none),
+            Self::Start { power_on } => (SiteTask::Start, power_on, none),
+            Self::Restart { power_on } => (SiteTask::Restart, power_on, none),
+            Self::Check { checks } => (SiteTask::Check, false, checks),
+            Self::ReadAddresses => (SiteTask::Check, true, none),
+            Self::Hook {
+                name,
+                arguments,
+                is_repeatable,
+            } => (SiteTask::Hook, is_repeatable, [vec![name], arguments].concat()),
+            Self::Stop => (SiteTask::Stop, false, none),
+            Self::Retire => (SiteTask::Retire, false, none),
+            Self::Evict => (SiteTask::Retire, true, none),
+            Self::Fence { spare, also_running } => (
+                SiteTask::Fence,
+                also_running,
+                spare.iter().map(ItemId::to_string).collect(),
+            ),
+            Self::Save => (SiteTask::Save, false, none),
+            Self::Record => (SiteTask::Record, false, none),
+        }
+    }
+
+    /// Whether a repeated step runs this again after its success, because the result may be out of date.
+    pub fn is_repeated(&self) -> bool {
+        matches!(self, Self::Read | Self::Record | Self::ReadAddresses)
+    }
+}
+
+impl v1::SiteWork {
+    /// The parameters of this message, as those of `task`.
+    #[doc(hidden)]
+    pub fn operation(&self, task: SiteTask) -> SiteOperation {
+        SiteOperation::decode(task, self.force, &self.arguments)
     }
 }
 
@@ -104,3 +238,46 @@ pub fn lineage_message(lineage: Lineage) -> Option<v1::Lineage> {
 /// The failure of a start that a person must confirm. The leader halts the run when it sees this, so the text never changes.
 pub const UNCONFIRMED: &str =
     "the worker restarted, or the step timed out; continue if the other site does not run the VM";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operations_have_the_flags_and_arguments_of_released_versions() {
+        let (item, word) = (ItemId([7; 16]), String::from);
+        let hook = SiteOperation::Hook {
+            name: word("dns"),
+            arguments: vec![word("failover")],
+            is_repeatable: false,
+        };
+        let fence = SiteOperation::Fence {
+            spare: vec![item],
+            also_running: true,
+        };
+        for (operation, released) in [
+            (hook, (SiteTask::Hook, false, vec![word("dns"), word("failover")])),
+            (fence, (SiteTask::Fence, true, vec![item.to_string()])),
+            (SiteOperation::ReadAddresses, (SiteTask::Check, true, vec![])),
+            (SiteOperation::Evict, (SiteTask::Retire, true, vec![])),
+            (SiteOperation::Start { power_on: true }, (SiteTask::Start, true, vec![])),
+        ] {
+            assert_eq!(SiteOperation::decode(released.0, released.1, &released.2), operation);
+            assert_eq!(operation.encode(), released);
+        }
+    }
+
+    #[test]
+    fn every_operation_is_decoded_as_it_was_encoded() {
+        for (task, _) in SiteTask::WORDS {
+            for force in [false, true] {
+                let operation = SiteOperation::decode(task, force, &[ItemId([7; 16]).to_string()]);
+                let (encoded, force, arguments) = operation.clone().encode();
+                assert_eq!(
+                    (encoded, SiteOperation::decode(encoded, force, &arguments)),
+                    (task, operation)
+                );
+            }
+        }
+    }
+}

@@ -5,8 +5,8 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{StoreTask, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::Job;
-use tresor_coordinator_state::site::SiteTask;
 use tresor_coordinator_state::work::StoreJob;
+use tresor_proto::site::SiteOperation;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -47,10 +47,12 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     }
     if let Some(work) = row.spec.work.site() {
         let is_transient = matches!(kind, failure::Kind::Lost | failure::Kind::Retry);
-        match work.task {
-            SiteTask::Start if is_transient => {}
+        match work.operation() {
+            SiteOperation::Start { .. } if is_transient => {}
             // ◆ A hook may have had its effect before its worker was lost.
-            SiteTask::Hook if !work.force && holds(Rule::Once) => return None,
+            SiteOperation::Hook {
+                is_repeatable: false, ..
+            } if holds(Rule::Once) => return None,
             // Only the jobs of runs have a timeout. The leader queues the others anew.
             _ => {
                 return (is_transient && work.timeout > 0 && row.attempts_made < APART_ATTEMPTS)

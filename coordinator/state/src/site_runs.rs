@@ -185,7 +185,7 @@ impl State {
         let Some(job) = self.jobs.get(&id) else { return false };
         let work = &job.spec.work;
         match job.state {
-            JobState::Done { .. } => work.site().is_none_or(|work| !work.task.is_repeated(work.force)),
+            JobState::Done { .. } => work.site().is_none_or(|work| !work.operation().is_repeated()),
             JobState::Failed | JobState::Cancelled => false,
             JobState::Leased => true,
             _ if work.outlives_attempts() && work.host().is_some_and(|host| self.worker_named(host).is_some()) => true,

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -104,9 +105,11 @@ impl SiteHost<'_> {
                 .peers
                 .iter()
                 .any(|url| stores.iter().all(|store| store.url != *url));
+        let despite_silence =
+            self.work.operation(SiteTask::Autostart) == SiteOperation::Autostart { despite_silence: true };
         let why = match () {
             () if stores.iter().any(|store| store.outranks) => Some("another site has claimed the vault"),
-            () if is_silent && !self.work.force => {
+            () if is_silent && !despite_silence => {
                 Some("the other site's store is silent; if that site does not run it, use `tresor recovery continue`")
             }
             () => None,

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tresor_proto::drill::Check;
+use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_storage::vault::VaultReader;
 use tresor_worker_disk::qemu::PrivateFolder;
@@ -51,9 +52,12 @@ async fn hook(
     }
 }
 
-/// Runs the hook of a step. The job's arguments are its name and its own arguments.
+/// Runs the hook of a step.
 pub async fn run_hook(folder: &Path, work: &v1::SiteWork) -> Result<()> {
-    let words = Vec::from_iter(work.arguments.iter().map(String::as_str));
+    let SiteOperation::Hook { name, arguments, .. } = work.operation(SiteTask::Hook) else {
+        return fail("the lease names no hook");
+    };
+    let words = Vec::from_iter([&name].into_iter().chain(&arguments).map(String::as_str));
     hook(folder, work, &words, (&work.machines, "")).await
 }
 
@@ -67,11 +71,16 @@ fn texts(addresses: &[v1::LabAddress]) -> Vec<String> {
 }
 
 impl SiteHost<'_> {
-    /// Waits until the VM runs, and until each check has passed once.
-    pub(crate) async fn check(&self, vm: &Vm, reader: &VaultReader) -> Result<v1::SiteMachineReport> {
-        let mut checks: Vec<Check> = self
-            .work
-            .arguments
+    /// Waits until the VM runs, and until each check has passed once. Without `checks`, only asks for its addresses.
+    pub(crate) async fn check(
+        &self,
+        vm: &Vm,
+        reader: &VaultReader,
+        checks: Option<&[String]>,
+    ) -> Result<v1::SiteMachineReport> {
+        let only_addresses = checks.is_none();
+        let mut checks: Vec<Check> = checks
+            .unwrap_or_default()
             .iter()
             .map(|check| check.parse().map_err(SiteError::invalid))
             .collect::<Result<_>>()?;
@@ -86,7 +95,7 @@ impl SiteHost<'_> {
         }
         let mut why = String::from("a check gives no answer");
         let checking = async {
-            if self.work.force {
+            if only_addresses {
                 known.addresses = texts(&self.config.hypervisor.addresses(vm.uuid).await.unwrap_or_default());
                 return;
             }

@@ -9,7 +9,7 @@ use tresor_proto::v1::SiteMachineReport;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::durable;
-use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::source::{self, BackingState, DiskFormat};
@@ -170,15 +170,14 @@ impl SiteHost<'_> {
         Ok(left)
     }
 
-    pub(crate) async fn fence(&self, vm: &Vm) -> Result<SiteMachineReport> {
+    pub(crate) async fn fence(&self, vm: &Vm, spare: &[ItemId], also_running: bool) -> Result<SiteMachineReport> {
         let mut locked = self.lock(vm.item).await?;
         let is_live = locked
             .notes
             .start
             .as_ref()
             .is_some_and(|start| start.term == self.work.term);
-        let is_spared = self.work.arguments.contains(&vm.item.to_string());
-        if is_live || is_spared || !self.work.force && !self.is_off(vm).await? {
+        if is_live || spare.contains(&vm.item) || !also_running && !self.is_off(vm).await? {
             return Ok(vm.report());
         }
         self.end_copy(vm, &mut locked, self.work.term.saturating_sub(1)).await?;
@@ -222,13 +221,17 @@ impl SiteHost<'_> {
         Ok(vm.report())
     }
 
+    /// Stops and undefines a VM of a cancelled or repeated failover. Its disks stay.
+    pub(crate) async fn evict(&self, vm: &Vm) -> Result<SiteMachineReport> {
+        let mut locked = self.lock(vm.item).await?;
+        self.end_copy(vm, &mut locked, self.work.term).await?;
+        self.report_copy(vm, &mut locked)
+    }
+
     /// ◆ Compares after the undefine, because until then a cluster manager could start the guest again.
     pub(crate) async fn retire(&self, vm: &Vm, reader: &Arc<VaultReader>) -> Result<SiteMachineReport> {
         let (mut locked, term) = (self.lock(vm.item).await?, self.work.term);
-        if self.work.force {
-            self.end_copy(vm, &mut locked, term).await?;
-            return self.report_copy(vm, &mut locked);
-        }
+
         let changed = || fail("the VM has run since its last point; cancel the release, and start it again");
         if !self.is_off(vm).await? {
             return changed();
@@ -287,7 +290,7 @@ impl SiteHost<'_> {
     }
 
     /// Defines the newest copy again, with its own disks.
-    pub(crate) async fn restart(&self, vm: &Vm) -> Result<SiteMachineReport> {
+    pub(crate) async fn restart(&self, vm: &Vm, power_on: bool) -> Result<SiteMachineReport> {
         let (mut locked, hypervisor) = (self.lock(vm.item).await?, &self.config.hypervisor);
         let is_defined = self.is_defined(vm).await?;
         let images: Vec<String> = match is_defined {
@@ -337,7 +340,7 @@ impl SiteHost<'_> {
             ..Start::default()
         });
         locked.save()?;
-        if self.work.force && self.is_off(vm).await? {
+        if power_on && self.is_off(vm).await? {
             self.check_confirmed()?;
             hypervisor.start(vm.uuid).await?;
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use error::{at, fail};
 use futures::future::join_all;
-use tresor_proto::site::{SiteTask, UNCONFIRMED};
+use tresor_proto::site::{SiteOperation, SiteTask, UNCONFIRMED};
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
@@ -94,8 +94,9 @@ impl SiteHost<'_> {
         reader: Option<&Arc<VaultReader>>,
     ) -> Result<Vec<v1::SiteMachineReport>> {
         let defined = self.config.hypervisor.machines().await?;
+        let operation = &self.work.operation(task);
         // Each host is asked to fence all VMs of the plan.
-        let is_for_all = task == SiteTask::Fence || task == SiteTask::Retire && self.work.force;
+        let is_for_all = matches!(operation, SiteOperation::Fence { .. } | SiteOperation::Evict);
         let vms: Vec<&Vm> = vms
             .iter()
             .filter(|vm| !is_for_all || defined.contains(&vm.uuid) || notes::folder(self.worker, vm.item).exists())
@@ -103,13 +104,15 @@ impl SiteHost<'_> {
         let mut tasks: Vec<futures::future::BoxFuture<'_, Result<v1::SiteMachineReport>>> = Vec::new();
         for vm in &vms {
             tasks.push(Box::pin(async move {
-                match (task, reader) {
-                    (SiteTask::Fence, _) => self.fence(vm).await,
-                    (SiteTask::Stop, _) => self.stop(vm).await,
-                    (SiteTask::Restart, _) => self.restart(vm).await,
-                    (SiteTask::Discard, _) => self.discard(vm).await,
-                    (SiteTask::Retire, Some(reader)) => self.retire(vm, reader).await,
-                    (SiteTask::Check, Some(reader)) => self.check(vm, reader).await,
+                match (operation, reader) {
+                    (SiteOperation::Fence { spare, also_running }, _) => self.fence(vm, spare, *also_running).await,
+                    (SiteOperation::Stop, _) => self.stop(vm).await,
+                    (SiteOperation::Restart { power_on }, _) => self.restart(vm, *power_on).await,
+                    (SiteOperation::Discard { delete_images }, _) => self.discard(vm, *delete_images).await,
+                    (SiteOperation::Evict, _) => self.evict(vm).await,
+                    (SiteOperation::Retire, Some(reader)) => self.retire(vm, reader).await,
+                    (SiteOperation::Check { checks }, Some(reader)) => self.check(vm, reader, Some(checks)).await,
+                    (SiteOperation::ReadAddresses, Some(reader)) => self.check(vm, reader, None).await,
                     _ => fail("the lease does not fit its task"),
                 }
             }));

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::durable;
@@ -39,6 +40,13 @@ pub fn started_from(worker: &Path, item: ItemId, point: PointId) -> Option<Domai
         .tracked
         .filter(|(from, _)| *from == point)?;
     Domain::parse(&definition).ok()
+}
+
+impl SiteHost<'_> {
+    /// Whether the VM of a start runs afterwards. One that was off before its release stays off.
+    fn powers_on(&self) -> bool {
+        self.work.operation(SiteTask::Start) == SiteOperation::Start { power_on: true }
+    }
 }
 
 impl<'a> Promotion<'a> {
@@ -107,7 +115,7 @@ impl<'a> Promotion<'a> {
                     )
                     .await?;
             }
-            if host.work.force {
+            if host.powers_on() {
                 this.start().await?;
             }
             return Ok(None);
@@ -151,7 +159,7 @@ impl<'a> Promotion<'a> {
         }
         host.undefine(vm, &mut locked, host.work.term.saturating_sub(1)).await?;
         let mut replica = None;
-        if !host.work.force {
+        if !host.powers_on() {
             // Only a running VM can stream its disks, so one that stays off is restored in full.
             replica = Some(host.update(vm, &mut locked, reader, &self.point).await?);
         } else if locked
@@ -177,7 +185,7 @@ impl<'a> Promotion<'a> {
             replica,
             ..Start::default()
         });
-        locked.notes.autostart = host.work.force.then(|| host.started_now(vm));
+        locked.notes.autostart = host.powers_on().then(|| host.started_now(vm));
         locked.save()
     }
 

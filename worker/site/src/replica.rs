@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
@@ -225,19 +226,22 @@ impl Replica {
 }
 
 impl SiteHost<'_> {
-    /// Updates the replicas one after another. The arguments name images to adopt.
+    /// Updates the replicas one after another, or adopts existing images.
     pub async fn replicate(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
+        let SiteOperation::Replicate { adopt } = self.work.operation(SiteTask::Replicate) else {
+            return fail("the lease does not fit its task");
+        };
         for vm in vms {
             let updating = async {
                 let (mut locked, point) = (self.lock(vm.item).await?, vm.manifest(reader).await?);
-                if !self.work.arguments.is_empty() {
-                    locked.notes.replica = Some(self.adopt(&point).await?);
+                if !adopt.is_empty() {
+                    locked.notes.replica = Some(self.adopt(&point, &adopt).await?);
                 }
                 self.update(vm, &mut locked, reader, &point).await
             };
             match Box::pin(updating).await {
                 Ok(replica) => report.machines.push(replica.report(vm)),
-                Err(error) if !self.work.arguments.is_empty() => return Err(error),
+                Err(error) if !adopt.is_empty() => return Err(error),
                 Err(error) => report
                     .problems
                     .push(format!("the replica of {} is behind: {}", vm.name, error.0)),
@@ -246,16 +250,16 @@ impl SiteHost<'_> {
         Ok(())
     }
 
-    async fn adopt(&self, point: &Manifest) -> Result<Replica> {
+    async fn adopt(&self, point: &Manifest, paths: &[String]) -> Result<Replica> {
         let names: Vec<&str> = point.disks.iter().map(|disk| disk.name.as_str()).collect();
-        if names.len() != self.work.arguments.len() {
+        if names.len() != paths.len() {
             return fail(format!(
                 "name one image for each disk, in this order: {}",
                 names.join(", ")
             ));
         }
         let mut replica = Replica::default();
-        for (disk, path) in point.disks.iter().zip(&self.work.arguments) {
+        for (disk, path) in point.disks.iter().zip(paths) {
             let (format, path) = (
                 SourceSpec::new(path).format(),
                 Path::new(path).canonicalize().map_err(at(Path::new(path)))?,
@@ -428,12 +432,12 @@ impl SiteHost<'_> {
     }
 
     /// Forgets a replica. ◆ An image that anybody else has changed is never deleted.
-    pub(crate) async fn discard(&self, vm: &Vm) -> Result<v1::SiteMachineReport> {
+    pub(crate) async fn discard(&self, vm: &Vm, delete_images: bool) -> Result<v1::SiteMachineReport> {
         let mut locked = self.lock(vm.item).await?;
         merge(&mut locked).await?;
         for image in locked.notes.replica.take().unwrap_or_default().images.into_values() {
             files::remove(&image.layer())?;
-            if self.work.force && image.is_unchanged() && self.check_unused(&image.path).await.is_ok() {
+            if delete_images && image.is_unchanged() && self.check_unused(&image.path).await.is_ok() {
                 files::remove(&image.path)?;
                 let _ = image
                     .path

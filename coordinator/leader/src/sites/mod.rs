@@ -8,6 +8,7 @@ mod periodic;
 mod readiness;
 mod replication;
 mod runs;
+mod steps;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::site::{Action, Plan, Progress, Site, SiteChange, SiteTask, StepSlot};
 use tresor_coordinator_state::work::SiteJob;
+use tresor_proto::site::SiteOperation;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
 use crate::Presence;
@@ -217,15 +219,23 @@ impl<'s> SiteView<'s> {
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use `job_for`")]
     pub fn job(self, task: SiteTask, host: &str, machines: Machines) -> SiteJob {
+        let job = self.job_for(SiteOperation::Read, host, machines);
+        SiteJob { task, ..job }
+    }
+
+    pub fn job_for(self, operation: SiteOperation, host: &str, machines: Machines) -> SiteJob {
+        let (task, force, arguments) = operation.encode();
         SiteJob {
             task,
             host: host.to_owned(),
             term: self.site.term(),
             machines,
-            arguments: Vec::new(),
+            arguments,
             timeout: 0,
-            force: false,
+            force,
             nonce: 0,
             lab: 0,
         }

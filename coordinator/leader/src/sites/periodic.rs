@@ -1,12 +1,13 @@
 //! The jobs that a plan needs outside its runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_schedule::Calendar;
 use tresor_coordinator_state::command::{Command, Work};
 use tresor_coordinator_state::rows::JobState;
 use tresor_coordinator_state::site::{Action, MEMBERS_MAX, Plan, RunKind, RunOptions, SiteChange, SiteTask, StepKind};
 use tresor_coordinator_state::work::SiteJob;
+use tresor_proto::site::SiteOperation;
 
 use super::{HOUR, MINUTE, Machines, SECOND, SiteView, by_host, members};
 
@@ -121,7 +122,7 @@ impl<'s> SiteView<'s> {
             () if site.record.plan.is_none() => return Vec::new(),
             () => HOUR,
         };
-        let mut jobs = vec![(self.job(SiteTask::Read, host, Vec::new()), pause)];
+        let mut jobs = vec![(self.job_for(SiteOperation::Read, host, Vec::new()), pause)];
         // ◆ The old site may have claimed its own store again while it was cut off. Its term is lower, so this site outranks that claim.
         let is_stale = site.stores.values().any(|store| {
             store.outranks
@@ -132,9 +133,8 @@ impl<'s> SiteView<'s> {
         if is_stale && self.is_primary() && !site.is_moving() {
             jobs.push((
                 SiteJob {
-                    force: true,
                     nonce: self.nonce(),
-                    ..self.job(SiteTask::Claim, host, Vec::new())
+                    ..self.job_for(SiteOperation::Claim { above_rival: true }, host, Vec::new())
                 },
                 MINUTE,
             ));
@@ -159,17 +159,11 @@ impl<'s> SiteView<'s> {
             let may_be_live =
                 |item: &&_| !self.is_standby() && self.sightings(**item).iter().all(|(other, _)| *other == host);
             let machines = site.fenced.iter().map(|item| (*item, None)).collect();
-            let job = SiteJob {
-                force: self.is_standby(),
-                arguments: site
-                    .fenced
-                    .iter()
-                    .filter(may_be_live)
-                    .map(ToString::to_string)
-                    .collect(),
-                ..self.job(SiteTask::Fence, host, machines)
+            let fence = SiteOperation::Fence {
+                spare: site.fenced.iter().filter(may_be_live).copied().collect(),
+                also_running: self.is_standby(),
             };
-            (job, pause)
+            (self.job_for(fence, host, machines), pause)
         };
         hosts
             .into_iter()
@@ -192,7 +186,7 @@ impl<'s> SiteView<'s> {
             let job = |(host, machines): (&str, Machines)| {
                 let known = site.hosts.get(host).filter(|known| known.result.waits);
                 let limit = site.plan().ok().and_then(|plan| plan.start_after);
-                let force = known.is_some_and(|known| {
+                let despite_silence = known.is_some_and(|known| {
                     known.may_start
                         || known
                             .waits_since
@@ -200,10 +194,7 @@ impl<'s> SiteView<'s> {
                             .is_some_and(|(since, limit)| self.now.since(since) >= limit)
                 });
                 (
-                    SiteJob {
-                        force,
-                        ..self.job(SiteTask::Autostart, host, machines)
-                    },
+                    self.job_for(SiteOperation::Autostart { despite_silence }, host, machines),
                     if known.is_some() {
                         self.beat()
                     } else if site.record.plan.is_some() {
@@ -228,15 +219,11 @@ impl<'s> SiteView<'s> {
         else {
             return Vec::new();
         };
-        let mut jobs: BTreeMap<&str, SiteJob> = BTreeMap::new();
+        let mut hosts: BTreeMap<&str, (Machines, BTreeSet<String>)> = BTreeMap::new();
         let mut add = |host: &'s str, machine, checks: &[String]| {
-            let job = jobs
-                .entry(host)
-                .or_insert_with(|| self.job(SiteTask::Inspect, host, Vec::new()));
-            job.machines.extend(machine);
-            job.arguments.extend_from_slice(checks);
-            job.arguments.sort();
-            job.arguments.dedup();
+            let (machines, all_checks) = hosts.entry(host).or_default();
+            machines.extend(machine);
+            all_checks.extend(checks.iter().cloned());
         };
         for (item, host) in self.placement() {
             let checks = plan
@@ -257,7 +244,11 @@ impl<'s> SiteView<'s> {
                 add(host, None, &[format!("hook:{name}")]);
             }
         }
-        jobs.into_values().map(|job| (job, HOUR)).collect()
+        let job = |(host, (machines, checks))| {
+            let checks = Vec::from_iter(checks);
+            (self.job_for(SiteOperation::Inspect { checks }, host, machines), HOUR)
+        };
+        hosts.into_iter().map(job).collect()
     }
 
     /// One warning for each replica that awaits its deletion.
@@ -285,13 +276,9 @@ impl<'s> SiteView<'s> {
             .iter()
             .find(|(_, replica)| replica.ended.is_some_and(is_over) && self.worker(&replica.host).is_some())
         {
-            jobs.push((
-                SiteJob {
-                    force: replica.ended.is_some_and(|(_, deletes)| deletes),
-                    ..self.job(SiteTask::Discard, &replica.host, vec![(*item, None)])
-                },
-                0,
-            ));
+            let delete_images = replica.ended.is_some_and(|(_, deletes)| deletes);
+            let discard = SiteOperation::Discard { delete_images };
+            jobs.push((self.job_for(discard, &replica.host, vec![(*item, None)]), 0));
         }
         // Fencing may turn released disks into replicas, so it goes first.
         if !self.is_standby() || site.unfenced.iter().any(|host| self.worker(host).is_some()) {
@@ -316,11 +303,12 @@ impl<'s> SiteView<'s> {
                 0
             }
         };
-        jobs.extend(
-            by_host(behind)
-                .into_iter()
-                .map(|(host, machines)| (self.job(SiteTask::Replicate, host, machines), pause(host))),
-        );
+        jobs.extend(by_host(behind).into_iter().map(|(host, machines)| {
+            (
+                self.job_for(SiteOperation::Replicate { adopt: Vec::new() }, host, machines),
+                pause(host),
+            )
+        }));
         jobs
     }
 
@@ -343,7 +331,7 @@ impl<'s> SiteView<'s> {
                 (
                     SiteJob {
                         term: *term,
-                        ..self.job(SiteTask::Save, host, vec![(*item, None)])
+                        ..self.job_for(SiteOperation::Save, host, vec![(*item, None)])
                     },
                     0,
                 ),

@@ -14,7 +14,7 @@ use tresor_coordinator_state::site::{
 use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
 use tresor_coordinator_state::work::{StoreJob, SweepJob};
 use tresor_coordinator_state::{AUDIT_MAX, BATCH_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, VAULT_POINTS_MAX};
-use tresor_proto::site::UNCONFIRMED;
+use tresor_proto::site::{SiteOperation, UNCONFIRMED};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -604,7 +604,10 @@ fn a_replica_is_announced_for_seven_days_before_its_deletion() {
             .replicas()
             .into_iter()
             .find(|(job, _)| job.task == SiteTask::Discard);
-        assert_eq!(discard.map(|(job, _)| job.force), expected);
+        assert_eq!(
+            discard.map(|(job, _)| job.operation()),
+            expected.map(|delete_images| SiteOperation::Discard { delete_images })
+        );
         assert_eq!(view.pending_deletions().count(), usize::from(deletes));
     }
 }

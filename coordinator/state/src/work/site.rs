@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_site::{SITES_FORM, SiteTask};
+use tresor_proto::site::SiteOperation;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::values;
@@ -29,6 +30,11 @@ pub struct SiteJob {
 }
 
 impl SiteJob {
+    /// The task with its parameters.
+    pub fn operation(&self) -> SiteOperation {
+        SiteOperation::decode(self.task, self.force, &self.arguments)
+    }
+
     /// The key of a periodic job.
     pub fn slot(&self) -> (SiteTask, String) {
         match self.task {
@@ -116,7 +122,11 @@ impl JobKind for SiteJob {
             claim: match grant.vault.state.claim() {
                 Some(claim) => claim.n,
                 // ◆ The release was taken back since the job was queued. Now every claim is a rival.
-                None if !self.force && site.record.release.is_none() => 0,
+                None if self.operation() != (SiteOperation::Claim { above_rival: true })
+                    && site.record.release.is_none() =>
+                {
+                    0
+                }
                 None => site.record.stamp.claim,
             },
             nonce: self.nonce,

@@ -7,7 +7,7 @@ use tresor_worker_hypervisor::live::{LiveError, hooks};
 use tresor_worker_pipeline::backup::{self, Engine, Shares, Steering};
 use tresor_worker_site::{Promotion, SiteHost, Vm, run_hook};
 
-use tresor_proto::site::SiteTask;
+use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_vocabulary::counts::Counts;
 
@@ -19,7 +19,7 @@ use crate::agent::port::Outcome;
 pub(super) fn profile(work: &v1::SiteWork) -> JobProfile {
     JobProfile::new(
         "recovery",
-        if work.task == SiteTask::Start.word() {
+        if SiteTask::of(&work.task) == Some(SiteTask::Start) {
             Mode::Detached
         } else {
             Mode::Urgent
@@ -51,11 +51,20 @@ fn host<'a>(job: &'a Job, work: &'a v1::SiteWork) -> Result<SiteHost<'a>, JobErr
     })
 }
 
+/// ◆ A start is retried without limit, also after a person has skipped it. If libvirt refuses a VM, the run must halt instead.
+/// Otherwise the VM would boot whenever the refusal ends, and might run elsewhere by then.
+fn end_start_if_host_failed(error: JobError) -> JobError {
+    match error {
+        JobError::Site { why, of_host: true, .. } => JobError::Recovery(why),
+        other => other,
+    }
+}
+
 pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess, JobError> {
     let task = SiteTask::of(&work.task).ok_or(JobError::Unable("recovery"))?;
     let vms = work.machines.iter().map(Vm::of).collect::<Result<Vec<_>, _>>()?;
-    match (task, vms.as_slice()) {
-        (SiteTask::Start, [vm]) => {
+    match (work.operation(task), vms.as_slice()) {
+        (SiteOperation::Start { .. }, [vm]) => {
             let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
             let streams = process.is_some_and(|process| job.processes.need_of(&process).is_some());
             job.stop.set_needed(streams);
@@ -63,15 +72,21 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader, streams).boxed())).await;
             match begun.map_err(|error| match error {
                 JobError::Recovery(why) | JobError::Site { why, .. } if streams => JobError::Streaming(why),
-                other => other,
+                other => end_start_if_host_failed(other),
             })? {
-                Some((promotion, restore)) => start::run(job, &restore, Some(&promotion)).boxed().await,
+                Some((promotion, restore)) => start::run(job, &restore, Some(&promotion))
+                    .boxed()
+                    .await
+                    .map_err(end_start_if_host_failed),
                 None => Ok(done(Outcome::Nothing)),
             }
         }
-        (SiteTask::Save, [vm]) => Box::pin(save(job, work, vm)).await,
-        (SiteTask::Claim, _) => job.unless_stopped(standby::claim(job, work).boxed()).await.map(done),
-        (SiteTask::Record, _) => match Box::pin(catalogue::run(job, job.lease.session.0)).await {
+        (SiteOperation::Save, [vm]) => Box::pin(save(job, work, vm)).await,
+        (SiteOperation::Claim { above_rival }, _) => job
+            .unless_stopped(standby::claim(job, work, above_rival).boxed())
+            .await
+            .map(done),
+        (SiteOperation::Record, _) => match Box::pin(catalogue::run(job, job.lease.session.0)).await {
             // That catalogue has the record, too.
             Err(JobError::LaterCatalogue { .. }) => Ok(done(Outcome::Nothing)),
             written => written,
@@ -92,15 +107,11 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
 async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> Result<v1::SiteReport, JobError> {
     let mut report = v1::SiteReport::default();
     let reader = || async { Ok::<_, JobError>(job.open_vault().await?.reader(None)) };
-    match task {
-        SiteTask::Read => return Box::pin(standby::read(job, work)).await,
-        SiteTask::Hook if work.lab == 0 => run_hook(hook_folder(job), work).await?,
-        SiteTask::Hook => {
-            let (drills, hook) = job
-                .drills
-                .as_ref()
-                .zip(work.arguments.first())
-                .ok_or(JobError::Unable("drill"))?;
+    match work.operation(task) {
+        SiteOperation::Read => return Box::pin(standby::read(job, work)).await,
+        SiteOperation::Hook { .. } if work.lab == 0 => run_hook(hook_folder(job), work).await?,
+        SiteOperation::Hook { name, .. } => {
+            let drills = job.drills.as_ref().ok_or(JobError::Unable("drill"))?;
             let ran = drills
                 .run_hook(
                     &v1::LabTicket {
@@ -108,13 +119,13 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                         secret: work.lab_secret.clone(),
                     },
                     &work.plan,
-                    hook,
+                    &name,
                 )
                 .await;
             ran.map_err(|error| JobError::Recovery(error.to_string()))?;
         }
-        SiteTask::Inspect => {
-            let names = work.arguments.iter().filter_map(|check| check.strip_prefix("hook:"));
+        SiteOperation::Inspect { checks } => {
+            let names = checks.iter().filter_map(|check| check.strip_prefix("hook:"));
             report
                 .problems
                 .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
@@ -123,7 +134,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await;
             }
         }
-        SiteTask::Autostart => {
+        SiteOperation::Autostart { .. } => {
             let host = host(job, work)?;
             let waiting = host.take_autostart(vms).await?;
             report
@@ -138,11 +149,13 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 host.autostart(&waiting, &Vec::from_iter(stores), &mut report).await?;
             }
         }
-        SiteTask::Replicate => Box::pin(host(job, work)?.replicate(vms, &reader().await?, &mut report)).await?,
-        SiteTask::Check | SiteTask::Retire => {
+        SiteOperation::Replicate { .. } => {
+            Box::pin(host(job, work)?.replicate(vms, &reader().await?, &mut report)).await?;
+        }
+        SiteOperation::Check { .. } | SiteOperation::ReadAddresses | SiteOperation::Retire | SiteOperation::Evict => {
             report.machines = Box::pin(host(job, work)?.each(task, vms, Some(&reader().await?))).await?;
         }
-        SiteTask::Fence => {
+        SiteOperation::Fence { .. } => {
             let host = host(job, work)?;
             report.machines = Box::pin(host.each(task, vms, None)).await?;
             report.problems = host.unfenced(vms).await?;
@@ -182,4 +195,24 @@ async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess,
     ))
     .await?;
     Ok(AttemptSuccess::Committed)
+}
+
+#[cfg(test)]
+mod tests {
+    use tresor_vocabulary::failure::Kind;
+
+    use super::*;
+
+    #[test]
+    fn a_start_is_retried_after_an_error_of_the_store_but_not_of_the_host() {
+        let kind = |of_host| {
+            end_start_if_host_failed(JobError::Site {
+                kind: Kind::Retry,
+                why: String::new(),
+                of_host,
+            })
+            .kind()
+        };
+        assert_eq!((kind(false), kind(true)), (Kind::Retry, Kind::Invalid));
+    }
 }

@@ -177,7 +177,7 @@ async fn follow(
 }
 
 /// ◆ Claims first, and reads afterwards. From then on the other site deletes nothing in this store.
-pub(super) async fn claim(job: &Job, work: &v1::SiteWork) -> Result<Outcome, JobError> {
+pub(super) async fn claim(job: &Job, work: &v1::SiteWork, above_rival: bool) -> Result<Outcome, JobError> {
     let vault = job.open_vault().await?;
     vault.vault.cutter()?;
     let (main, (claimant, settle), mut known) = (
@@ -187,7 +187,7 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork) -> Result<Outcome, Job
     );
     if !work.standby {
         let highest = Box::pin(check_term(job, &vault, &work.stores, work.term)).await?;
-        if work.force {
+        if above_rival {
             known.0 = known.0.max(highest);
         } else {
             // ◆ A release is taken back where the other site would take it.
@@ -203,7 +203,7 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork) -> Result<Outcome, Job
             }
         }
     }
-    let claim = claim_for_site(main.backend.as_ref(), &claimant, known, !work.force, settle).await?;
+    let claim = claim_for_site(main.backend.as_ref(), &claimant, known, !above_rival, settle).await?;
     let newest = read_newest(&main).await?;
     let report = if work.standby {
         follow(job, &main, work, &newest).await?

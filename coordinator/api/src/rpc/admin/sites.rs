@@ -4,10 +4,10 @@ use tresor_coordinator_leader::sites::members;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind, VaultOrigin, VaultSpec, Work};
 use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::site::{RunKind, RunOptions, SiteChange, SiteTask};
-use tresor_coordinator_state::work::SiteJob;
+use tresor_coordinator_state::site::{RunKind, RunOptions, SiteChange};
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, drills, fields, plan_file, resolve, sites};
+use tresor_proto::site::SiteOperation;
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{VaultId, random_bytes};
@@ -349,12 +349,12 @@ impl Services {
 
     pub(crate) async fn adopt_replica(&self, caller: &Caller, message: v1::AdoptReplicaRequest) -> Answer<v1::Job> {
         let (key, presence) = (fields::key(&message.idempotency_key)?, self.presence());
-        let arguments = message
+        let adopt = message
             .paths
             .iter()
             .map(|path| fields::path("paths", path))
             .collect::<Result<Vec<_>, _>>()?;
-        if !(1..=128).contains(&arguments.len()) {
+        if !(1..=128).contains(&adopt.len()) {
             return Err(Refused::invalid("paths", "must name one image for each disk"));
         }
         let build = |state: &State| {
@@ -373,10 +373,7 @@ impl Services {
             let point = found(state.newest_point(item), "point of item", item)?;
             Ok((
                 vault,
-                Work::Site(SiteJob {
-                    arguments,
-                    ..view.job(SiteTask::Replicate, &host, vec![(item, Some(point))])
-                }),
+                Work::Site(view.job_for(SiteOperation::Replicate { adopt }, &host, vec![(item, Some(point))])),
             ))
         };
         self.job_of(self.enqueue(caller, key, None, 0, build).await?, "recovery")
