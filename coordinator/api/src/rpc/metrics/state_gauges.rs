@@ -95,7 +95,7 @@ pub(super) fn show_state(page: &Page, state: &State) {
             state.workers().len() as u64 + state.members().len() as u64,
             state.workers_max(),
         ),
-        ("tokens", state.tokens().len() as u64, TOKENS_MAX),
+        ("tokens", valid_tokens(state), TOKENS_MAX),
     ];
     page.gauges(
         "tresor_coordinator_bound_used_ratio",
@@ -455,6 +455,15 @@ fn show_sweeps(page: &Page, state: &State, vaults: &[(&str, VaultId)], now: Time
     );
 }
 
+/// A new token displaces a revoked or expired one, so only valid tokens count against the bound.
+fn valid_tokens(state: &State) -> u64 {
+    state
+        .tokens()
+        .values()
+        .filter(|token| token.is_good(state.now()))
+        .count() as u64
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -506,6 +515,24 @@ mod tests {
         }
         standing.members[1].reachable = false;
         assert!(shown(|page| show_members(page, &state, &standing)).contains("tresor_coordinator_quorum_spare 0"));
+    }
+
+    #[test]
+    fn a_revoked_token_no_longer_counts_against_the_bound() {
+        let mut story = Story::new();
+        let (before, token) = (valid_tokens(&story.state), tresor_vocabulary::ids::TokenId([9; 16]));
+        story.does(Command::CreateApiToken(
+            tresor_coordinator_state::command::ApiTokenSpec {
+                token,
+                name: String::from("ann"),
+                role: String::from("auditor"),
+                hash: [9; 32],
+                expires: None,
+            },
+        ));
+        assert_eq!(valid_tokens(&story.state), before + 1);
+        story.does(Command::RevokeToken { token });
+        assert_eq!(valid_tokens(&story.state), before);
     }
 
     #[test]
