@@ -370,6 +370,20 @@ fn nothing_is_left_to_do_at_run_time() {
 }
 
 #[test]
+fn product_code_reads_test_switches_only_through_the_function_that_a_release_disables() {
+    let is_product =
+        |path: &PathBuf| !path.to_string_lossy().contains("test") && !path.ends_with("vocabulary/src/seeded.rs");
+    let mut found = Vec::new();
+    for path in files(&[".rs"]).into_iter().filter(is_product) {
+        let text = read(&path);
+        if text.split("\nmod tests {").next().unwrap().contains("\"TRESOR_TEST_") {
+            found.push(path.display().to_string());
+        }
+    }
+    assert_none(&found, "use `seeded::test_switch`");
+}
+
+#[test]
 fn no_text_speaks_of_one_machine_or_of_numbered_issues() {
     let places = [
         concat!("/ho", "me/"),

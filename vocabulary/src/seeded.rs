@@ -23,6 +23,13 @@ pub fn id<const N: usize>() -> [u8; N] {
     random_bytes()
 }
 
+/// The value of the environment variable `TRESOR_TEST_` + `name`. A shipped program obeys none, because they shorten safety timeouts.
+#[doc(hidden)]
+pub fn test_switch(name: &str) -> Option<String> {
+    let is_test_build = cfg!(all(feature = "seeded", debug_assertions));
+    is_test_build.then(|| std::env::var(format!("TRESOR_TEST_{name}")).ok())?
+}
+
 #[cfg(all(feature = "seeded", debug_assertions))]
 mod test_run {
     use std::sync::LazyLock;

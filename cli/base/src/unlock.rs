@@ -13,6 +13,7 @@ use tresor_storage::text;
 use tresor_storage::vault::revisions::Revisions;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_manager::{KeyManagers, ManagedKey};
+use tresor_vocabulary::seeded::test_switch;
 use tresor_worker::home::{OpenVault, UnlockSource};
 use zeroize::Zeroizing;
 
@@ -28,7 +29,7 @@ const UNWRAPPED_FOR: Duration = Duration::from_secs(60);
 
 /// The milliseconds between two unwraps of a key. A test of a revocation cannot wait an hour.
 pub fn key_check_ms() -> u64 {
-    let text = std::env::var("TRESOR_TEST_KEY_CHECK_MS").unwrap_or_default();
+    let text = test_switch("KEY_CHECK_MS").unwrap_or_default();
     text.parse().unwrap_or(key_access::CHECK_MS).min(key_access::CHECK_MS)
 }
 

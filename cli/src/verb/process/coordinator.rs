@@ -7,21 +7,22 @@ use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Answer;
 use tresor_coordinator::lead::timing::Timing;
 use tresor_coordinator::process::{Folder, Joining, ServeSettings, StartError, join, serve};
+use tresor_vocabulary::seeded::test_switch;
 use tresor_worker::home::host_name;
 
 use super::{check_joining, failed, read_token};
 
-/// Divides the leader's timeouts, for tests that wait for lease expiry. Undocumented: on a real network, live workers would lose leases.
-const FASTER: &str = "TRESOR_TEST_FASTER";
+/// Divides the leader's timeouts, for tests that wait for lease expiry. On a real network, live workers would lose leases.
+const FASTER: &str = "FASTER";
 /// Exempts leases from that speed-up, for tests in which none may expire. The value `long` lets them outlast any test.
-const WHOLE_LEASES: &str = "TRESOR_TEST_WHOLE_LEASES";
+const WHOLE_LEASES: &str = "WHOLE_LEASES";
 const LONG_MS: u64 = 30 * 60 * 1000;
 
 fn timing() -> Timing {
-    let times = std::env::var(FASTER).ok().and_then(|text| text.parse().ok());
+    let times = test_switch(FASTER).and_then(|text| text.parse().ok());
     let mut timing = times.map_or_else(Timing::default, Timing::faster);
     let whole = Timing::default();
-    (timing.lease_ms, timing.silent_ms) = match std::env::var_os(WHOLE_LEASES) {
+    (timing.lease_ms, timing.silent_ms) = match test_switch(WHOLE_LEASES) {
         Some(value) if value == "long" => (LONG_MS, LONG_MS),
         Some(_) => (whole.lease_ms, whole.silent_ms),
         None => (timing.lease_ms, timing.silent_ms),

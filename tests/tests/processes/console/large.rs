@@ -10,7 +10,8 @@ use tresor_proto::v1::{AdminDisk, ItemSpec, ProtectItemRequest};
 use tresor_vocabulary::ids::random_bytes;
 
 use super::team::{console, token};
-use crate::processes::cluster::Cluster;
+
+use crate::processes::cluster::{Cluster, Pace};
 use crate::processes::program::{optimised, start_from_now_on};
 
 const ITEMS: usize = 100_000;
@@ -78,7 +79,7 @@ fn fetched(address: &str, cookie: &str) -> (f64, usize) {
 #[test]
 fn long_pages_of_100_000_items_are_small_and_quick() {
     start_from_now_on(Some(&optimised()));
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_paced(1, Pace::Real);
     cluster.add_worker("w1");
     cluster.make_vault();
     protect(&cluster);
