@@ -35,14 +35,6 @@ with() { # tool name command...
     if have "$tool"; then check "$@"; else skip "$1" "no $tool"; fi
 }
 
-shell_scripts() {
-    mapfile -t scripts < <(git ls-files --cached --others --exclude-standard .ci deploy files-image scripts | while read -r file; do
-        if head -c 64 "$file" | grep -qE '^#!.*(bash|sh)$'; then echo "$file"; fi
-    done)
-    # At info level it guesses, about which words are meant to be split.
-    shellcheck --severity=warning "${scripts[@]}"
-}
-
 units() {
     mkdir -p "$work/units"
     for unit in deploy/systemd/*.{service,socket}; do
@@ -187,7 +179,6 @@ prometheus() {
 
 binary=${1:-$(ls -t "${CARGO_TARGET_DIR:-$cache/target}"/{debug,release}/tresor 2>/dev/null | head -n 1 || true)}
 
-with shellcheck 'shell scripts' shell_scripts
 with systemd-analyze units units
 if have systemd-analyze && systemd-analyze --help | grep -q -- --threshold; then
     check 'exposure of units' exposure

@@ -119,7 +119,8 @@ test_() {
     # Tests run the program, and `command -v` would find the shell's own.
     path_from /bin/kill procps
     flush
-    have cargo-nextest || "$(dirname "$0")/deploy-tools.sh" 9>&- || say "no package of cargo-nextest fits this machine"
+    # The linters of scripts, and cargo-nextest.
+    "$(dirname "$0")/deploy-tools.sh" 9>&- || say "some Python packages do not fit this machine"
     cargo_tool cargo-nextest
 }
 

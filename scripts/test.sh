@@ -65,6 +65,7 @@ gate() {
     step format cargo fmt --all -- --check
     step 'build and lints' linted cargo test --no-run --workspace --locked --color never "${targets[@]}"
     step tools installed
+    step scripts scripts/lint-scripts.sh
     step tests tests default "${targets[@]}"
 }
 
@@ -84,6 +85,7 @@ long() {
     install test long machines
     step 'build and lints' linted cargo build --workspace --bins --tests --locked --color never
     step tools installed
+    check scripts scripts/lint-scripts.sh
     check benches linted cargo build --workspace --tests --bench '*' --locked --color never
     check docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
     check licences cargo deny --offline --log-level error check bans licenses sources
