@@ -88,6 +88,7 @@ long() {
     check scripts scripts/lint-scripts.sh
     check benches linted cargo build --workspace --tests --bench '*' --locked --color never
     check docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
+    check libraries scripts/library_api.py check
     check licences cargo deny --offline --log-level error check bans licenses sources
     check deployment scripts/check-deploy.sh "${CARGO_TARGET_DIR:-target}/debug/tresor"
     local pattern=${only//\//\\/}
