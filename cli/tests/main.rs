@@ -26,6 +26,7 @@ mod otlp;
 mod own_data;
 mod pages;
 mod quick_start;
+#[doc(hidden)]
 mod released;
 mod reports;
 mod secrets;

@@ -15,6 +15,8 @@
 #![doc = "```"]
 
 pub mod process;
+#[doc(hidden)]
+mod released;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod simulation;

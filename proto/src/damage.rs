@@ -5,6 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::released::damage::*;
+
 /// Most spans in a set, which every backup lease carries. With thousands of damaged packs, a vault needs another copy, not a longer list.
 pub const SPANS_MAX: usize = 1024;
 /// The encoded size of a span: its first and its last address.

@@ -32,6 +32,8 @@ pub mod input_limits;
 pub mod metrics;
 pub mod points;
 mod refused;
+#[doc(hidden)]
+mod released;
 pub mod site;
 #[doc(hidden)]
 pub mod stored_texts;
@@ -42,6 +44,9 @@ pub mod trace;
 pub mod values;
 
 use tresor_vocabulary::values::Role;
+
+#[doc(hidden)]
+pub use crate::released::root::*;
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 

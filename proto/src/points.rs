@@ -4,6 +4,9 @@
 
 use crate::v1::{ListPointsRequest, ListPointsResponse, Point};
 
+#[doc(hidden)]
+pub use crate::released::points::*;
+
 /// The page size for listing points.
 const POINTS: u32 = 100;
 

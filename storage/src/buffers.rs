@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
+#[doc(hidden)]
+pub use crate::released::buffers::*;
+
 /// The size of a page on every important platform. If pages are larger, this is still far enough from the start of one.
 const PAGE: usize = 4096;
 

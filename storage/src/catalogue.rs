@@ -21,6 +21,9 @@ use crate::seal::{ObjectKind, open_object, seal_object};
 use crate::stored;
 use crate::vault::names;
 
+#[doc(hidden)]
+pub use crate::released::catalogue::*;
+
 const VERSION: u32 = 1;
 /// Number of catalogues to keep. The newest may be damaged, and a reader may still use the one before it.
 pub const CATALOGUES_KEPT: usize = 3;

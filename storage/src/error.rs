@@ -1,11 +1,15 @@
 //! Errors of this crate. Each has a kind that names the remedy, a chain that names the objects involved, and one hint.
 
-use tresor_vocabulary::failure::Kind;
-
 use crate::backend::BackendError;
 use crate::index::IndexError;
 use crate::keys::KeyError;
 use crate::vault::VaultError;
+
+#[doc(hidden)]
+pub use crate::released::error::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::failure::Kind;
 
 /// Bytes that violate the format. The caller adds the object's name ([`ErrorContext::doing`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

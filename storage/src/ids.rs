@@ -5,7 +5,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use tresor_vocabulary::ids::{ParseIdError, SessionId, hex, unhex};
+#[doc(hidden)]
+pub use crate::released::ids::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::ids::{ParseIdError, SessionId, hex, unhex};
 
 /// The content id of a chunk or a recipe node: a keyed hash, with a separate key for each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

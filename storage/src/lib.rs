@@ -44,6 +44,8 @@ pub mod locks;
 pub mod manifest;
 pub mod pack;
 pub mod recipe;
+#[doc(hidden)]
+mod released;
 pub mod seal;
 pub mod survey;
 pub mod sweep;
@@ -64,3 +66,6 @@ pub mod stored {
 }
 
 pub use error::{Error, ErrorContext, FormatError, Result};
+
+#[doc(hidden)]
+pub use crate::released::root::*;

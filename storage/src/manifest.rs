@@ -13,7 +13,10 @@ use crate::stored;
 use crate::vault::names;
 use bytes::Bytes;
 use prost::Message;
-use tresor_vocabulary::consistency::Consistency;
+
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::consistency::Consistency;
 
 const VERSION: u32 = 1;
 /// Maximum disks per point.

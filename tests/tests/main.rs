@@ -22,6 +22,7 @@ mod plans;
 mod point_disk;
 mod power_cuts;
 mod recovery;
+#[doc(hidden)]
 mod released;
 mod restore_flow;
 mod serve;

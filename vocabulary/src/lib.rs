@@ -49,6 +49,8 @@ pub mod lock;
 pub mod login_throttle;
 pub mod pauses;
 pub mod provider;
+#[doc(hidden)]
+mod released;
 pub mod row;
 pub mod rule;
 pub mod seeded;

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use crate::ids::random_bytes;
 
+#[doc(hidden)]
+pub use crate::released::pauses::*;
+
 /// The bounds of an exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackoffBounds {

@@ -40,6 +40,8 @@
 
 pub mod agent;
 pub mod metrics;
+#[doc(hidden)]
+mod released;
 
 pub use tresor_worker_disk::sink;
 pub use tresor_worker_disk::source;
@@ -72,3 +74,6 @@ pub use tresor_worker_provider as provider;
 pub use tresor_worker_site as site;
 
 pub use error::WorkerError;
+
+#[doc(hidden)]
+pub use crate::released::root::*;

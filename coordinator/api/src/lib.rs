@@ -14,4 +14,6 @@
 //! Between scrapes, the leader counts items, points and queued jobs in steps of milliseconds. So the cost of a scrape does not grow with the fleet.
 #![allow(missing_docs, reason = "inner crate")]
 
+#[doc(hidden)]
+mod released;
 pub mod rpc;

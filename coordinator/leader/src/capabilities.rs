@@ -9,6 +9,9 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::presence::Presence;
 
+#[doc(hidden)]
+pub use crate::released::capabilities::*;
+
 /// The features that a node supports, or must support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Capabilities {

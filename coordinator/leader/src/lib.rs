@@ -61,6 +61,8 @@ pub mod providers;
 #[doc(hidden)]
 pub mod registration;
 pub mod relays;
+#[doc(hidden)]
+mod released;
 pub mod retries;
 pub mod rules;
 pub mod shares;
@@ -75,6 +77,9 @@ pub mod unfinished;
 pub use placement::{VAULT_JOBS_MAX, choose};
 pub use presence::Presence;
 pub use slots::SlotBalancer;
+
+#[doc(hidden)]
+pub use crate::released::root::*;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -25,6 +25,9 @@ use super::presence::Presence;
 use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
 
+#[doc(hidden)]
+pub use crate::released::placement::*;
+
 /// Maximum concurrent jobs in one vault, unless its stores have concurrency limits. It protects a store of unknown capacity.
 pub const VAULT_JOBS_MAX: u64 = 256;
 /// How long a job that failed on one worker waits for another eligible worker, in milliseconds.

@@ -24,6 +24,9 @@ use super::shares::{ReportedShare, ShareGrant, SharedLimit, Shares};
 use super::timing::Timing;
 use super::unfinished::Unfinished;
 
+#[doc(hidden)]
+pub use crate::released::presence::*;
+
 /// Lease duration after a grant or renewal, in milliseconds. It outlasts an election (5 s) and a few lost heartbeats.
 pub const LEASE_MS: u64 = 30_000;
 /// Heartbeat interval, in milliseconds. Two heartbeats per lease may be lost.
@@ -239,6 +242,12 @@ impl Presence {
     /// Records the features of this incarnation of a worker.
     pub fn note_capabilities(&mut self, worker: WorkerId, life: [u8; 16], skills: Capabilities) {
         self.skills.insert(worker, (life, skills));
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `note_capabilities`")]
+    pub fn note_skills(&mut self, worker: WorkerId, life: [u8; 16], skills: Capabilities) {
+        self.note_capabilities(worker, life, skills);
     }
 
     /// The features that a worker's current incarnation has reported. A standalone node's worker has all of them.

@@ -29,6 +29,9 @@ use std::collections::BTreeMap;
 use tresor_coordinator_state::limits::LimitSubject;
 use tresor_vocabulary::ids::WorkerId;
 
+#[doc(hidden)]
+pub use crate::released::shares::*;
+
 /// The whole limit, in millionths.
 pub const WHOLE: u32 = 1_000_000;
 /// Allowance for clock drift over one lease and for rounding, in milliseconds.

@@ -25,6 +25,9 @@ use tresor_vocabulary::ids::{SessionId, WorkerId};
 use super::placement::reaches_store;
 use super::presence::Presence;
 
+#[doc(hidden)]
+pub use crate::released::slots::*;
+
 /// Maximum slots per rebalancing batch: a sixteenth of the index. They are rebuilt before the next batch, and most sessions use others.
 pub(crate) const BATCH_SLOTS: usize = 256;
 /// Interval between rebalancing batches, in milliseconds. By then the new owners have rebuilt their slots, and refused sessions have

@@ -10,3 +10,5 @@
 pub mod clocks;
 pub mod node;
 pub mod peers;
+#[doc(hidden)]
+mod released;

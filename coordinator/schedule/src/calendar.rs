@@ -25,6 +25,9 @@ use super::recurrence::{Schedule, ScheduleError};
 use super::window::{OpenHours, Windows, WindowsError};
 use super::words::{span_text, span_words};
 
+#[doc(hidden)]
+pub use crate::released::calendar::*;
+
 /// Longest jitter. More than a day would amount to a different schedule.
 pub(crate) const JITTER_MAX: Duration = Duration::from_secs(24 * 3600);
 

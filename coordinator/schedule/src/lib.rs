@@ -21,6 +21,8 @@ mod draw;
 pub mod occurrence;
 pub mod preview;
 pub(crate) mod recurrence;
+#[doc(hidden)]
+mod released;
 pub mod retention;
 pub mod window;
 pub mod words;
@@ -31,3 +33,6 @@ pub use calendar::{CalendarError, CalendarInstant, CompiledCalendar, Decision};
 pub use recurrence::Schedule;
 pub use retention::{PointView, Retention, RetentionError, Verdict, plan};
 pub use window::{Windows, WindowsError};
+
+#[doc(hidden)]
+pub use crate::released::root::*;

@@ -8,6 +8,9 @@ use jiff::{SignedDuration, Timestamp};
 use super::calendar::CompiledCalendar;
 use super::retention::{Bucket, Retention, RuleKind};
 
+#[doc(hidden)]
+pub use crate::released::preview::*;
+
 /// Most runs that are simulated for [`PointCountEstimate`]: about a tenth of a second. Six runs a day for forty years fit.
 const SIMULATED_RUNS_MAX: usize = 100_000;
 /// After this many runs, a schedule counts as too dense to simulate.

@@ -11,7 +11,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
-use tresor_coordinator_state::certificates::NODE_LIFETIME;
 use tresor_proto::tls::{
     CaCertificate, CertificateError, Fingerprint, Identity, IdentityError, KeyError, PeerCertificate, PeerName,
     PrivateKey, Validity,
@@ -20,6 +19,12 @@ use tresor_vocabulary::ids::hex;
 use zeroize::Zeroizing;
 
 use super::wrapping::{ClusterKey, Purpose, WrapError};
+
+#[doc(hidden)]
+pub use crate::released::authority::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_coordinator_state::certificates::NODE_LIFETIME;
 
 /// The CA certificate's lifetime: longer than hardware lasts, shorter than its algorithm is trusted.
 /// An older cluster creates a new CA and joins its nodes again.

@@ -14,6 +14,8 @@
 
 pub mod authority;
 pub mod oidc;
+#[doc(hidden)]
+mod released;
 pub mod role;
 pub mod token;
 pub mod wrapping;
@@ -24,3 +26,6 @@ pub use role::{CallerRole, Permission, Role, allows};
 pub use token::TokenHash;
 pub use wrapping::ClusterKey;
 pub use wrapping::{Purpose, WrapError};
+
+#[doc(hidden)]
+pub use crate::released::root::*;

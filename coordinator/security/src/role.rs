@@ -31,6 +31,9 @@ use tresor_proto::tls::Role as NodeRole;
 
 pub use tresor_vocabulary::values::{Role, RoleError};
 
+#[doc(hidden)]
+pub use crate::released::role::*;
+
 /// The role of an authenticated caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CallerRole {

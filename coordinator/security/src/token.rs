@@ -12,6 +12,9 @@ use tresor_vocabulary::ids::TokenId;
 
 pub use tresor_proto::token::ApiToken;
 
+#[doc(hidden)]
+pub use crate::released::token::*;
+
 /// The stored hash of a token's id and secret.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenHash([u8; 32]);

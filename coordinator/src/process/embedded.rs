@@ -12,6 +12,9 @@ use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::rows::{JobState, Vault, VaultState};
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 
+#[doc(hidden)]
+pub use crate::released::process_embedded::*;
+
 /// Timeout for a sole member to become leader and apply its log.
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -22,3 +22,6 @@ pub use join::{Joining, join};
 pub use recover_cluster::{RecoverySettings, refound};
 pub use salvage::{SalvageError, SalvageSummary, SalvagedState, key_of_vault, load_cluster_key};
 pub use serve::{BoundAddresses, Embedding, ServeSettings, StartError, serve};
+
+#[doc(hidden)]
+pub use crate::released::process::*;

@@ -17,6 +17,9 @@ use tresor_vocabulary::ids::{ItemId, MemberId, VaultId, WorkerId};
 use super::State;
 use super::entry::Time;
 
+#[doc(hidden)]
+pub use crate::released::channels::*;
+
 /// The most channels per cluster. Each costs a metric series, and one concurrent request of the leader.
 pub const CHANNELS_MAX: usize = 50;
 /// The most queued messages per channel: enough for a day's receiver outage, or half an hour of a failing cluster. The oldest go first.

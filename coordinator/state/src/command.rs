@@ -44,6 +44,9 @@ pub use super::sweeps::{
 pub use super::work::{JobSpec, MachineTarget, MemberBackupCounts, RestoreTarget, StoreRequirement, Urgency, Work};
 pub use tresor_coordinator_base::admission::{ApiTokenSpec, JoinTokenSpec, WorkerCapabilities, WorkerSpec};
 
+#[doc(hidden)]
+pub use crate::released::command::*;
+
 /// A request to change the state.
 ///
 /// A variant's position is its number in the log, and [`CommandKind`] has the same numbers.

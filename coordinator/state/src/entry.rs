@@ -7,6 +7,9 @@ pub use tresor_coordinator_base::{Actor, Time};
 
 use super::command::Command;
 
+#[doc(hidden)]
+pub use crate::released::entry::*;
+
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
 pub const LOG_VERSION: u16 = 16;

@@ -86,6 +86,8 @@ mod points;
 mod policies;
 pub mod queue;
 mod recover_cluster;
+#[doc(hidden)]
+mod released;
 mod removals;
 mod reply_cache;
 pub mod rules;
@@ -155,6 +157,9 @@ pub use texts::BATCH_MAX;
 pub use tresor_coordinator_base::texts;
 pub use tresor_coordinator_base::{error, reply, table};
 pub use tresor_coordinator_site as site;
+
+#[doc(hidden)]
+pub use crate::released::root::*;
 
 /// The log version until an entry raises it.
 const FIRST_FORM: u16 = 1;

@@ -14,6 +14,9 @@ use super::indexes::{count, put_under};
 use super::machines::Machine;
 use super::rows::{Item, Job, JobState};
 
+#[doc(hidden)]
+pub use crate::released::queue::*;
+
 /// Where a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JobLocation {

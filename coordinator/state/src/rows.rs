@@ -15,6 +15,9 @@ use super::entry::{Actor, IdempotencyKey, Time};
 use super::subject::Subject;
 use super::work::StoreJob;
 
+#[doc(hidden)]
+pub use crate::released::rows::*;
+
 /// A cluster's permanent identity.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {

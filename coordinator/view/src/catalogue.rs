@@ -16,7 +16,6 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
-use tresor_coordinator_state::archive::StoredRow;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::error::LoadError;
 use tresor_coordinator_state::rows::Point;
@@ -24,6 +23,12 @@ use tresor_coordinator_state::table::RowChange;
 use tresor_coordinator_state::{RowSelector, State};
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
+
+#[doc(hidden)]
+pub use crate::released::catalogue::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_coordinator_state::archive::StoredRow;
 
 /// The current format version.
 const FORM: u8 = 1;

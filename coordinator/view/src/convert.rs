@@ -13,7 +13,6 @@ use tresor_coordinator_state::rows::{
 use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_proto::v1;
-use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 use tresor_vocabulary::values;
 use tresor_vocabulary::values::{ChannelKind, TokenKind, WorkerState};
@@ -23,6 +22,12 @@ use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
 use super::{drills, machine, resolve, stores, sweep};
+
+#[doc(hidden)]
+pub use crate::released::convert::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::address::ADDRESSES_MAX;
 
 /// The addresses of all coordinators, ordered by member number.
 pub fn coordinators(state: &State) -> Vec<String> {

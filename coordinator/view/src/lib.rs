@@ -48,4 +48,6 @@ pub mod tenant;
 mod toml_outline;
 
 pub use error::RequestError;
+#[doc(hidden)]
+mod released;
 pub mod verdict;

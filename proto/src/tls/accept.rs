@@ -29,6 +29,9 @@ use super::shared::SharedIdentity;
 use super::verify::{ClientVerifier, ExpiredCertPolicy, Revocations, VerifyError};
 use super::{ALPN, VERSIONS, provider};
 
+#[doc(hidden)]
+pub use crate::released::tls_accept::*;
+
 /// The handshake timeout. A handshake needs two round trips and a millisecond of CPU, so this allows for links that lose every other packet.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// The grace period before a handshake can be evicted. A second is five times the latency around the world.

@@ -15,6 +15,9 @@ use tonic::transport::Channel;
 use super::connection::{Connection, PeerInfo};
 use super::http2;
 
+#[doc(hidden)]
+pub use crate::released::tls_inside::*;
+
 /// The accept backlog. A node has two in-process clients: a worker and a command.
 const WAITING_MAX: usize = 8;
 

@@ -56,6 +56,9 @@ pub use shared::SharedIdentity;
 pub use upgrade::Upgrade;
 pub use verify::{NothingRevoked, Revocations, Trust, VerifyError};
 
+#[doc(hidden)]
+pub use crate::released::tls::*;
+
 const ALPN: &[u8] = b"h2";
 /// TLS 1.3 only: every peer is our own program, so no older version is needed.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];

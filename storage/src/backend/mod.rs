@@ -65,6 +65,9 @@ pub use retry::{RetryPolicy, Retrying, plan_retry};
 pub use version_dialect::parse_version_listing;
 pub use versions::{History, Lock, PageToken, Version, Versions};
 
+#[doc(hidden)]
+pub use crate::released::backend::*;
+
 /// One object of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedObject {

@@ -14,3 +14,6 @@ pub use hole::is_zero;
 pub use id::IdKeys;
 pub use profile::Profile;
 pub use segment_fingerprint::{Fingerprint, FingerprintHasher, Fingerprinter};
+
+#[doc(hidden)]
+pub use crate::released::chunk::*;

@@ -14,6 +14,9 @@ use bytes::{Bytes, BytesMut};
 use super::cut::{Cutter, Tile};
 use crate::bounds::GRAIN;
 
+#[doc(hidden)]
+pub use crate::released::chunk_recut::*;
+
 /// Read-ahead in grains, past a change and for each further read. It is the mean chunk length, so most changes need one read.
 const READ_AHEAD: u32 = 8;
 

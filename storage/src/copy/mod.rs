@@ -37,6 +37,9 @@ pub use needed::NeededPacks;
 pub use same_location::{LocationOverlap, find_place, find_place_of_full};
 pub use seed::{SeedReport, seed};
 
+#[doc(hidden)]
+pub use crate::released::copy::*;
+
 /// The stores from which a vault's objects are copied.
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {

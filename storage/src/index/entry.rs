@@ -12,6 +12,9 @@ use crate::ids::{ChunkId, Location, PackId, Writer};
 
 use super::LookupResult;
 
+#[doc(hidden)]
+pub use crate::released::index_entry::*;
+
 /// The index entry of one id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Entry {

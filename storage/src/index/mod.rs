@@ -35,6 +35,9 @@ use tresor_vocabulary::rule::{Rule, holds};
 use crate::ids::{ChunkId, ClusterId, Location, PackId};
 use crate::sweep::List;
 
+#[doc(hidden)]
+pub use crate::released::index::*;
+
 /// The session on whose behalf an index is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexSession {

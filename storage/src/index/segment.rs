@@ -12,6 +12,9 @@ use crate::ids::PackId;
 use crate::recipe::{writer_from_stored, writer_to_stored};
 use crate::stored;
 
+#[doc(hidden)]
+pub use crate::released::index_segment::*;
+
 /// The version that is written, and the only one that is read.
 pub const SEGMENT_VERSION: u32 = 1;
 

@@ -29,6 +29,9 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::error::FormatError;
 
+#[doc(hidden)]
+pub use crate::released::keys::*;
+
 /// Why keys could not be opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {

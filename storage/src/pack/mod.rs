@@ -19,3 +19,6 @@ pub use footer::{Footer, FooterFrame};
 pub use pieces::{Pieces, PiecesBuilder};
 pub use read::{PackKeys, PackShape, read_footer, scan_frames};
 pub use trailer::{TRAILER, Trailer};
+
+#[doc(hidden)]
+pub use crate::released::pack::*;

@@ -46,6 +46,9 @@ pub use step_result::{
     FrameNeeds, KEPT_MAX, PAPER_TARGET, PackNeeds, PlaceRanges, StepResult, StepResultWriter, read_papers,
 };
 
+#[doc(hidden)]
+pub use crate::released::sweep::*;
+
 /// Whether open sessions and the grace period allow deleting a condemned pack. The caller has checked that all its live data, if any, was moved.
 ///
 /// `struck` is the log index at which the pack was condemned. `open` are the writing sessions that were open at Begin.

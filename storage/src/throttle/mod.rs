@@ -25,6 +25,9 @@ pub(crate) use progress::Progress;
 use concurrency::Concurrency;
 use lane::Lane;
 
+#[doc(hidden)]
+pub use crate::released::throttle::*;
+
 /// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {

@@ -25,6 +25,9 @@ use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::ClusterId;
 use crate::stored;
 
+#[doc(hidden)]
+pub use crate::released::vault_claim::*;
+
 const FORMAT_VERSION: u32 = 1;
 /// Maximum number of non-claim objects in `cluster/` that are reported by name. Further ones are only counted.
 const IGNORED_MAX: usize = 16;

@@ -27,6 +27,9 @@ use crate::error::{ErrorContext, Result};
 use crate::ids::{ClusterId, PartId, Writer};
 use crate::keys::{Draft, KeyError, Keyring, NewKeySlot, ObjectHash, OpenedKeys, Stamp, Unlock, first_revision};
 
+#[doc(hidden)]
+pub use crate::released::vault_create::*;
+
 /// The settings of a new vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVault {

@@ -24,6 +24,9 @@ pub use writer::{PackWriteTotals, PackWriter, UploadPressure};
 
 use tresor_vocabulary::failure::Kind;
 
+#[doc(hidden)]
+pub use crate::released::vault::*;
+
 /// Why a vault cannot be used as asked.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {

@@ -5,6 +5,9 @@ use tresor_vocabulary::ids::{ItemId, PointId, hex, unhex};
 use crate::ids::{CheckpointId, ClusterId, ListId, PackId, Writer};
 use crate::index::slot::GROUPS;
 
+#[doc(hidden)]
+pub use crate::released::vault_names::*;
+
 /// The vault's header.
 pub const HEADER: &str = "vault.pb";
 /// Folder of key revisions.

@@ -35,7 +35,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
-use tresor_vocabulary::level::Level;
 
 use crate::backend::Backend;
 use crate::error::Result;
@@ -50,6 +49,12 @@ pub use progress::{Phase, Progress, ProgressSnapshot};
 
 use recipes::{RecipeWalkResult, Walk};
 use scan::Scan;
+
+#[doc(hidden)]
+pub use crate::released::verify::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::level::Level;
 
 /// The part of a vault to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -16,6 +16,8 @@
 
 mod huge_pages;
 pub mod qemu;
+#[doc(hidden)]
+mod released;
 pub mod sink;
 pub mod source;
 pub mod unfinished;

@@ -21,6 +21,9 @@ use tresor_vocabulary::ids::{PointId, hex, random_bytes, unhex};
 
 use crate::source::{DiskFormat, first_sector, other_by_name};
 
+#[doc(hidden)]
+pub use crate::released::unfinished::*;
+
 /// Bytes at the start of a disk that are written last. They hold partition tables and file system signatures.
 pub const HEAD: u64 = 128 << 10;
 /// The same at its end, where the second copy of a GPT is.

@@ -6,3 +6,5 @@ pub mod byte_locks;
 pub mod clock;
 pub mod extent;
 pub mod progress;
+#[doc(hidden)]
+mod released;

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use crate::blocking::lock;
 
+#[doc(hidden)]
+pub use crate::released::progress::*;
+
 /// A timed pipeline stage. The times of concurrent segments add up, so a stage's seconds per second give its average concurrency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {

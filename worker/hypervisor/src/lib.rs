@@ -15,3 +15,5 @@
 
 pub mod live;
 pub mod processes;
+#[doc(hidden)]
+mod released;

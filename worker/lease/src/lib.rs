@@ -14,6 +14,8 @@ pub mod job_error;
 pub mod listener;
 pub mod paths;
 pub mod port;
+#[doc(hidden)]
+mod released;
 pub mod revoked;
 pub mod slot_map;
 pub mod wire;

@@ -44,6 +44,9 @@ use self::sweep::{ItemShare, SweepJobResult, SweepWork};
 use super::failure::Failure;
 use crate::slot_map::{IndexUse, SlotMap};
 
+#[doc(hidden)]
+pub use crate::released::port::*;
+
 /// Identifies a lease: the job, and the fencing token of this attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LeaseId {

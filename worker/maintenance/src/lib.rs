@@ -14,4 +14,6 @@
 
 pub mod copies;
 pub mod locks;
+#[doc(hidden)]
+mod released;
 pub mod sweep;

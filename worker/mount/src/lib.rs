@@ -5,4 +5,6 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod guest_files;
+#[doc(hidden)]
+mod released;
 pub mod served;

@@ -54,4 +54,6 @@ pub mod limits;
 pub mod objects;
 pub mod path_guard;
 pub mod point_disk;
+#[doc(hidden)]
+mod released;
 pub mod restore;

@@ -319,6 +319,7 @@ pub enum ConfigVerb {
 }
 
 #[cfg(test)]
+#[doc(hidden)]
 mod released;
 
 impl Verb {

@@ -7,7 +7,6 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 use tresor_coordinator_leader::plans::Plans;
 use tresor_coordinator_leader::presence::Presence;
-use tresor_coordinator_node::clocks::Clock;
 use tresor_coordinator_node::node::Handle;
 use tresor_coordinator_security::{ClusterKey, Purpose};
 use tresor_coordinator_state::access::Scope;
@@ -24,6 +23,10 @@ use super::key_loans::KeyLoans;
 use super::lent_keys::LentKeys;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
+
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_coordinator_node::clocks::Clock;
 
 /// A streaming response.
 pub(crate) type MessageStream<T> = BoxStream<'static, Result<T, Status>>;

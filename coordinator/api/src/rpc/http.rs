@@ -26,6 +26,9 @@ use tokio_util::sync::CancellationToken;
 use super::connection::Cuttable;
 use super::metrics::process;
 
+#[doc(hidden)]
+pub use crate::released::rpc_http::*;
+
 /// Maximum concurrent connections, enough for a few scrapers and probes.
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum lifetime of a connection. A scraper then reconnects.

@@ -25,10 +25,15 @@ use tresor_coordinator_view::metrics::{fleet, intruder, keys, page, sites};
 use tresor_proto::tls::SharedIdentity;
 
 use ended_jobs::EndedJobMetrics;
-use fleet::Fleet;
 use page::{Page, encode, float, registered, seconds};
 
 pub(crate) use metrics_collector::MetricsCollector;
+
+#[doc(hidden)]
+pub use crate::released::rpc_metrics::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use fleet::Fleet;
 
 #[derive(Debug)]
 pub struct Metrics {

@@ -43,6 +43,9 @@ mod traces;
 #[doc(hidden)]
 pub use fuzz_entry::parse_foreign;
 
+#[doc(hidden)]
+pub use crate::released::rpc::*;
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 pub(crate) mod testing;

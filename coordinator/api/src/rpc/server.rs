@@ -36,6 +36,9 @@ use super::join::JoinService;
 use super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::reflection;
 
+#[doc(hidden)]
+pub use crate::released::rpc_server::*;
+
 /// Maximum admin request. An item with 128 disks has 600 KB.
 const ADMIN_BYTES_MAX: usize = 4 << 20;
 /// Maximum worker request: ten thousand points of a vault that is taken over, or a hundred thousand damaged points.

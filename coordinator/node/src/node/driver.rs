@@ -37,6 +37,9 @@ use super::handle::{Applied, Leadership, Membership, NodeStatus, RaftMemberStatu
 use super::log_versions;
 use super::machine::StateMachine;
 
+#[doc(hidden)]
+pub use crate::released::node_driver::*;
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests;

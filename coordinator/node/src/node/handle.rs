@@ -13,6 +13,9 @@ use tresor_vocabulary::ids::MemberId;
 use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
 
+#[doc(hidden)]
+pub use crate::released::node_handle::*;
+
 /// Most requests queued for the node's task. Further callers get `NodeError::Busy`.
 pub(crate) const REQUESTS_MAX: usize = 4096;
 /// How long a change or a read waits for a majority. An election takes less.

@@ -17,3 +17,6 @@ pub use driver::{ClockReading, Driver};
 pub use error::NodeError;
 pub use handle::Leadership;
 pub use handle::{Handle, Membership};
+
+#[doc(hidden)]
+pub use crate::released::node::*;

@@ -21,8 +21,13 @@ use super::driver::{ClockReading, Driver, DriverRequest, DriverResponse, TICK_MS
 use super::error::NodeError;
 use super::handle::{Handle, Leadership, NodeStatus, REQUESTS_MAX, Request, SnapshotCounts};
 use super::inbox::{Inbound, Inbox, MESSAGES_MAX, STEPS_MAX, SnapshotStep, SnapshotStepRequest};
-use crate::clocks::monotonic_ms;
 use crate::peers::{Dial, Peers, send_snapshot};
+
+#[doc(hidden)]
+pub use crate::released::node_task::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use crate::clocks::monotonic_ms;
 
 /// Most inputs of each kind in one batch. Their entries share one fsync.
 const BATCH: usize = 256;

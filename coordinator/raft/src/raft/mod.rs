@@ -56,3 +56,6 @@ pub use policy::LogRetention;
 #[cfg(any(test, feature = "testing"))]
 pub use snapshots::SnapshotError;
 pub use snapshots::SnapshotId;
+
+#[doc(hidden)]
+pub use crate::released::raft::*;

@@ -54,6 +54,9 @@ pub use tresor_vocabulary::row::RowChange;
 pub use types::{ADDRESS_BYTES_MAX, MEMBERS_MAX, Membership, Row, Stamp};
 pub use types::{Entry, EntryKind, HardState, Member, Position};
 
+#[doc(hidden)]
+pub use crate::released::store::*;
+
 pub struct Store<T: Tables> {
     tables: T,
     stamp: Stamp,

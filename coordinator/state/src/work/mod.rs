@@ -144,6 +144,12 @@ impl Work {
         matches!(self.profile().mode, Mode::Detached | Mode::Export)
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use `is_detached`")]
+    pub fn is_apart(&self) -> bool {
+        self.is_detached()
+    }
+
     /// Whether a detached process may still run between the job's attempts. A drill ends with its worker.
     pub fn outlives_attempts(&self) -> bool {
         self.is_detached() && !matches!(self, Self::Drill(_)) && self.point().is_some()

@@ -29,6 +29,9 @@ pub use read::CheckpointReader;
 #[cfg(feature = "rocks")]
 pub use write::{CheckpointWritten, write};
 
+#[doc(hidden)]
+pub use crate::released::index_checkpoint::*;
+
 /// Number of newest checkpoints to keep for each slot. One may be damaged, or an owner may still be reading the older one.
 pub const KEPT: usize = 2;
 /// New packs since a group's last checkpoint that justify another one. One index segment holds as many footers.

@@ -52,6 +52,9 @@ pub use load::BulkLoad;
 pub use slots::SlotRow;
 pub use stamp::{INDEX_VERSION, Stamp};
 
+#[doc(hidden)]
+pub use crate::released::index_rocks::*;
+
 /// The cache is resized to the number of entries after this many written rows.
 const FIT_EVERY: u64 = 1 << 20;
 /// Ids that one thread reads. At 0.1 ms per block, eight threads look up 512 ids in a few milliseconds. A cached lookup costs only a few wake-ups.

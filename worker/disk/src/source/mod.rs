@@ -43,6 +43,9 @@ pub use nbd::{NbdSource, is_nbd, parse_address};
 pub use raw::check_size;
 pub use tresor_worker_host::extent::Extent;
 
+#[doc(hidden)]
+pub use crate::released::source::*;
+
 /// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackingState {

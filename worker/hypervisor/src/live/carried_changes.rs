@@ -12,6 +12,9 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_host::extent::{Extent, align, normalise};
 
+#[doc(hidden)]
+pub use crate::released::live_carried_changes::*;
+
 /// An earlier point, and what had changed since then on the disks of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarriedChanges {

@@ -6,6 +6,9 @@
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::consistency::Consistency;
 
+#[doc(hidden)]
+pub use crate::released::live_consistency::*;
+
 /// The outcome of quiescing a guest for a backup. Each error is a phrase such as `the guest agent does not answer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuiesceOutcome {

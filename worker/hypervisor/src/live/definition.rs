@@ -10,6 +10,9 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::{Domain, DomainError, controller, is_same_disk, writable_firmware};
 use super::xml::{Element, Node};
 
+#[doc(hidden)]
+pub use crate::released::live_definition::*;
+
 /// The requested properties of the new VM.
 #[derive(Debug, Clone)]
 pub struct RestoredVmSpec<'a> {

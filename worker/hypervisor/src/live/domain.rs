@@ -6,6 +6,9 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::xml::{Element, XmlError};
 
+#[doc(hidden)]
+pub use crate::released::live_domain::*;
+
 /// Maximum depth to which a backing chain is read.
 const CHAIN_MAX: usize = 256;
 /// Name prefix of images in storage pools.

@@ -17,6 +17,9 @@ use super::domain::DomainError;
 use super::xml::Element;
 pub use tresor_worker_lease::port::guest::{PauseReason, VmRunState};
 
+#[doc(hidden)]
+pub use crate::released::live_hypervisor::*;
+
 /// A VM's current hypervisor job. A VM has at most one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Job {

@@ -3,6 +3,9 @@
 use super::hypervisor::Job;
 use super::name;
 
+#[doc(hidden)]
+pub use crate::released::live_leftovers::*;
+
 /// Whether a backup may begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobSlotState {

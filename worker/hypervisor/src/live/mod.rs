@@ -84,3 +84,6 @@ pub use config::MachineConfig;
 pub use config::{FOLDERS, LiveConfig};
 pub use error::LiveError;
 pub use losses::losses;
+
+#[doc(hidden)]
+pub use crate::released::live::*;

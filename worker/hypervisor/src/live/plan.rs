@@ -11,6 +11,9 @@ use super::domain::{Domain, DomainDisk, Medium, is_same_disk};
 use super::name;
 pub use tresor_worker_lease::port::guest::FullReadReason;
 
+#[doc(hidden)]
+pub use crate::released::live_plan::*;
+
 /// The VM as the parent point recorded it.
 #[derive(Debug, Clone)]
 pub struct ParentVmState {

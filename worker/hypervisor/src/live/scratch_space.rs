@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::hypervisor::{PauseReason, VmRunState};
 
+#[doc(hidden)]
+pub use crate::released::live_scratch_space::*;
+
 /// During a job, the initially required space divided by this must stay free.
 const KEPT_PART: u64 = 4;
 /// Minimum free bytes. A guest writes a few hundred megabytes per second, and ending the job takes a few seconds.

@@ -9,6 +9,9 @@ use std::ops::Range;
 use tresor_storage::bounds::{GRAIN, SEGMENT};
 use tresor_worker_host::extent::{self, Extent};
 
+#[doc(hidden)]
+pub use crate::released::live_trust::*;
+
 /// The percentage and the maximum number of unchanged segments to compare. Six of seven backups detect a bitmap that misses 3 % of a large disk.
 const SAMPLES_PERCENT: usize = 3;
 const SAMPLES_MAX: usize = 64;

@@ -12,6 +12,9 @@ use rustix::fs::FileType;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
+#[doc(hidden)]
+pub use crate::released::detached::*;
+
 /// Starts detached processes through a service on this host, which spawns one per connection. Without that service, this process spawns
 /// them itself. They still outlive it, unless it is a systemd service: systemd kills all processes of a service that has ended.
 #[derive(Debug, Clone)]

@@ -11,6 +11,9 @@ use super::PointMade;
 use crate::failure::Failure;
 use crate::port::guest::{FullReadReason, QuiescePolicy, VmRunState};
 
+#[doc(hidden)]
+pub use crate::released::port_machine::*;
+
 /// How the worker finds a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VmLookupKey {

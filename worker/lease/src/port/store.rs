@@ -11,6 +11,9 @@ use tresor_vocabulary::level::Level;
 
 use super::LoggedPoint;
 
+#[doc(hidden)]
+pub use crate::released::port_store::*;
+
 /// One of several stores of a vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VaultStore {

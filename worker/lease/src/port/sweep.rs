@@ -7,6 +7,9 @@ use tresor_storage::sweep::ListNumbers;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::SessionId;
 
+#[doc(hidden)]
+pub use crate::released::port_sweep::*;
+
 /// A step of a garbage collection run. Several jobs may share the mark step and the move step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SweepStep {

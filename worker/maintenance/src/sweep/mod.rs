@@ -46,6 +46,9 @@ pub use adoption::read as read_found;
 pub use evict::{Evictor, evict};
 pub use takeover::{given_up_by_former, list_of_former, points_of_former};
 
+#[doc(hidden)]
+pub use crate::released::sweep::*;
+
 /// Number of queries over which a vault's points are read, so that a worker never holds three million in memory.
 const LOOKS: u32 = 16;
 

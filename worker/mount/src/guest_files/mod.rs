@@ -59,6 +59,9 @@ use wire::{Device, FileStat, Listing, TEXT_MAX, devices};
 
 use crate::served;
 
+#[doc(hidden)]
+pub use crate::released::guest_files::*;
+
 /// Most disks that the image accepts.
 pub const DISKS_MAX: usize = 24;
 /// Where the image has the guest's file systems, arranged as the guest mounts them.

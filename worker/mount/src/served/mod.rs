@@ -26,6 +26,9 @@ use disk::ServedDisk;
 pub use in_process::InProcessExport;
 use worker_requests::WorkerRequests;
 
+#[doc(hidden)]
+pub use crate::released::served::*;
+
 /// Cache size for a point's decoded frames. A boot of Debian takes half of it.
 const ROOM: usize = 256 << 20;
 /// The cache size when this process starts all clients itself.

@@ -67,6 +67,9 @@ pub use pipeline::run;
 pub use refill::{Coding, Refill};
 pub use write_pipeline::writer_of;
 
+#[doc(hidden)]
+pub use crate::released::backup::*;
+
 /// The reason why a point of files and devices is only crash-consistent.
 pub const UNAIDED: &str = "disks were read as they lay, without the guest's help";
 

@@ -13,6 +13,9 @@ use tresor_storage::{Error, ErrorContext as _, FormatError, Result};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
+#[doc(hidden)]
+pub use crate::released::control_catalogue::*;
+
 /// How many names in `catalog/` are listed. Each cluster keeps at most three catalogues, with at most 64 parts each.
 const NAMES_MAX: usize = 16_384;
 /// How often to list again if a listed catalogue has vanished, which means that a newer one exists.

@@ -11,11 +11,16 @@ pub use tresor_storage::index::IndexSession as Session;
 use tresor_storage::manifest::ManifestDisk;
 use tresor_storage::vault::VaultError;
 use tresor_vocabulary::consistency::Consistency;
-use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 
 use crate::error::cause;
+
+#[doc(hidden)]
+pub use crate::released::control::*;
+// A released version had this path.
+#[doc(hidden)]
+pub use tresor_vocabulary::counts::Counts;
 
 /// Most points of a vault that are listed. The cluster's state has the same bound.
 pub const POINTS_MAX: usize = 3_000_000;

@@ -52,6 +52,9 @@ pub use points::{DamagedObject, KnownPoint, Points, load_points};
 pub use stores::{StoreConfigs, Stores};
 pub use unlock::{HomeKeys, UnlockSource, set_aside_key, settle_key};
 
+#[doc(hidden)]
+pub use crate::released::home::*;
+
 /// The vault that is created on first use.
 pub const MAIN: &str = "main";
 /// How long to wait for another process that adds a vault. On some stores, creating one includes a wait of two seconds.

@@ -32,6 +32,9 @@ use crate::control::{ControlError, fenced};
 use crate::index::{self, IndexState};
 use crate::objects::Objects;
 
+#[doc(hidden)]
+pub use crate::released::home_open::*;
+
 /// Selects a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VaultSelector<'a> {

@@ -27,6 +27,9 @@ pub use disks::{paced_sink, paced_source};
 pub use memory::{JOB_MEMORY, job_memory, permits_within};
 use uses::{LimitedResource, Use, Uses};
 
+#[doc(hidden)]
+pub use crate::released::limits::*;
+
 /// A whole limit. Shares are in millionths.
 pub const WHOLE: u32 = 1_000_000;
 /// The heartbeat interval while this worker waits for a share that others still hold.

@@ -40,6 +40,9 @@ pub(crate) use share::MEMORY_MAX;
 pub use space_check::{free, lacking};
 pub use targets::{DestinationKind, Target, plan_targets};
 
+#[doc(hidden)]
+pub use crate::released::restore::*;
+
 #[derive(Clone)]
 pub struct RestoreRequest {
     pub disk: String,

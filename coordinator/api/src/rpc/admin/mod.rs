@@ -57,6 +57,9 @@ use super::context::{MessageStream, Services, opened};
 use super::permissions;
 use super::refused::Answer;
 
+#[doc(hidden)]
+pub use crate::released::rpc_admin::*;
+
 #[derive(Clone)]
 pub(crate) struct AdminService {
     services: Services,

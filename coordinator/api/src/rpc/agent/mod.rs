@@ -56,6 +56,9 @@ use super::context::{MessageStream, Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, denied, fenced};
 
+#[doc(hidden)]
+pub use crate::released::rpc_agent::*;
+
 /// The tracing target for events that the job's requester also receives. A command that coordinates its own job filters them from its output.
 pub const ASKED: &str = "tresor_coordinator::asked";
 

@@ -20,6 +20,9 @@ use super::name;
 use super::pull::{self, QmpCommand};
 use super::xml::Element;
 
+#[doc(hidden)]
+pub use crate::released::live_bare_qemu::*;
+
 /// Timeout of one operation, including the wait for other clients of the socket.
 const TASK_MAX: Duration = Duration::from_secs(30);
 /// Name prefix of Tresor's nodes and exports.

@@ -19,6 +19,9 @@ use crate::live::hypervisor::VmRunState;
 use crate::live::scratch_space::{self, BackupJobLimits, EarlyEndReason};
 pub use tresor_worker_lease::port::guest::QuiescePolicy;
 
+#[doc(hidden)]
+pub use crate::released::live_guard_steps::*;
+
 /// Longest freeze or pause of a guest. Windows thaws by itself after this time.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
 /// Timeout for the worker to disconnect. It also bounds a guest's wait on a full scratch file.

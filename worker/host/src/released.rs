@@ -1,0 +1,8 @@
+//! The names that released versions had for items of this crate. Each module here is re-exported where its names were.
+//!
+//! `scripts/library_api.py` checks them. New code uses none of them.
+
+pub(crate) mod progress {
+    #[deprecated(note = "use `StageTimer`")]
+    pub use crate::progress::StageTimer as InStage;
+}
