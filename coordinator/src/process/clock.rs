@@ -43,7 +43,7 @@ impl Doubts {
     }
 }
 
-/// Whether `wall` confirms the log's clock. A large step that this process itself stamped is recent in the audit trail, so it fails.
+/// Whether `wall` confirms the log's clock. A large step that this process itself stamped is recent among the clock events, so it fails.
 fn agrees(state: &State, wall: Time) -> bool {
     let since_last = wall.0.saturating_sub(state.now().0);
     let since_step = state.clock_stepped_at().map_or(i64::MAX, |at| wall.since(at));
