@@ -168,6 +168,12 @@ pub(crate) fn too_large(limit: &str) -> Response {
     json(StatusCode::PAYLOAD_TOO_LARGE, error(&status))
 }
 
+/// The answer to a caller whose address has sent too many wrong tokens.
+pub(crate) fn throttled() -> Response {
+    let status = Status::unavailable("too many wrong tokens came from your address; try again in a minute");
+    json(StatusCode::TOO_MANY_REQUESTS, error(&status))
+}
+
 fn json(code: StatusCode, text: impl Into<Body>) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], text.into()).into_response()
 }

@@ -205,7 +205,7 @@ impl Console {
             let token = self.programs_token(headers);
             let id = token.as_ref().and_then(|token| Some(token.as_ref()?.id));
             if !self.door.may_ask(place, id) {
-                return StatusCode::TOO_MANY_REQUESTS.into_response();
+                return json::throttled();
             }
             let response = json::call(&self.upstream, token, method, &parts.method, &body).await;
             match response.status() {
@@ -656,6 +656,11 @@ mod tests {
         let cookie = format!("__Host-tresor={}", *ApiToken::random().unwrap().reveal());
         let (status, ..) = sends(&console, asks(Method::GET, "/find", &cookie), String::new()).await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
+        let bearer = format!("Bearer {}", *ApiToken::random().unwrap().reveal());
+        let call = asks(Method::POST, "/tresor.v1.Admin/WhoAmI", "").header("authorization", bearer);
+        let (status, _, body) = sends(&console, call, String::from("{}")).await;
+        assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
+        assert!(body.contains(r#""kind":"retry""#), "{body}");
     }
 
     #[tokio::test]

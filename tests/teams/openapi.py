@@ -31,6 +31,9 @@ import schemathesis
 @schemathesis.hook
 def map_body(context, body):
     real = {"item": "web", "point": "web", "vault": "main", "policy": "web", "host": "one", "name": "web"}
+    # A call that revokes the test's own token would end all later ones at their first check.
+    if isinstance(body, dict) and isinstance(body.get("id"), str) and body["id"] in open("token").read():
+        return body | {"id": ""}
     if not isinstance(body, dict) or len(str(body)) % 4 == 0:
         return body
     return {key: real.get(key, value) if isinstance(value, str) else value for key, value in body.items() if key != "idempotency_key"}
