@@ -20,9 +20,9 @@ use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
-use tresor_proto::input_limits;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::{self, ErrorInfo};
+use tresor_proto::{input_limits, stored_texts};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::random_bytes;
 
@@ -137,12 +137,14 @@ fn error(status: &Status) -> Vec<u8> {
         kind: kind_of(status).word().to_owned(),
         ..ErrorInfo::default()
     });
+    // An older coordinator sends no cause.
+    let cause = info.cause().or_else(|| stored_texts::refusal_cause(status.message()));
     let error = serde_json::json!({ "error": {
         "kind": info.kind,
         "field": info.field,
         "message": status.message(),
         "hint": info.hint,
-        "cause": info.cause,
+        "cause": cause.map_or(info.cause, String::from),
     }});
     error.to_string().into_bytes()
 }

@@ -3,6 +3,7 @@
 use prost_reflect::prost_types::source_code_info::Location;
 use prost_reflect::{FileDescriptor, Kind, MessageDescriptor, ServiceDescriptor};
 use serde_json::{Map, Value, json};
+use tresor_vocabulary::values::{FailureCause, FailureKind};
 
 use crate::json::PREFIX;
 
@@ -95,7 +96,8 @@ pub(crate) fn describe(admin: &ServiceDescriptor) -> Value {
         };
         let operation = json!({
             "operationId": method.name(),
-            "tags": Vec::from_iter(groups.last()),
+            // Generators name a module after the first tag. Released descriptions had none, which counts as `default`.
+            "tags": ["default", groups.last()],
             "description": comment(&file, method.path()),
             "requestBody": {"required": true, "content": {"application/json": {"schema": reference(&method.input(), &mut schemas)}}},
             "responses": {
@@ -105,9 +107,12 @@ pub(crate) fn describe(admin: &ServiceDescriptor) -> Value {
         });
         paths.insert(format!("{PREFIX}{}", method.name()), json!({"post": operation}));
     }
-    let error = Map::from_iter(
-        ["kind", "field", "message", "hint", "cause"].map(|name| (name.into(), json!({"type": "string"}))),
-    );
+    let mut error = Map::new();
+    for name in ["kind", "field", "message", "hint", "cause"] {
+        error.insert(name.into(), json!({"type": "string"}));
+    }
+    error["kind"]["x-extensible-enum"] = FailureKind::ALL.map(FailureKind::word).as_slice().into();
+    error["cause"]["x-extensible-enum"] = [FailureCause::NeedsApproval.word()].as_slice().into();
     schemas.insert(
         "Refused".into(),
         json!({"type": "object", "properties": {"error": {"type": "object", "properties": error}}}),
@@ -148,9 +153,10 @@ mod tests {
         let all: serde_json::Value = serde_json::from_str(&crate::json::OPENAPI).expect("it is JSON");
         let paths = all["paths"].as_object().expect("it has paths");
         for (path, method) in paths {
-            assert!(method["post"]["tags"][0].is_string(), "{path}");
+            assert_eq!(method["post"]["tags"][0], "default", "{path}");
+            assert!(method["post"]["tags"][1].is_string(), "{path}");
         }
-        let group = |name: &str| &paths[&format!("{}{name}", super::PREFIX)]["post"]["tags"][0];
+        let group = |name: &str| &paths[&format!("{}{name}", super::PREFIX)]["post"]["tags"][1];
         assert_eq!(
             [group("WhoAmI"), group("GetJob"), group("RetryJob")],
             ["Sign-in", "Jobs", "Jobs"]

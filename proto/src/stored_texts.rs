@@ -68,7 +68,17 @@ fn mark(cause: FailureCause) -> &'static str {
     }
 }
 
-/// The cause that a stored failure has, or a refusal of an older coordinator.
+/// The cause of an older coordinator's refusal.
+pub fn refusal_cause(message: &str) -> Option<FailureCause> {
+    cause_in(message).filter(|cause| *cause == FailureCause::NeedsApproval)
+}
+
+/// Whether an older coordinator has refused the caller as an approver. It sends no hint for that.
+pub fn refuses_approver(message: &str) -> bool {
+    message.contains("approve")
+}
+
+/// The cause that a stored failure has.
 pub fn cause_in(message: &str) -> Option<FailureCause> {
     FailureCause::ALL
         .into_iter()

@@ -321,7 +321,7 @@ impl Audit {
                 self.chain.head
             ),
             String::from(
-                "Access means tokens that were created or revoked, and hosts that joined or were removed. Every call presents its token, so a login makes no entry. Refused means that the cluster refused a change. The metric tresor_coordinator_requests_denied_total counts calls without a valid token or role.",
+                "Access covers tokens, sign-ins, approvals, keys, and hosts that joined or were removed. Every call presents its token, so a login makes no entry. Refused means that the cluster refused a change. The metric tresor_coordinator_requests_denied_total counts calls without a valid token or role.",
             ),
             String::from("Removals by `cluster` come from retention policies."),
         ];

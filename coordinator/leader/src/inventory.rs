@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tresor_coordinator_state::machines::{MachineSpec, VmLocator};
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
+use tresor_vocabulary::values;
 
 use crate::sources::VmCopy;
 
@@ -30,9 +31,9 @@ impl PowerState {
     pub fn word(self) -> &'static str {
         match self {
             Self::Unknown => "",
-            Self::Off => "off",
-            Self::Paused => "paused",
-            Self::Running => "running",
+            Self::Off => values::PowerState::Off.word(),
+            Self::Paused => values::PowerState::Paused.word(),
+            Self::Running => values::PowerState::Running.word(),
         }
     }
 }

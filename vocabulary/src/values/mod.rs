@@ -68,6 +68,7 @@ pub use roles::*;
 pub use vaults::*;
 
 pub use crate::consistency::Consistency;
+pub use crate::failure::Kind as FailureKind;
 pub use crate::level::Level;
 
 #[cfg(test)]

@@ -88,6 +88,15 @@ closed_set! {
 }
 
 closed_set! {
+    /// Whether a VM runs.
+    PowerState {
+        Running = "running",
+        Paused = "paused",
+        Off = "off",
+    }
+}
+
+closed_set! {
     /// Whether a VM is protected.
     MachineStanding {
         New = "new",

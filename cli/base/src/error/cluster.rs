@@ -91,7 +91,7 @@ impl From<&Status> for Refusal {
             return Self {
                 kind: info.kind(),
                 // An older coordinator sends no cause.
-                cause: info.cause().or_else(|| stored_texts::cause_in(status.message())),
+                cause: info.cause().or_else(|| stored_texts::refusal_cause(status.message())),
                 message: status.message().to_owned(),
                 field: info.field,
                 hint: info.hint,
@@ -195,7 +195,9 @@ impl Refusal {
             return Some(self.hint.clone());
         }
         let text = match self.kind {
-            Kind::Denied if self.cause == Some(FailureCause::NeedsApproval) => {
+            Kind::Denied
+                if self.cause == Some(FailureCause::NeedsApproval) || stored_texts::refuses_approver(&self.message) =>
+            {
                 "`tresor approval list` shows the rule and the requests"
             }
             Kind::Denied => {

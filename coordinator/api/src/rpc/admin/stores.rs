@@ -297,7 +297,7 @@ impl Services {
         let key = fields::key(&message.idempotency_key)?;
         let level = match message.level.as_str() {
             "" => Level::Checks,
-            word => Level::of(word).ok_or_else(|| Refused::invalid("level", "is not known"))?,
+            word => Level::of(word).ok_or_else(|| fields::not_one_of("level", word, &Level::ALL.map(Level::word)))?,
         };
         let of = |state: &State| -> Answer<(VaultId, Option<u16>)> {
             let vault = resolve::vault(state, &message.vault)?;
