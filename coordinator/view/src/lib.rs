@@ -1,6 +1,6 @@
 //! Presents the state to users and programs, and resolves their input.
 //!
-//! Everything here is pure: it takes the [state] or its rows, the leader's knowledge of workers, and the time. So all interfaces
+//! Everything here is pure: it takes the state or its rows, the leader's knowledge of workers, and the time. So all interfaces
 //! give the same answers: the services in `rpc`, notifications, and commands. This crate knows none of them.
 //!
 //! - `status`: is everything protected, what runs, and which problems need an operator;

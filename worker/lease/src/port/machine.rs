@@ -71,7 +71,7 @@ pub struct VmBackupResult {
     pub read_all: bool,
     /// The dirty bitmap missed a change.
     pub bitmap_lied: bool,
-    /// The instant shared with the consistency group, if the coordinator answered [`BarrierAction::Together`].
+    /// The instant shared with the consistency group, if the coordinator answered `BarrierAction::Together`.
     pub moment: Option<u64>,
     /// Further notes on the point, one sentence each.
     pub notes: Vec<String>,
