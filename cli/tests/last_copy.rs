@@ -72,6 +72,21 @@ fn a_store_goes_only_when_the_other_one_has_its_lost_pack_again() {
 }
 
 #[test]
+fn replacing_a_store_that_has_lost_its_packs_ends_and_reports_the_damage() {
+    let site = Site::new();
+    site.json(&["vault", "create", "main", "--store", &site.url("a")]);
+    back_up(&site, 1);
+    for object in ["a/packs", "a/index"]
+        .iter()
+        .flat_map(|folder| files(&site.path(folder)))
+    {
+        std::fs::remove_file(object).unwrap();
+    }
+    site.run(&["vault", "store", "replace", "main", "0", &site.url("b"), "--yes"]);
+    site.says(&["status", "--check"], 3, &["damaged"]);
+}
+
+#[test]
 fn a_running_worker_checks_the_folder_that_is_at_the_url_now() {
     let site = two_stores();
     let node = Node::start(&site);

@@ -31,6 +31,8 @@ const PAUSE: i64 = 5000;
 const MEND: i64 = 10 * MINUTE;
 /// Interval between tests that a point is restorable from one store alone, in milliseconds.
 const TEST: i64 = DAY;
+/// The lowest level that finds a missing pack whose index segment is missing, too.
+const SOURCE_VERIFY: StoreTask = StoreTask::Verify(Level::Recipes);
 
 /// The commands due in all vaults with several stores. `now_ms` is the monotonic time. The cost is linear in their stores.
 pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Command> {
@@ -80,7 +82,10 @@ pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms):
     for (number, store) in main.into_iter().chain(others) {
         due.extend(look.absence(*number, store));
         due.extend(look.replacement(*number, store));
-        due.extend(look.filling(*number, store));
+        match look.source_to_verify(store) {
+            Some(old) => due.extend(look.source_verify(old)),
+            None => due.extend(look.filling(*number, store)),
+        }
         due.extend(look.reading(*number, store));
     }
     due
@@ -250,6 +255,35 @@ impl ReplicaPlanner<'_> {
             Some((job, _)) if job.state == JobState::Failed => None,
             _ => Some(Command::Enqueue(JobSpec::at_once(self.vault, work, self.now))),
         }
+    }
+
+    /// The store that a doubted replacement is filled from, until a verify has walked its points.
+    ///
+    /// That store may lack the same data without the log knowing it. Resync and check would then repeat each other for ever.
+    fn source_to_verify(self, store: &Store) -> Option<u16> {
+        let old = store.replaces.filter(|_| store.is_in_doubt())?;
+        let ReplicaState::Doubted { since, .. } = store.standing else {
+            return None;
+        };
+        let work = Work::Store(StoreJob {
+            store: old,
+            task: SOURCE_VERIFY,
+        });
+        let mut ended = self
+            .state
+            .ended_since(since)
+            .filter_map(|(_, id)| self.state.jobs().get(&id));
+        let has_ended = ended.any(|job| job.spec.vault == self.vault && job.spec.work == work);
+        (self.row.stores.get(&old)?.is_present() && !has_ended).then_some(old)
+    }
+
+    fn source_verify(self, store: u16) -> Option<Command> {
+        let work = Work::Store(StoreJob {
+            store,
+            task: SOURCE_VERIFY,
+        });
+        let is_open = self.state.open_store_job(self.vault, store, SOURCE_VERIFY).is_some();
+        (!is_open).then(|| Command::Enqueue(JobSpec::at_once(self.vault, work, self.now)))
     }
 
     /// Queues the job that copies a store's backlog, or that empties a store being removed.

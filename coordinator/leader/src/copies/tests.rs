@@ -399,6 +399,13 @@ fn a_new_store_takes_the_place_of_another_one_when_it_has_everything() {
         let job = lead.open(new, StoreTask::Check).unwrap();
         lead.story
             .ends_well(job, lead.story.worker, examined(harmed.len() as u64, harmed));
+        if !harmed.is_empty() {
+            lead.works();
+            let job = lead
+                .open(FIRST_STORE, SOURCE_VERIFY)
+                .expect("the old store may lack the same data");
+            lead.story.ends_well(job, lead.story.worker, examined(0, &[]));
+        }
     }
     lead.works();
     let row = lead.row();
