@@ -129,6 +129,8 @@ pub struct Catalogue {
     pub site_record: Bytes,
     /// The term of that plan; 0 without a plan.
     pub term: u64,
+    /// The protections that the vault's next owner inherits. Only coordinators decode them.
+    pub protections: Vec<Bytes>,
 }
 
 /// One of several stores of a vault, as a catalogue names it.
@@ -253,6 +255,7 @@ impl Catalogue {
             stores: stores.collect(),
             site_record: self.site_record.clone(),
             term: self.term,
+            protections: self.protections.clone(),
         };
         let plain = message.encode_to_vec();
         FormatError::check_bound("catalogue (bytes)", plain.len(), CATALOGUE_PLAIN_MAX)?;
@@ -332,6 +335,7 @@ impl Catalogue {
             damage: message.damage,
             site_record: message.site_record,
             term: message.term,
+            protections: message.protections,
             list: message.list.map(|list| ListId {
                 cluster: ClusterId(list.cluster),
                 begin: list.begin,

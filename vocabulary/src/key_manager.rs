@@ -17,6 +17,19 @@ use zeroize::Zeroizing;
 use crate::ids::{VaultId, hex};
 use crate::rule::{Rule, holds};
 
+/// The name of the key slot that a primary site makes for its standby. Further ones add a number, as in `standby-2`.
+pub const STANDBY_SLOT: &str = "standby";
+
+/// Whether a key slot has the name of a standby site's.
+pub fn is_standby_slot(name: &str) -> bool {
+    let number = |rest: &str| {
+        rest.strip_prefix('-')
+            .is_some_and(|number| number.parse::<u32>().is_ok())
+    };
+    name.strip_prefix(STANDBY_SLOT)
+        .is_some_and(|rest| rest.is_empty() || number(rest))
+}
+
 /// The default directory of the programs.
 pub const DIRECTORY: &str = "/etc/tresor/key-managers";
 /// The longest wrapped secret. RSA-4096 needs about 800 bytes as text, with its key's URL.

@@ -149,11 +149,25 @@ pub enum Rule {
     CleanHold,
     /// Suspect backups do not count as usual before they are accepted.
     Usual,
+    /// While an item is suspect, each further large change keeps its own predecessor.
+    FurtherChange,
+    /// A resync withdraws a store's lock promise until the next whole round.
+    LockResync,
+    /// A failed proof withdraws a store's lock promise.
+    LockProof,
+    /// Garbage collection neither moves nor deletes the packs of a locked point.
+    LockedPacks,
+    /// A pack is not deleted while a pack that its redirect names is missing.
+    RedirectTarget,
+    /// A vault's next owner inherits its protections.
+    Inherit,
+    /// An item is safe only if a store is known to have its point.
+    StoreEvidence,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 78] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -225,6 +239,13 @@ impl Rule {
         Self::Faster,
         Self::CleanHold,
         Self::Usual,
+        Self::FurtherChange,
+        Self::LockResync,
+        Self::LockProof,
+        Self::LockedPacks,
+        Self::RedirectTarget,
+        Self::Inherit,
+        Self::StoreEvidence,
     ];
 }
 

@@ -18,7 +18,7 @@ pub use keyring::{Generation, GenerationKeys, Key, Keyring};
 pub use kit::RecoveryKit;
 pub use opening::{
     Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, managed_secrets,
-    names_slot_kind, open_revisions,
+    names_slot_kind, open_revisions, standby_secrets,
 };
 pub(crate) use revision::check_format;
 pub use revision::{ObjectHash, Revision};

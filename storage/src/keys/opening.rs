@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tresor_vocabulary::ids::{VaultId, hex};
+use tresor_vocabulary::key_manager::is_standby_slot;
 
 use super::keyring::{Generation, Key, Keyring};
 use super::revision::{Decoded, ObjectHash, Revision};
@@ -136,6 +137,18 @@ pub fn names_slot_kind(vault: VaultId, objects: &[RevisionObject], kind: super::
         .take(KEY_REVISIONS_MAX)
         .filter_map(|o| Decoded::read(vault, &o.name, &o.bytes).ok());
     readable.any(|decoded| decoded.revision.slots().any(|slot| slot.kind == kind))
+}
+
+/// The wrapped secrets of the key slots that belong to standby sites. The result is unauthenticated.
+pub fn standby_secrets(vault: VaultId, objects: &[RevisionObject]) -> Vec<super::ManagedSecret> {
+    let readable = objects
+        .iter()
+        .filter_map(|o| Decoded::read(vault, &o.name, &o.bytes).ok());
+    let slots = readable.flat_map(|decoded| Vec::from_iter(decoded.revision.slots()));
+    slots
+        .filter(|slot| is_standby_slot(&slot.name))
+        .filter_map(|slot| slot.managed)
+        .collect()
 }
 
 /// The wrapped secrets of all readable revisions, in their order. The result is unauthenticated.

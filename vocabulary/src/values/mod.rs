@@ -53,6 +53,7 @@ macro_rules! closed_set {
 
 mod audit;
 mod cluster;
+mod conditions;
 mod jobs;
 mod protection;
 mod recovery;
@@ -61,6 +62,7 @@ mod vaults;
 
 pub use audit::*;
 pub use cluster::*;
+pub use conditions::*;
 pub use jobs::*;
 pub use protection::*;
 pub use recovery::*;

@@ -4,7 +4,7 @@ closed_set! {
     /// Whether a cluster or a vault is safe.
     Verdict {
         Safe = "safe",
-        /// An item lacks a current point or drill, or a store is in danger.
+        /// A condition of an item is false or unknown, or a store is in danger.
         NotSafe = "not safe",
         /// Stored data is lost.
         Damaged = "damaged",
@@ -21,6 +21,7 @@ closed_set! {
         Vault = "vault",
         Item = "item",
         Cluster = "cluster",
+        Quota = "quota",
     }
 }
 
@@ -36,8 +37,10 @@ closed_set! {
         /// The item has no point yet.
         Never = "never",
         Late = "late",
-        /// The item's drill failed or is overdue.
+        /// The item's drill failed or is overdue, or its policy's first drill has not passed yet.
         NeedsDrill = "needs drill",
+        /// Another condition of the item is false or unknown.
+        AtRisk = "at risk",
         NoSchedule = "no schedule",
         Ok = "ok",
     }
@@ -51,15 +54,16 @@ impl ItemState {
         Self::Never,
         Self::Late,
         Self::NeedsDrill,
+        Self::AtRisk,
         Self::NoSchedule,
         Self::Ok,
         Self::Unprotected,
     ];
 
-    /// Whether the item lacks an intact point that is as recent as its policy requires, or the proof that it boots.
+    /// Whether one of the item's conditions is false or unknown.
     pub const fn is_unsafe(self) -> bool {
         match self {
-            Self::Damaged | Self::Failing | Self::Never | Self::Late | Self::NeedsDrill => true,
+            Self::Damaged | Self::Failing | Self::Never | Self::Late | Self::NeedsDrill | Self::AtRisk => true,
             Self::NoSchedule | Self::Ok | Self::Unprotected => false,
         }
     }
@@ -105,5 +109,19 @@ closed_set! {
         Unprotected = "unprotected",
         /// It is protected, and no worker sees it.
         Gone = "gone",
+    }
+}
+
+closed_set! {
+    /// What a user sets up to keep a vault's points from being deleted, or from the wrong people. The most important comes first.
+    Protection {
+        TwoPersonRule = "two-person rule",
+        StoreLock = "store lock",
+        Tenant = "tenant",
+        SuspectMark = "suspect mark",
+        PointLock = "point lock",
+        Hold = "hold",
+        KeepUntil = "keep-until",
+        StandbyKey = "standby's key",
     }
 }

@@ -192,3 +192,13 @@ impl LockTask {
         }
     }
 }
+
+closed_set! {
+    /// What opens a key slot.
+    SlotKind {
+        File = "file",
+        Passphrase = "passphrase",
+        Kit = "recovery kit",
+        Manager = "key manager",
+    }
+}
