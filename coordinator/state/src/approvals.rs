@@ -227,6 +227,9 @@ impl State {
     fn request(&self, entry: &Entry) -> Option<Request> {
         let (values, detail) =
             matches!(entry.actor, Actor::Token(_) | Actor::Local { .. }).then(|| self.guard(entry))??;
+        if self.has_inherited_rule() && !self.is_under_inherited_rule(&entry.command) {
+            return None;
+        }
         let (action, object) = super::audit::describe(self, &entry.command);
         let values = if holds(Rule::RequestIds) {
             values
@@ -325,12 +328,14 @@ impl State {
         let mut row = self.approvals().cloned().unwrap_or_default();
         match change {
             ApprovalChange::Require(None) => {
+                self.publish_own_rule();
                 self.approvals.clear();
                 self.manual.clear();
                 return Ok(Reply::Done);
             }
             ApprovalChange::Require(Some(rule)) => {
                 self.check_approval_rule(actor, rule)?;
+                self.publish_own_rule();
                 (row.rule, row.requests) = (rule.clone(), Default::default());
             }
             ApprovalChange::Approve(id) => row.approve(*id, token_of(actor), self.clock.now)?,

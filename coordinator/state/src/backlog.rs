@@ -442,6 +442,10 @@ impl State {
             true => self.drop_settled(vault, 0..=u64::MAX),
             false => self.drop_settled(vault, before..=level),
         }
+        // ◆ A resync accepts objects that are there already. A seed has put them without locks.
+        if becomes_whole && self.tracks_protections() && holds(Rule::LockResync) {
+            self.demand_whole_round(vault, number);
+        }
         if has_lost_moves {
             self.lose_list(vault);
         }

@@ -257,6 +257,25 @@ impl State {
         });
     }
 
+    /// Extends a confirmed suspicion to the item's next older and next newer point, which may share the damaged data.
+    /// Their verifies continue the search, until it reaches intact points.
+    pub(super) fn suspect_neighbours(&mut self, id: VaultId, point: PointId) {
+        let mut stores = self.conditions.get(&id).into_iter().flat_map(|row| &row.stores);
+        let store = stores.find(|(_, known)| known.suspicions.iter().any(|known| known.point == Some(point)));
+        let (Some((&store, _)), Some(row), true) = (store, self.points.get(&point), self.tracks_protections()) else {
+            return;
+        };
+        let mut points = Vec::from_iter(self.points_of(row.item));
+        let at = points.iter().position(|other| *other == point).unwrap_or(0);
+        points.truncate(at + 2);
+        for neighbour in points.split_off(at.saturating_sub(1)) {
+            if self.points.get(&neighbour).is_some_and(|row| !row.harmed) {
+                let why = format!("point {neighbour} may share the damaged data of point {point}");
+                let _ = self.note_store(id, store, &StoreFinding::Suspicion(why, Some(neighbour)));
+            }
+        }
+    }
+
     /// Packs that are fenced for an eviction, and may be gone.
     pub fn evicted(&self, id: VaultId) -> Damage {
         self.conditions

@@ -40,6 +40,8 @@ pub enum RowSelector {
     Signal(ItemId),
     /// Where an item's VM last ran.
     Location(ItemId),
+    SourceChange(ItemId),
+    Protections(VaultId),
 }
 
 impl State {
@@ -98,6 +100,8 @@ impl State {
             RowSelector::PointLocks(id) => self.point_locks.stored(44, &id),
             RowSelector::Signal(id) => self.suspect(id).and_then(|_| self.signals.stored(47, &id)),
             RowSelector::Location(id) => self.locations.stored(52, &id),
+            RowSelector::Protections(id) => self.protections.stored(58, &id),
+            RowSelector::SourceChange(id) => self.source_changes.stored(59, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 use tresor_coordinator_site::SiteChange;
-use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::Role;
 
@@ -14,6 +15,9 @@ use super::entry::{Actor, Entry, Time};
 use super::key_slots::{CHECK, KeyChange};
 use super::locks::LockTask;
 use super::rows::VaultState;
+use crate::command::JobSpec;
+use crate::protections::is_weaker;
+use crate::work::StoreJob;
 
 /// The ids and values of a guarded command, and those that its audit text lacks. Both omit what differs in each repetition.
 pub(super) type Guarded = (Vec<u8>, String);
@@ -88,6 +92,65 @@ impl State {
         ))
     }
 
+    /// Whether an inherited rule covers a guarded command: it could cost a vault that has brought the rule its points or protections.
+    ///
+    /// Only a delay approves under that rule. So it leaves the rest free, which a site needs after a disaster: hosts, tokens, keys and new stores.
+    pub(super) fn is_under_inherited_rule(&self, command: &Command) -> bool {
+        use Command as C;
+        let inherits = |vault: &VaultId| {
+            self.protections(*vault)
+                .is_some_and(|row| row.inherited_delay.is_some())
+        };
+        let has_item = |item: &ItemId| self.items.get(item).is_some_and(|row| inherits(&row.spec.vault));
+        let has_point = |point: &PointId| self.points.get(point).is_some_and(|row| has_item(&row.item));
+        let lock_of = |vault, store| {
+            let pending = self.pending_lock(vault, self.store_url(vault, store).ok()?);
+            pending.or_else(|| self.store_locks(vault, store)?.policy)
+        };
+        let deletes = |spec: &JobSpec| {
+            let is_deletion = matches!(
+                spec.work,
+                Work::Delete
+                    | Work::Store(StoreJob {
+                        task: StoreTask::Empty,
+                        ..
+                    })
+            );
+            is_deletion && inherits(&spec.vault)
+        };
+        match command {
+            C::HidePoints { points, .. }
+            | C::ForgetPoints { points, .. }
+            | C::GiveUpPoints { points }
+            | C::LosePoints { points, .. } => points.iter().any(has_point),
+            C::Hold { point, .. } | C::Release { point } => has_point(point),
+            C::AcceptItem { item, .. } | C::UpdateItem { item, .. } | C::SetMachine { item, .. } => has_item(item),
+            C::Protect { spec, .. } | C::ProtectMachine { spec, .. } => inherits(&spec.vault),
+            C::AddRule { spec, .. } => inherits(&spec.vault),
+            C::UpdatePolicy { policy, .. } | C::SetTogether { policy, .. } | C::SetPolicy { policy, .. } => self
+                .items
+                .values()
+                .any(|item| item.spec.policy == Some(*policy) && inherits(&item.spec.vault)),
+            C::RemoveVault { vault }
+            | C::Site { vault, .. }
+            | C::RemoveStore {
+                vault, is_lost: true, ..
+            }
+            | C::RemoveStore {
+                vault, deletes: true, ..
+            } => inherits(vault),
+            C::RemoveStore { vault, store, .. } => inherits(vault) && lock_of(*vault, *store).is_some(),
+            C::SetLock { vault, store, policy } => {
+                let weakens = |new| lock_of(*vault, *store).is_some_and(|old| is_weaker(new, old));
+                inherits(vault) && policy.is_none_or(weakens)
+            }
+            C::Enqueue(spec) => deletes(spec),
+            C::Retry { job } => self.jobs.get(job).is_some_and(|job| deletes(&job.spec)),
+            C::Approval(_) => true,
+            _ => false,
+        }
+    }
+
     /// `None` for a harmless command. The match has no wildcard, so somebody must decide about each new command.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn guard(&self, entry: &Entry) -> Option<Guarded> {
@@ -158,13 +221,24 @@ impl State {
             C::AddRule { .. } => whole(true),
             C::Site {
                 vault,
-                change: SiteChange::Apply(plan, _),
+                change: SiteChange::Apply(plan, steps),
             } => {
                 let (before, detail) = (
                     self.recovery_plan(*vault)?,
                     format!("it keeps short points for {} minutes", plan.keep / 60_000),
                 );
-                (plan.keep < before.keep || plan.deletes_replicas && !before.deletes_replicas)
+                let members = self.sites.get(vault)?.record.members.iter();
+                // The leader drops the VMs that a user has unprotected.
+                let dropped = members.filter(|(item, _)| {
+                    !steps.contains_key(item) && self.items.get(item).is_some_and(|row| row.protected)
+                });
+                let dropped = if self.tracks_protections() { dropped.count() } else { 0 };
+                let detail = if dropped > 0 {
+                    format!("{detail}, and drops {dropped} of its VMs")
+                } else {
+                    detail
+                };
+                (plan.keep < before.keep || plan.deletes_replicas && !before.deletes_replicas || dropped > 0)
                     .then(|| guarded(&entry.command, detail))
             }
             C::Site { change, .. } => whole(matches!(change, SiteChange::Remove | SiteChange::Expire(_))),

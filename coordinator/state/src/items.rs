@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_base::Time;
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_path};
 use tresor_vocabulary::ids::{ItemId, VaultId};
@@ -11,6 +12,7 @@ use super::indexes::Change;
 use super::machines::Machine;
 use super::rows::Item;
 use super::{ITEMS_MAX, State};
+use crate::command::DiskSpec;
 
 const DISKS_MAX: usize = 128;
 
@@ -79,6 +81,34 @@ impl State {
         Ok(())
     }
 
+    /// When an item last got other disks or another VM. Its older points are of the former source.
+    pub fn source_changed_at(&self, id: ItemId) -> Option<Time> {
+        self.source_changes.get(&id).copied()
+    }
+
+    /// Compares an item's next source with its present one. Only sources of the same kind are comparable.
+    pub(super) fn note_source(&mut self, id: ItemId, spec: &ItemSpec, machine: Option<&MachineSpec>) {
+        let Some(item) = self.items.get(&id) else { return };
+        let is_other = match (self.machines.get(&id), machine) {
+            (Some(before), Some(after)) => before.spec.at != after.at,
+            // An adopted item names no disks.
+            (None, None) => {
+                let had = |disk: &DiskSpec| item.spec.disks.iter().any(|known| known.path == disk.path);
+                !item.spec.disks.is_empty() && (item.spec.host != spec.host || !spec.disks.iter().all(had))
+            }
+            (Some(_), None) | (None, Some(_)) => false,
+        };
+        if is_other {
+            self.note_other_source(id);
+        }
+    }
+
+    pub(super) fn note_other_source(&mut self, id: ItemId) {
+        if self.tracks_protections() && self.newest_point(id).is_some() {
+            self.source_changes.insert(id, self.clock.now);
+        }
+    }
+
     pub(super) fn protect(
         &mut self,
         index: u64,
@@ -97,6 +127,7 @@ impl State {
             Refusal::check_room("items", self.items.len(), ITEMS_MAX)?;
         }
         let (id, now) = (before.unwrap_or(id), self.clock.now);
+        self.note_source(id, spec, machine);
         let known = self.items.get(&id).cloned();
         let mut item = known.unwrap_or_else(|| Item::new(spec.clone(), index, now));
         let disks = std::mem::replace(&mut item.spec, spec.clone()).disks;
@@ -145,6 +176,9 @@ impl State {
             }
             self.check_policy_of(spec)?;
         }
+        if !is_machine && !self.machines.contains(&id) {
+            self.note_source(id, spec, None);
+        }
         let mut item = before.clone();
         if spec.policy != before.spec.policy {
             item.since = self.clock.now;
@@ -185,6 +219,7 @@ impl State {
             self.hosts.remove(&id);
             self.item_drills.remove(&id);
             self.signals.remove(&id);
+            self.source_changes.remove(&id);
         }
     }
 }

@@ -14,8 +14,9 @@ use super::limits::LimitSubject;
 use super::queue::needs;
 use super::rows::{Job, JobState, VaultState};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
+use crate::locks::LockTask;
 
-use crate::work::SiteJob;
+use crate::work::{LocksJob, SiteJob};
 
 const ROUTINE_JOBS_MAX: usize = 2000;
 
@@ -41,7 +42,15 @@ impl State {
             _ if spec.work.point().is_some() => self.readable_vault(spec.vault)?,
             _ => self.lasting_vault(spec.vault)?,
         };
-        if vault.state == VaultState::Claiming && spec.work != Work::Claim {
+        // ◆ A claim may wait for a key for weeks. Locks must not end meanwhile, and a round without a claim only extends them.
+        let is_round = matches!(
+            spec.work,
+            Work::Locks(LocksJob {
+                task: LockTask::Round(1..),
+                ..
+            })
+        ) && self.tracks_protections();
+        if vault.state == VaultState::Claiming && spec.work != Work::Claim && !is_round {
             return Err(Refusal::held(format!("vault {} is still being made", vault.spec.name)));
         }
         spec.work.kind().admit(self, spec)

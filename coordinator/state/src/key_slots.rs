@@ -11,7 +11,7 @@ use tresor_coordinator_base::texts::{check_blob, check_count};
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
 use tresor_vocabulary::key_manager::SecretId;
 use tresor_vocabulary::rule::{Rule, holds};
-use tresor_vocabulary::values::{AuditAction, KeyGrant};
+use tresor_vocabulary::values::{AuditAction, KeyGrant, SlotKind};
 
 use super::audit::vault_name;
 use super::command::{JobSpec, VaultOrigin, VaultSpec, Work};
@@ -119,6 +119,18 @@ impl VaultKeys {
     pub fn add(&mut self, secret: &SlotSecret) {
         self.secrets.retain(|known| known.id != secret.id);
         self.secrets.insert(0, secret.clone());
+    }
+
+    /// Forgets a recovery kit's secret once a newer secret has a slot. Otherwise revoking a key manager's key would not lock the vault.
+    fn drop_replaced_kit(&mut self) {
+        let newest = self.current().next().map(|secret| secret.id);
+        let is_kit = |secret: &SlotSecret| {
+            self.listing
+                .slot_of(secret)
+                .is_some_and(|slot| SlotKind::of(&slot.kind) == Some(SlotKind::Kit))
+        };
+        self.secrets
+            .retain(|secret| Some(secret.id) == newest || !is_kit(secret));
     }
 
     /// Takes what a job has read, and drops the secrets that open no slot.
@@ -291,6 +303,9 @@ impl State {
                 let mut stores = self.stores.get(&vault).into_iter().flat_map(|row| row.stores.keys());
                 let has_lagging_store = stores.any(|number| self.old_keys_since(vault, *number).is_some());
                 keys.settle(listing, has_lagging_store, self.clock.now);
+                if self.tracks_protections() && !has_lagging_store {
+                    keys.drop_replaced_kit();
+                }
                 self.set_platform_key(vault, &keys);
             }
             None => keys.is_listed = false,

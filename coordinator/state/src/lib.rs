@@ -25,7 +25,7 @@
 //! | 13 | drills |
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
-//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock |
+//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -84,6 +84,7 @@ pub mod observations;
 mod outcome;
 mod points;
 mod policies;
+pub mod protections;
 pub mod queue;
 mod recover_cluster;
 #[doc(hidden)]
@@ -272,6 +273,9 @@ pub struct State {
     hold_owners: Table<PointId, access::Scope>,
     /// By the number of their audit entries.
     clock_events: Table<u64, clock_events::ClockEvent>,
+    protections: Table<VaultId, protections::VaultProtections>,
+    /// When items that had points got other disks or another VM.
+    source_changes: Table<ItemId, entry::Time>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -281,7 +285,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 58;
+const TABLES: u8 = 60;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -296,7 +300,7 @@ macro_rules! with_tables {
             (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys)
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
             (48, token_access) (49, provider) (50, grants) (51, quotas)
-            (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events))
+            (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes))
     };
 }
 

@@ -106,6 +106,14 @@ impl State {
         }
         self.worker_named(worker)
             .ok_or_else(|| Refusal::missing("worker", worker))?;
+        // Points of an unconfirmed host may have come from the wrong copy.
+        let is_unconfirmed = |known: &VmLocation| matches!(known.evidence, Evidence::Assumed | Evidence::Disputed);
+        if self
+            .location(item)
+            .is_some_and(|known| known.worker != worker && is_unconfirmed(known))
+        {
+            self.note_other_source(item);
+        }
         self.set_location(item, VmLocation::new(worker, Evidence::Stated));
         // ◆ This copy's dirty bitmaps know nothing of the points that another copy gave.
         self.machines.change(&item, |row| row.since_full = u32::MAX);

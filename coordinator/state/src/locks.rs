@@ -1,17 +1,28 @@
 //! The object locks of stores and of single points. The log knows seven dates of a store, and nothing of single objects.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
-use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_coordinator_base::texts::shortened;
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::lock::{LockPolicy, SHARES};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::entry::Time;
 use super::sweeps::ListRow;
+use crate::command::Work;
+use crate::observations::Observation;
+use crate::protections::FailedProof;
+use crate::rows::{Job, JobState};
+use crate::work::LocksJob;
 
 /// The first log version with locks, approvals and the ransomware signal.
 pub const LOCKS_FORM: u16 = 15;
+/// The longest text that is kept of a failed proof, in bytes.
+const OBJECT_MAX: usize = 512;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockTask {
@@ -137,13 +148,176 @@ impl State {
             .any(|row| row.policy.is_some())
     }
 
+    /// Store locks that are not in effect, by URL. A vault's own store resumes its lock after a probe.
+    pub fn pending_locks(&self, vault: VaultId) -> impl Iterator<Item = (&str, LockPolicy)> {
+        let pending = self.protections(vault).into_iter().flat_map(|row| &row.pending_locks);
+        pending.map(|(url, policy)| (url.as_str(), *policy))
+    }
+
+    pub fn pending_lock(&self, vault: VaultId, url: &str) -> Option<LockPolicy> {
+        self.protections(vault)?.pending_locks.get(url).copied()
+    }
+
+    pub fn failed_proof(&self, vault: VaultId, url: &str) -> Option<&FailedProof> {
+        self.protections(vault)?.failed_proofs.get(url)
+    }
+
+    /// The floor of a store. ◆ After a failed proof there is none, until a proof passes.
+    pub fn promised_floor(&self, vault: VaultId, url: &str) -> Option<Time> {
+        let floor = self.locks.get(&vault)?.get(url)?.floor();
+        floor.filter(|_| self.failed_proof(vault, url).is_none())
+    }
+
     /// Until when a point is immutable, by store.
     pub fn immutable_until(&self, vault: VaultId, point: PointId) -> impl Iterator<Item = (u16, Time)> {
-        self.locks_of(vault).filter_map(move |(store, url, row)| {
-            let is_whole = self.is_whole_in(vault, store, point) && !self.points.get(&point)?.harmed;
+        let has_locks = self.locks.contains(&vault) || self.point_locks.contains(&point);
+        let stores = if has_locks && !self.is_standby(vault) {
+            self.stores_of(vault)
+        } else {
+            Vec::new()
+        };
+        stores.into_iter().filter_map(move |(store, url)| {
+            let is_whole = self.restores(vault, store, point) && !self.points.get(&point)?.harmed;
             let own = self.point_locks.get(&point).and_then(|locks| locks.get(url)).copied();
-            Some((store, row.floor().filter(|_| is_whole).max(own)?))
+            let own = own.filter(|until| self.may_have_point_lock(vault, url, *until));
+            Some((store, self.promised_floor(vault, url).filter(|_| is_whole).max(own)?))
         })
+    }
+
+    /// ◆ A point lock covers the vault's header, too. So the header's lock shows whether a store has the locks that a catalogue has brought.
+    fn may_have_point_lock(&self, vault: VaultId, url: &str, until: Time) -> bool {
+        let is_inherited = self.protections(vault).is_some_and(|row| row.has_inherited_point_locks);
+        let header = || Some(self.locks.get(&vault)?.get(url)?.last.header_until);
+        // Stores keep whole seconds.
+        !is_inherited || header().is_some_and(|header| header.0 / 1000 >= until.0 / 1000)
+    }
+
+    /// The points of a vault whose own lock still lasts, or that an open job is about to lock.
+    pub fn locked_points(&self, vault: VaultId) -> BTreeSet<PointId> {
+        let locked = self.point_locks.iter().map(|(point, _)| *point);
+        let locked = locked.filter(|point| self.check_not_locked(*point).is_err());
+        let jobs = self.open_jobs().filter(|_| self.locks.contains(&vault));
+        let locking = jobs.filter_map(|job| match self.jobs.get(&job)?.spec.work {
+            Work::Locks(LocksJob {
+                task: LockTask::Lock(point, _),
+                ..
+            }) => Some(point),
+            _ => None,
+        });
+        locked
+            .chain(locking)
+            .filter(|point| self.point_in(vault, *point).is_some())
+            .collect()
+    }
+
+    pub(super) fn lock_point(&mut self, point: PointId, url: String, until: Time) {
+        let mut locks = self.point_locks.remove(&point).unwrap_or_default();
+        locks
+            .entry(url)
+            .and_modify(|known| *known = until.max(*known))
+            .or_insert(until);
+        self.point_locks.insert(point, locks);
+        self.change_point(point, |row| {
+            (row.keep_until, row.hidden) = (row.keep_until.max(Some(until)), None);
+        });
+    }
+
+    /// What a job's report of proven points changes about the promise of its store, if anything.
+    pub fn judge_proof(&self, job: JobId, report: &v1::LocksReport) -> Option<Observation> {
+        let job = self.jobs.get(&job)?;
+        let (spec, began) = (&job.spec, job.attempts.last()?.started);
+        let Work::Locks(LocksJob {
+            store,
+            task: task @ (LockTask::Prove(_) | LockTask::Repair),
+        }) = spec.work
+        else {
+            return None;
+        };
+        let (_, url, row) = self.locks_of(spec.vault).find(|(number, ..)| *number == store)?;
+        // A round may have raised the floor while the proof ran, so no more than the period is demanded.
+        let promised = row
+            .floor()?
+            .min(Time(report.now.saturating_add(row.policy?.period).saturating_mul(1000)));
+        // A replica may have got such a point only after the proof had missed it.
+        let made_since = self
+            .ended_since(began)
+            .filter_map(|(_, job)| match self.jobs.get(&job)? {
+                Job {
+                    spec,
+                    state: JobState::Done { point },
+                    ..
+                } if spec.work.writes_packs() => *point,
+                _ => None,
+            });
+        let made_since = BTreeSet::from_iter(made_since);
+        let is_promised = |proven: &&v1::PointLock| {
+            let point = proven.point.parse().ok().filter(|point| !made_since.contains(point));
+            point.is_some_and(|point| {
+                self.restores(spec.vault, store, point) && self.points.get(&point).is_some_and(|row| !row.harmed)
+            })
+        };
+        let mut proven = report.points.iter().filter(is_promised);
+        let broken = proven.find(|proven| Time(proven.until.saturating_mul(1000)) < promised);
+        let is_of_all_points = !matches!(task, LockTask::Prove(Some(_)));
+        let failure = match (broken, self.failed_proof(spec.vault, url)) {
+            (Some(proven), None) => Some(shortened(&proven.object, OBJECT_MAX)),
+            (None, Some(_)) if is_of_all_points => None,
+            _ => return None,
+        };
+        Some(Observation::LockProof(spec.vault, store, failure))
+    }
+
+    /// ◆ A failed proof withdraws the promise, and starts a whole round.
+    pub(super) fn note_proof(&mut self, vault: VaultId, store: u16, object: Option<&str>) -> Result<Reply, Refusal> {
+        let (url, at) = (self.store_url(vault, store)?.to_owned(), self.clock.now);
+        match object.filter(|_| holds(Rule::LockProof)) {
+            Some(object) => {
+                let failed = FailedProof {
+                    at,
+                    object: shortened(object, OBJECT_MAX),
+                };
+                self.change_protections(vault, |row| _ = row.failed_proofs.insert(url, failed));
+                self.demand_whole_round(vault, store);
+            }
+            None => self.change_protections(vault, |row| _ = row.failed_proofs.remove(&url)),
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Withdraws the promise of a locked store until its next whole round.
+    pub(super) fn demand_whole_round(&mut self, vault: VaultId, store: u16) {
+        let since = (self.clock.applied, self.clock.now);
+        let locked = self
+            .locks_of(vault)
+            .find(|(number, _, row)| *number == store && row.policy.is_some());
+        if let Some(url) = locked.map(|(_, url, _)| url.to_owned()) {
+            self.change_locks(vault, url, |row| row.restart(since));
+        }
+    }
+
+    /// Notes that a store leaves its vault. If it was the only locked one, its lock stays pending until a user decides.
+    pub(super) fn note_leaving_store(&mut self, vault: VaultId, url: &str) {
+        if !self.tracks_protections() {
+            return;
+        }
+        let own = self.locks.get(&vault).and_then(|rows| rows.get(url)?.policy);
+        let has_other = self
+            .locks_of(vault)
+            .any(|(_, other, row)| other != url && row.policy.is_some());
+        if let Some(policy) = own.filter(|_| !has_other) {
+            self.change_protections(vault, |row| _ = row.pending_locks.insert(url.to_owned(), policy));
+            self.publish_protections(vault);
+        }
+        self.protections.change(&vault, |row| _ = row.failed_proofs.remove(url));
+        // ◆ Another bucket may get this URL. So its point locks still refuse a removal, but promise nothing in any store.
+        for point in self.locked_points(vault) {
+            self.point_locks.change(&point, |locks| {
+                if let Some(until) = locks.remove(url) {
+                    let known = locks.entry(String::new()).or_default();
+                    *known = until.max(*known);
+                }
+            });
+        }
     }
 
     pub(super) fn check_not_locked(&self, point: PointId) -> Result<(), Refusal> {
@@ -218,8 +392,17 @@ impl State {
             return Err(Refusal::held("no probe has shown that the store accepts these locks"));
         }
         self.catalogue_falls_behind(vault);
+        let has_failed = self.failed_proof(vault, &url).is_some();
+        // This is the user's word on the locks of former stores, too. Those that may rejoin keep theirs, unless locks end here.
+        let mut others = self.regions(vault);
+        others.retain(|other, _| *other != url && (policy.is_some() || self.vault_at(other).is_some()));
+        self.change_protections(vault, |row| {
+            row.pending_locks.retain(|pending, _| others.contains_key(pending));
+            row.failed_proofs.retain(|failed, _| *failed != url || policy.is_some());
+        });
+        self.publish_protections(vault);
         self.change_locks(vault, url, |row| {
-            if std::mem::replace(&mut row.policy, policy) != policy || policy.is_none() {
+            if std::mem::replace(&mut row.policy, policy) != policy || policy.is_none() || has_failed {
                 row.restart(since);
             }
         });

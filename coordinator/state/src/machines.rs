@@ -289,6 +289,7 @@ impl State {
             return Err(Refusal::held(format!("item {} is not protected", spec.name)));
         }
         let reply = self.update_item(index, id, version, spec, true)?;
+        self.note_source(id, spec, Some(machine));
         let known = self.machines.get(&id);
         let goes_on = known.filter(|known| known.spec.at == machine.at && known.distrusted.is_none());
         let since_full = goes_on.map_or(u32::MAX, |known| known.since_full);

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{BATCH_MAX, check_batch, check_count, check_line};
-use tresor_vocabulary::ids::{ItemId, MachineId, PointId, WorkerId};
+use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
 use super::access::Scope;
 use super::entry::Time;
 use super::locations::LocationChange;
 use super::{ITEMS_MAX, State};
+use crate::protections::Carried;
 
 /// The first log version with observations, and with the owners of holds.
 pub const OBSERVATIONS_FORM: u16 = 16;
@@ -33,6 +34,10 @@ pub enum Observation {
     Restored(ItemId, Vec<MachineId>, Scope),
     /// Restored machines that their provider no longer lists. Their ids may be used again.
     RestoredGone(Vec<MachineId>),
+    /// Protections from the catalogue of a vault's former owner, or of its primary site.
+    Inherited(VaultId, Vec<Carried>),
+    /// The result of a proof of a store's locks. If it has failed, the first object with too short a lock.
+    LockProof(VaultId, u16, Option<String>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -109,6 +114,8 @@ impl State {
     pub(super) fn record(&mut self, observation: &Observation) -> Result<Reply, Refusal> {
         match observation {
             Observation::Locations(changes) => return self.note_locations(changes),
+            Observation::Inherited(vault, records) => return self.inherit(*vault, records),
+            Observation::LockProof(vault, store, object) => return self.note_proof(*vault, *store, object.as_deref()),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

@@ -40,6 +40,9 @@ impl State {
         let is_held_back = self.points.get(&id).is_some_and(Point::is_held_back);
         if let Some(vault) = vault {
             self.catalogue_falls_behind(vault);
+            if reason.is_none() && self.points.get(&id).is_some_and(|point| point.held.is_some()) {
+                self.publish_protections(vault);
+            }
             if is_held_back != was_held_back {
                 self.views
                     .note_held_back(if is_held_back { Comes } else { Goes }, id, vault);

@@ -112,7 +112,8 @@ impl State {
         // A group may have lost its role since, like a token.
         self.grants.clear();
         self.provider.clear();
-        // Nobody could approve the join tokens. Whoever recovers a cluster has its key anyway.
+        // Nobody could approve the join tokens. Each vault brings the rule's delay back with its claim.
+        self.protections.change_all(|row| row.inherited_delay = None);
         self.approvals.clear();
         self.manual.clear();
         // ◆ The lost cluster may have shortened its locks since these rows were written.
@@ -185,6 +186,8 @@ impl State {
         let points = &self.points;
         self.machines.retain(|id, _| items.contains(id));
         self.hosts.retain(|id, _| items.contains(id));
+        self.source_changes.retain(|id, _| items.contains(id));
+        self.protections.retain(|id, _| vaults.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
         self.vault_keys.retain(|id, _| vaults.contains(id));

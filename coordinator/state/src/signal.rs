@@ -77,8 +77,21 @@ impl Signal {
         (bytes(&sample) > usual.saturating_mul(4).max(sample.data / 100).max(BYTES_MIN)).then_some(usual)
     }
 
-    /// Judges a new point. `clean` is the point before it, or before the open sum, with its time.
+    /// Judges a new point as log version 15 does. `clean` is the point before it, or before the open sum, with its time.
     pub fn observe(&mut self, new: Sample, is_short: bool, clean: (PointId, Time), now: Time) -> Verdict {
+        let was_suspect = self.suspect.is_some();
+        let verdict = self.judge(new, is_short, clean, now);
+        if was_suspect && holds(Rule::CleanHold) {
+            Verdict::Usual
+        } else {
+            verdict
+        }
+    }
+
+    /// As [`Self::observe`], but also judges the changes that follow a suspect one.
+    ///
+    /// ◆ The first alarm may be false. So each further large change keeps its own predecessor.
+    pub fn judge(&mut self, new: Sample, is_short: bool, clean: (PointId, Time), now: Time) -> Verdict {
         let (since, sum) = self.open.take().unwrap_or((clean.1, Sample::default()));
         let sample = Sample {
             stored: sum.stored.saturating_add(new.stored),
@@ -104,9 +117,13 @@ impl Signal {
                 });
                 Verdict::Suspect
             }
-            (_, Some(suspect)) => {
+            (usual, Some(suspect)) => {
                 suspect.sample = std::cmp::max_by_key(sample, suspect.sample, |sample| sample.scrambled);
-                Verdict::Usual
+                match usual {
+                    Some(_) => Verdict::Suspect,
+                    None if is_large => Verdict::Keep,
+                    None => Verdict::Usual,
+                }
             }
             _ if is_large => Verdict::Keep,
             _ => Verdict::Usual,
@@ -168,7 +185,19 @@ impl State {
         let clean = others()
             .find(|(_, time)| signal.open.is_none_or(|(since, _)| *time <= since))
             .or_else(|| others().next_back())?;
-        match signal.observe(sample, self.tag(point).lineage.is_short, clean, now) {
+        let is_short = self.tag(point).lineage.is_short;
+        let verdict = match self.tracks_protections() && holds(Rule::FurtherChange) {
+            true => signal.judge(sample, is_short, clean, now),
+            false => signal.observe(sample, is_short, clean, now),
+        };
+        let is_held = self
+            .points
+            .get(&clean.0)?
+            .held
+            .as_deref()
+            .is_some_and(|why| Hold::of(why) == Hold::LastClean);
+        match verdict {
+            Verdict::Suspect if is_held && self.suspect(item).is_some() => {}
             Verdict::Usual => {}
             Verdict::Keep => self.change_point(clean.0, |row| {
                 row.keep_until = row.keep_until.max(Some(now.plus(KEEP_MS)));
@@ -197,9 +226,47 @@ impl State {
             .filter(|suspect| suspect.clean == clean)
             .ok_or_else(|| Refusal::held("the item has no suspect change"))?;
         self.signals.change(&item, |signal| _ = signal.accept());
-        self.change_point(clean, |row| {
-            _ = row.held.take_if(|why| Hold::of(why) == Hold::LastClean);
-        });
+        let has_hold = |point: &PointId| {
+            self.points
+                .get(point)
+                .and_then(|row| row.held.as_deref())
+                .is_some_and(|why| Hold::of(why) == Hold::LastClean)
+        };
+        let later = self
+            .points_of(item)
+            .filter(|_| self.tracks_protections())
+            .filter(has_hold);
+        for point in Vec::from_iter(later.chain([clean])) {
+            self.change_point(point, |row| {
+                _ = row.held.take_if(|why| Hold::of(why) == Hold::LastClean);
+            });
+        }
         Ok(Reply::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_false_alarm_does_not_hide_the_attack_that_follows() {
+        let mut signal = Signal::default();
+        let mut judge = |stored: u64, scrambled: u64| {
+            let sample = Sample {
+                data: 1 << 30,
+                stored: stored << 20,
+                scrambled: scrambled << 20,
+            };
+            signal.judge(sample, false, (PointId([1; 16]), Time(0)), Time(0))
+        };
+        for _ in 0..5 {
+            assert_eq!(judge(1, 0), Verdict::Usual);
+        }
+        let verdicts = [judge(20, 20), judge(1, 0), judge(500, 0), judge(1000, 1000)];
+        assert_eq!(
+            verdicts,
+            [Verdict::Suspect, Verdict::Usual, Verdict::Keep, Verdict::Suspect]
+        );
     }
 }

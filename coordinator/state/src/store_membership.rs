@@ -414,6 +414,9 @@ impl State {
 
     /// Drops all records of a removed store.
     pub(super) fn forget_store(&mut self, id: VaultId, number: u16) {
+        if let Ok(url) = self.store(id, number).map(|(_, store)| store.url.clone()) {
+            self.note_leaving_store(id, &url);
+        }
         self.forget_condition(id, number);
         self.forget_left_out_of(id, number);
         self.stores.change(&id, |row| {

@@ -220,6 +220,7 @@ impl State {
         if self.items_of(id).next().is_some() {
             return Ok(Reply::Changed(dropped));
         }
+        self.forget_protections(id);
         if let Some(vault) = self.vaults.remove(&id) {
             self.views.vault_names.remove(&vault.spec.name);
         }
@@ -261,6 +262,7 @@ impl State {
                 self.hosts.remove(&item);
                 self.item_drills.remove(&item);
                 self.signals.remove(&item);
+                self.source_changes.remove(&item);
                 left -= 1;
             }
         }

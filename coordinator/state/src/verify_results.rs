@@ -125,6 +125,9 @@ impl State {
         if is_new || !said.harmed.is_empty() {
             self.note_findings(index, vault, said.harmed);
         }
+        if let Some(point) = point.filter(|point| said.harmed.contains(point)) {
+            self.suspect_neighbours(vault, point);
+        }
         let findings = said.findings;
         self.clear_suspicion((vault, None), session, |suspected| match point {
             Some(_) => suspected == point && level.reads(),

@@ -143,6 +143,7 @@ impl JobKind for LocksJob {
                 .filter(|point| !state.is_whole_in(vault, self.store, **point))
                 .map(|point| point.0.to_vec().into())
                 .collect(),
+
             shares,
             behind,
             until,
@@ -156,21 +157,23 @@ impl JobKind for LocksJob {
         };
         let url = state.store_url(done.vault, self.store)?.to_owned();
         if let LockTask::Lock(point, until) = self.task {
-            let mut locks = state.point_locks.remove(&point).unwrap_or_default();
-            locks
-                .entry(url)
-                .and_modify(|known| *known = until.max(*known))
-                .or_insert(until);
-            state.point_locks.insert(point, locks);
-            state.change_point(point, |row| {
-                (row.keep_until, row.hidden) = (row.keep_until.max(Some(until)), None);
-            });
+            if state
+                .protections(done.vault)
+                .is_some_and(|row| row.has_inherited_point_locks)
+            {
+                state.change_locks(done.vault, url.clone(), |row| {
+                    row.last.header_until = row.last.header_until.max(until);
+                });
+            }
+            state.lock_point(point, url, until);
+            state.publish_protections(done.vault);
         } else if self.profile().point.is_none() {
             // Deletions that began during the job look foreign to it. Without key or list, it finds only some foreign ones.
             let (list, is_behind) = state.applied_list(done.vault, self.store);
             let is_overtaken = list.is_some_and(|list| list.counted > done.session.0)
                 || state.precedes_eviction(done.vault, done.session)
                 || result.foreign == 1 && result.first_foreign.starts_with("keys/") && has_key_job(state, done);
+            let pending = state.pending_lock(done.vault, &url);
             state.change_locks(done.vault, url, |row| {
                 let before = std::mem::replace(&mut row.last, result.clone());
                 if is_overtaken || result.foreign == 0 && (is_behind || !result.is_keyed) {
@@ -192,6 +195,10 @@ impl JobKind for LocksJob {
                     );
                 }
             });
+            if pending.is_some_and(|policy| self.task == LockTask::Probe(policy)) {
+                // A standby refuses this, and keeps the lock pending.
+                let _ = state.set_lock(done.vault, self.store, pending);
+            }
         }
         Ok(AttemptEnding::Done(*counts))
     }

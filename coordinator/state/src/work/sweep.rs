@@ -96,6 +96,13 @@ fn sweep(state: &State, vault: VaultId, begin: u64, part: SweepPart) -> Result<v
         .marks
         .iter()
         .flat_map(|marks| marks.parts.iter().map(made(marks.begin)));
+    let locked = state.locked_points(vault).into_iter().filter_map(|point| {
+        Some(v1::AgentPoint {
+            point: point.0.to_vec().into(),
+            item: state.points().get(&point)?.item.0.to_vec().into(),
+            ..Default::default()
+        })
+    });
     Ok(v1::SweepWork {
         begin,
         part: part.word().to_owned(),
@@ -113,5 +120,6 @@ fn sweep(state: &State, vault: VaultId, begin: u64, part: SweepPart) -> Result<v
         dry: spec.kind == SweepKind::Dry,
         urgent: spec.is_urgent,
         returned: state.keeps_all(vault),
+        locked: locked.collect(),
     })
 }

@@ -5,6 +5,7 @@ use crate::access::{AccessChange, Scope, TokenAccess};
 use crate::approvals::ApprovalChange;
 use crate::locations::{Evidence, LocationChange, OtherCopy, StorageId, VmLocation};
 use crate::observations::{HostIdentity, OBSERVATIONS_FORM, Observation};
+use crate::protections::Carried;
 
 const FLEET: VaultId = VaultId([21; 16]);
 const VM: ItemId = ItemId([75; 16]);
@@ -94,6 +95,43 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
     });
     let shop = tenant(&mut bench, 0xd0, "shop");
     bench.by(shop, hold());
+    let policy = tresor_vocabulary::lock::LockPolicy {
+        period: 86_400,
+        is_governance: false,
+    };
+    let until = bench.now.plus(400 * 86_400_000);
+    let inherited = vec![
+        Carried::StoreLock("s3://former/fleet".into(), policy),
+        Carried::Quota(1 << 40),
+        Carried::PointLock(point_id(7500), "s3://former/fleet".into(), until),
+        Carried::KeepUntil(point_id(7500), until.plus(1000)),
+        Carried::SuspectMark(ItemId([0; 16]), Box::default()),
+        Carried::TwoPersonRule(None),
+    ];
+    bench.by(
+        Actor::Cluster,
+        Command::Observe(Observation::Inherited(FLEET, inherited)),
+    );
+    bench.by(
+        Actor::Cluster,
+        Command::Observe(Observation::LockProof(FLEET, 0, Some("packs/1".into()))),
+    );
+    let item = ItemId([79; 16]);
+    let mut spec = item_spec("moved-disk", FLEET);
+    bench.does(Command::Protect {
+        item,
+        spec: spec.clone(),
+        also: false,
+    });
+    let job = bench.queue(JobSpec {
+        vault: FLEET,
+        ..backup_of(item)
+    });
+    let leased = bench.lease(job, worker);
+    let point = committed(&bench.state, point_id(7900));
+    bench.completes(leased, Outcome::Backup(point));
+    spec.disks[0].path.push_str(".new");
+    bench.does(Command::UpdateItem { item, version: 0, spec });
     (bench.log.take().unwrap(), bench)
 }
 
@@ -125,4 +163,61 @@ fn a_late_observation_does_not_undo_the_operators_word_and_another_vm_has_no_loc
         machine: MachineSpec::new(VmLocator::Libvirt(MachineId([77; 16]))),
     });
     assert_eq!(bench.state.location(VM), None);
+}
+
+#[test]
+fn an_inherited_rule_guards_the_points_of_its_vault_and_leaves_the_cluster_free() {
+    let (_, mut bench) = observations();
+    let inherit = |delay| Command::Observe(Observation::Inherited(FLEET, vec![Carried::TwoPersonRule(delay)]));
+    bench.by(Actor::Cluster, inherit(Some(86_400_000)));
+    // Only a standby follows the end of a rule.
+    bench.by(Actor::Cluster, inherit(None));
+    assert_eq!(
+        bench.state.carried(FLEET, &[])[0],
+        Carried::TwoPersonRule(Some(86_400_000))
+    );
+
+    let user = Actor::Local { uid: 1000 };
+    let forget = Command::ForgetPoints {
+        vault: FLEET,
+        points: vec![point_id(7900)],
+    };
+    let end = Command::Approval(ApprovalChange::Require(None));
+    for command in [forget.clone(), end.clone()] {
+        assert!(matches!(
+            bench.refuses(user.clone(), command),
+            Refusal::NeedsApproval { .. }
+        ));
+    }
+    bench.by(
+        user.clone(),
+        Command::LocateItem {
+            item: VM,
+            worker: "fleet".into(),
+        },
+    );
+
+    bench.now = bench.now.plus(86_400_000 + 60_000);
+    bench.by(user.clone(), end);
+    assert!(bench.state.approvals().is_none() && !bench.state.has_inherited_rule());
+    bench.by(user, forget);
+}
+
+#[test]
+fn an_inherited_lock_replaces_only_a_weaker_one_and_promises_nothing_unseen() {
+    let (_, mut bench) = observations();
+    let url = bench.state.store_url(FLEET, 0).unwrap().to_owned();
+    let lock = |days: i64| {
+        let policy = tresor_vocabulary::lock::LockPolicy {
+            period: days * 86_400,
+            is_governance: false,
+        };
+        Carried::StoreLock(url.clone(), policy)
+    };
+    let point_lock = Carried::PointLock(point_id(7900), url.clone(), bench.now.plus(400 * 86_400_000));
+    let records = vec![lock(7), lock(365), lock(30), point_lock];
+    bench.by(Actor::Cluster, Command::Observe(Observation::Inherited(FLEET, records)));
+    assert_eq!(bench.state.pending_lock(FLEET, &url).unwrap().period, 365 * 86_400);
+    assert!(bench.state.check_not_locked(point_id(7900)).is_err());
+    assert_eq!(bench.state.immutable_until(FLEET, point_id(7900)).count(), 0);
 }
