@@ -35,6 +35,8 @@ pub struct Checks {
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
     /// The request time of a round, and the version of the store's locks at that time.
     pub(super) rounds: BTreeMap<(VaultId, u16), (Time, u64)>,
+    /// The same for probes and proofs.
+    pub(super) lock_checks: BTreeMap<(VaultId, u16), (Time, u64)>,
 }
 
 /// The verifies and lock rounds that are due in all vaults.
@@ -50,8 +52,17 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
         .get(&vault)
         .is_some_and(|row| matches!(row.state, VaultState::Ready(_)));
     let mut due = Vec::new();
-    for (number, _) in state.stores_of(vault).into_iter().filter(|_| is_ready) {
-        due.extend(super::locks::due(state, presence, (vault, number), now));
+    let awaits_claim = state
+        .vaults()
+        .get(&vault)
+        .is_some_and(|row| row.state == VaultState::Claiming);
+    for (number, _) in state.stores_of(vault) {
+        if is_ready || awaits_claim && state.store_locks(vault, number).is_some_and(|row| row.policy.is_some()) {
+            due.extend(super::locks::due(state, presence, (vault, number), now));
+        }
+        if !is_ready {
+            continue;
+        }
         let suspicion = state
             .condition(vault, number)
             .and_then(|known| known.suspicions.first());

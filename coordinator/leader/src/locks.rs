@@ -10,6 +10,9 @@ use tresor_vocabulary::ids::{JobId, VaultId};
 use super::capabilities::Capabilities;
 use super::presence::Presence;
 
+/// A priority above that of all backups.
+const URGENT: i32 = 1_000_000;
+
 /// The open round of a store.
 pub fn open_round(state: &State, vault: VaultId, store: u16) -> Option<JobId> {
     let is_round = |spec: &JobSpec| {
@@ -48,13 +51,40 @@ fn due_shares(state: &State, presence: &Presence, (vault, store): (VaultId, u16)
     (is_due && !is_behind && !presence.lacks_key(state, vault) && is_upgraded()).then_some(0)
 }
 
+/// The next job on the locks of a store.
+pub(super) fn due(state: &State, presence: &mut Presence, store: (VaultId, u16), now: Time) -> Option<Command> {
+    due_check(state, presence, store, now).or_else(|| due_round(state, presence, store, now))
+}
+
+/// The probe that resumes an inherited lock, each hour. Or the proof that may follow a failed one and its round, each day.
+fn due_check(state: &State, presence: &mut Presence, (vault, store): (VaultId, u16), now: Time) -> Option<Command> {
+    const HOUR: i64 = 3600 * 1000;
+    let (url, row) = (state.store_url(vault, store).ok()?, state.store_locks(vault, store));
+    let (task, pause) = match state.pending_lock(vault, url) {
+        Some(policy) => (LockTask::Probe(policy), HOUR),
+        None => state
+            .failed_proof(vault, url)
+            .and(row?.floor())
+            .map(|_| (LockTask::Prove(None), 24 * HOUR))?,
+    };
+    let (version, work) = (row.map_or(0, |row| row.since.0), Work::Locks(LocksJob { store, task }));
+    let last = presence.checks.lock_checks.get(&(vault, store));
+    if last.is_some_and(|(at, of)| now.since(*at) < pause && *of == version) {
+        return None;
+    }
+    presence.checks.lock_checks.insert((vault, store), (now, version));
+    let mut open = state.open_jobs().filter_map(|id| state.jobs().get(&id));
+    let is_open = open.any(|job| job.spec.vault == vault && job.spec.work == work);
+    (!is_open).then(|| {
+        Command::Enqueue(JobSpec {
+            priority: URGENT,
+            ..JobSpec::at_once(vault, work, now)
+        })
+    })
+}
+
 /// A failed round is repeated after a 24th of its interval.
-pub(super) fn due(
-    state: &State,
-    presence: &mut Presence,
-    (vault, store): (VaultId, u16),
-    now: Time,
-) -> Option<Command> {
+fn due_round(state: &State, presence: &mut Presence, (vault, store): (VaultId, u16), now: Time) -> Option<Command> {
     let row = state.store_locks(vault, store);
     let pause = row
         .and_then(|row| row.policy)
@@ -73,7 +103,7 @@ pub(super) fn due(
     let task = LockTask::Round(due_shares(state, presence, (vault, store), now)?);
     // Backups must not starve it.
     let spec = JobSpec {
-        priority: i32::from(task != LockTask::Round(0)) * 1_000_000,
+        priority: i32::from(task != LockTask::Round(0)) * URGENT,
         ..JobSpec::at_once(vault, Work::Locks(LocksJob { store, task }), now)
     };
     spec.work.kind().admit(state, &spec).ok()?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_schedule::retention::Verdict;
 use tresor_coordinator_schedule::{CalendarInstant, PointView, Retention, plan};
+use tresor_coordinator_state::approvals::DEFAULT_DELAY;
 use tresor_coordinator_state::command::{Command, JobSpec, VmLocator, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::groups::TOGETHER_MAX;
@@ -264,7 +265,8 @@ pub fn expired_in(state: &State, plans: &Plans, vault: VaultId, now: Time) -> Ve
     expired.commands(state, now)
 }
 
-/// Applies a retention. ◆ Under the two-person rule a manual backup displaces no other point, or seven junk backups would empty `last 7`.
+/// Applies a retention. ◆ Under the two-person rule, seven junk backups must not empty `last 7`.
+/// So a manual backup never displaces a scheduled point, and it displaces manual ones only after the rule's delay.
 pub fn verdicts(
     state: &State,
     points: &[PointView<PointId>],
@@ -272,12 +274,31 @@ pub fn verdicts(
     zone: &jiff::tz::TimeZone,
     now: Time,
 ) -> Vec<Verdict<PointId>> {
-    let mut all = plan(points, retention, zone, now.timestamp());
-    if holds(Rule::Faster) && points.iter().any(|point| state.is_manual(point.id)) {
-        let scheduled = Vec::from_iter(points.iter().filter(|point| !state.is_manual(point.id)).copied());
-        all.retain(|verdict| state.is_manual(verdict.id));
-        all.extend(plan(&scheduled, retention, zone, now.timestamp()));
+    let judge = |points: &[PointView<PointId>]| plan(points, retention, zone, now.timestamp());
+    if !holds(Rule::Faster) || !points.iter().any(|point| state.is_manual(point.id)) {
+        return judge(points);
     }
+    let delay = state
+        .approvals()
+        .and_then(|row| row.rule.delay)
+        .unwrap_or(DEFAULT_DELAY);
+    let counts_from = |point: &PointView<PointId>| Time::from(point.time).plus(delay);
+    let (recent, settled): (Vec<_>, Vec<_>) = points
+        .iter()
+        .copied()
+        .partition(|point| state.is_manual(point.id) && counts_from(point) > now);
+    let recent = Vec::from_iter(recent.iter().map(|point| PointView {
+        keep_until: point.keep_until.max(Some(counts_from(point).timestamp())),
+        ..*point
+    }));
+    let scheduled = Vec::from_iter(points.iter().filter(|point| !state.is_manual(point.id)).copied());
+    let mut all = judge(&recent);
+    all.extend(
+        judge(&settled)
+            .into_iter()
+            .filter(|verdict| state.is_manual(verdict.id)),
+    );
+    all.extend(judge(&scheduled));
     all
 }
 
@@ -392,7 +413,9 @@ pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec
             .catalogue
             .is_none_or(|(put_at, _)| now.since(put_at) >= CATALOGUE_MS);
         let ready = matches!(vault.state, VaultState::Ready(_)) && (vault.has_key() || lent.contains(id));
-        if ready && old && vault.catalogue_is_behind() && state.open_upkeep(*id, false).is_none() {
+        // A new protection does not wait for other changes.
+        let is_urgent = state.has_unwritten_protection(*id);
+        if ready && (old || is_urgent) && vault.catalogue_is_behind() && state.open_upkeep(*id, false).is_none() {
             commands.push(catalogue(*id, now));
         }
     }

@@ -238,6 +238,11 @@ impl SalvagedState {
         self
     }
 
+    #[doc(hidden)]
+    pub fn has_vault(&self, vault: VaultId) -> bool {
+        self.state.vaults().contains(&vault)
+    }
+
     /// Keeps the secret that opened a vault, because its catalogue may be older than its last rotation.
     /// `managed` has the key manager, and the secret as that has wrapped it.
     pub fn keep_secret(

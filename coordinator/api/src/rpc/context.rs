@@ -11,7 +11,8 @@ use tresor_coordinator_node::node::Handle;
 use tresor_coordinator_security::{ClusterKey, Purpose};
 use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind};
-use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
+use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::fields;
 use tresor_coordinator_view::status::Census;
@@ -173,6 +174,15 @@ impl Services {
             .map_err(|_| Refused::Bug("a look at the state panicked"))
     }
 
+    /// Raises the log to the version that tracks protections and sources, if all coordinators know it. Otherwise the released rules stay.
+    pub(crate) async fn track_protections(&self) {
+        if self.handle.read(|state| state.marks().form) < OBSERVATIONS_FORM {
+            let raise = Command::RaiseVersion { to: OBSERVATIONS_FORM };
+            // The change that follows reports a lost leadership.
+            let _ = self.handle.change_if_due(Actor::Cluster, raise).await;
+        }
+    }
+
     /// Applies a change at most once per idempotency key, and returns its subject. `build` resolves the request into a command.
     /// A retry does not call `build`, because names may resolve differently by now.
     pub(crate) async fn change(
@@ -196,6 +206,12 @@ impl Services {
             return Err(Refused::Bug(
                 "a change is of another kind than its answer is looked for under",
             ));
+        }
+        if matches!(
+            kind,
+            Kind::Hold | Kind::SetLock | Kind::Approval | Kind::UpdateItem | Kind::SetMachine
+        ) {
+            self.track_protections().await;
         }
         self.handle.change(caller.actor.clone(), Some(key), command).await?;
         // If two changes with the same key come at once, the second one gets the answer of the first.

@@ -3,6 +3,7 @@
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::site::{MEMBERS_MAX, Plan, Progress, SiteTask, StepKind};
 use tresor_vocabulary::human;
+use tresor_vocabulary::key_manager::is_standby_slot;
 
 use super::choice::peer;
 use super::{SiteView, members};
@@ -126,6 +127,13 @@ impl SiteView<'_> {
             .problems
             .extend(hooks.map(|step| format!("no worker can {}", step.kind)));
         found.problems.extend(site.replica_problems.values().flatten().cloned());
+        if self
+            .state
+            .protections(self.vault)
+            .is_some_and(|row| row.inherited_delay.is_some())
+        {
+            found.warnings.push(String::from("the primary site has the two-person rule, and this site has only its delay; name two people here with `tresor approval require`"));
+        }
         if site
             .drill_passed
             .is_none_or(|(_, version)| version != site.record.version)
@@ -152,6 +160,19 @@ impl SiteView<'_> {
             found.problems.push(format!(
                 "the plan names more than {MEMBERS_MAX} VMs, so it takes no new ones"
             ));
+        }
+        let slots = state
+            .vault_keys()
+            .get(&self.vault)
+            .map_or(&[][..], |keys| &keys.listing.slots);
+        // After a failover, this site may itself have the standby's slot.
+        let is_first_primary = site.record.forks.is_empty() && !self.presence.is_of_home();
+        if is_first_primary && !slots.iter().any(|slot| is_standby_slot(&slot.name)) {
+            let cure = match state.managed_keys(self.vault) {
+                Some(_) => "tresor vault key add standby --key-manager NAME:KEY",
+                None => "tresor vault export-key VAULT FILE",
+            };
+            found.warnings.push(format!("the standby site has no key slot of its own, so a key rotation here would lock it out; run `{cure}`, and import that key there"));
         }
         let outside = state.items_of(self.vault).filter(|id| {
             !site.record.members.contains_key(id) && state.items().get(id).is_some_and(|item| item.protected)

@@ -119,15 +119,17 @@ impl Services {
     fn item_now(&self, id: ItemId) -> Option<v1::Item> {
         let presence = self.presence();
         self.with_plans(|state, plans| {
-            let board = ComplianceEvaluator::new(state, plans, self.now(state));
+            let board = ComplianceEvaluator::on_node(state, plans, &presence, self.now(state));
+            let row = state.items().get(&id)?;
             Some(v1::Item {
+                conditions: convert::conditions_of(state, &board, id, row),
                 key_access: tresor_coordinator_view::keys::item_access(state, &presence, id).unwrap_or_default(),
                 changes_since: state
                     .changes_since(id)
                     .map(|point| point.to_string())
                     .unwrap_or_default(),
                 machine_at: machine_at(state, &presence, id),
-                ..convert::item(state, &board, id, state.items().get(&id)?)
+                ..convert::item(state, &board, id, row)
             })
         })
     }
@@ -161,7 +163,7 @@ impl Services {
         let (plans, presence) = (self.plans(), self.presence());
         self.handle.read(|state| {
             let of = resolve::named(&message.vault, |name| resolve::vault(state, name))?;
-            let board = ComplianceEvaluator::new(state, &plans, self.now(state));
+            let board = ComplianceEvaluator::on_node(state, &plans, &presence, self.now(state));
             let (items, next_page_token) = page.fill(rows_after(state, page.after.as_ref()), |_, id| {
                 let row = state.items().get(&id)?;
                 let in_vault = of.is_none_or(|of| row.spec.vault == of);

@@ -13,8 +13,9 @@ use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::{fields, keys, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
-use tresor_vocabulary::key_manager::{ManagedKey, Secret, secret_id};
-use tresor_vocabulary::values::{KeyGrant, SlotAction};
+use tresor_vocabulary::key_file;
+use tresor_vocabulary::key_manager::{ManagedKey, STANDBY_SLOT, Secret, secret_id};
+use tresor_vocabulary::values::{AuditAction, KeyGrant, SlotAction, SlotKind};
 
 use super::lending::{secret, vault_id};
 use super::vaults::read_key_file;
@@ -259,6 +260,81 @@ impl Services {
                 .await?,
             "keys",
         )
+    }
+
+    /// Queues a job that adds a key slot for the standby site, under the vault's key manager if it has one.
+    ///
+    /// This cluster does not keep the secret, so no change of its own keys affects the standby.
+    /// The slot opens no more than the export of the cluster's secret, which needs no approval. So the coordinator queues the job.
+    pub(super) async fn add_standby_slot(
+        &self,
+        caller: &Caller,
+        vault: VaultId,
+        name: &str,
+    ) -> Answer<v1::VaultKeyFile> {
+        self.look(|state| self.check_upgraded(state)).await?;
+        let _turn = self.loans.turn(vault).await;
+        self.check_access(vault, false).await;
+        let (slot, manager) = self.handle.read(|state| {
+            let keys = state.vault_keys().get(&vault).filter(|keys| keys.is_listed);
+            let keys = keys.ok_or_else(|| {
+                Refused::held(
+                    "the cluster has not read the vault's key slots",
+                    "`tresor vault key list` reads them",
+                )
+            })?;
+            let further = (2..=keys.listing.slots.len() + 1).map(|number| format!("{STANDBY_SLOT}-{number}"));
+            let mut names = std::iter::once(STANDBY_SLOT.to_owned()).chain(further);
+            let slot = names.find(|name| keys.listing.slots.iter().all(|slot| slot.name != *name));
+            let manager = state.managed_keys(vault).and_then(|keys| keys.managed().next());
+            Ok::<_, Refused>((
+                slot.expect("there are more names than slots"),
+                manager.map(|secret| secret.manager.clone()),
+            ))
+        })?;
+        let (secret, managed) = match manager {
+            Some(key_manager) => {
+                let (kept, secret) = self.managed_secret(vault, &key_manager, None).await?;
+                (
+                    secret,
+                    Some(v1::ManagedSecret {
+                        key_manager,
+                        wrapped: kept.wrapped.into(),
+                    }),
+                )
+            }
+            None => (Secret::new(random_bytes()), None),
+        };
+        // The key leaves only after the audit trail has the entry.
+        let note = Command::audit_note(AuditAction::ExportKey, format!("vault {name}, key slot {slot}"));
+        self.handle.change(caller.actor.clone(), None, note).await?;
+        let text = match managed {
+            Some(_) => String::new(),
+            None => key_file::write(vault, &secret).to_string(),
+        };
+        let change = v1::SlotChange {
+            action: SlotAction::Add.into(),
+            slot: slot.clone(),
+            kind: SlotKind::File.into(),
+            grant: KeyGrant::Full.into(),
+            secret: secret.to_vec().into(),
+            ..Default::default()
+        };
+        let key: IdempotencyKey = random_bytes();
+        let work = v1::KeysWork {
+            name: hex(&key),
+            change: Some(change),
+            managed,
+            ..Default::default()
+        };
+        let job = self
+            .queue_key_job((Actor::Member(self.handle.me()), key), vault, work, None, None)
+            .await?;
+        Ok(v1::VaultKeyFile {
+            text,
+            slot,
+            job: Some(self.job_of(job, "keys")?),
+        })
     }
 
     fn check_removal(&self, state: &State, vault: VaultId, slot: &str) -> Answer<()> {

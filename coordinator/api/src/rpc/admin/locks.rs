@@ -55,7 +55,14 @@ impl Services {
             .transpose()?;
         let find = |state: &State| {
             let vault = resolve::vault(state, &message.vault)?;
-            Ok((vault, self.bucket(state, vault, &message.store)?))
+            // A directory has no locks to end. But the command also ends those that a former store has left pending.
+            let ends_pending = policy.is_none() && state.pending_locks(vault).next().is_some();
+            let store = if ends_pending {
+                resolve::store(state, vault, &message.store)?
+            } else {
+                self.bucket(state, vault, &message.store)?
+            };
+            Ok((vault, store))
         };
         let (vault, store) = self.look(find).await?;
         if !message.dry_run {

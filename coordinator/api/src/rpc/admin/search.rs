@@ -71,7 +71,7 @@ impl Services {
                 order,
             };
             let found = census.find(state, &presence, &search);
-            let board = ComplianceEvaluator::new(state, &plans, services.now(state));
+            let board = ComplianceEvaluator::on_node(state, &plans, &presence, services.now(state));
             let first = page
                 .after
                 .map_or(u64::from(message.skip), |after| after.saturating_add(1));

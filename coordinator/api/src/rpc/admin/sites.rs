@@ -99,6 +99,9 @@ impl Services {
                 "`tresor vault key add` makes a key file",
             ));
         }
+        if message.own_slot {
+            return self.add_standby_slot(caller, spec.vault, &spec.name).await;
+        }
         if self.handle.read(|state| state.managed_keys(spec.vault).is_some()) {
             return Err(Refused::held(
                 "a key manager holds this key, and a copy could not be revoked",
@@ -117,6 +120,7 @@ impl Services {
             .await?;
         Ok(v1::VaultKeyFile {
             text: key_file::write(spec.vault, secret).to_string(),
+            ..Default::default()
         })
     }
 

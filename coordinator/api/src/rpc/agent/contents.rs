@@ -329,6 +329,7 @@ fn catalogue_messages(
     stores: Vec<v1::VaultStore>,
 ) -> impl Iterator<Item = v1::CataloguePiece> + Send {
     let mut pieces = vec![v1::CataloguePiece {
+        protections: catalogue.protections.into_iter().map(Into::into).collect(),
         written_at: catalogue.time.to_string(),
         damage: catalogue.damage.to_bytes().into(),
         list,

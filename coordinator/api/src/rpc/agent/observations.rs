@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use tresor_coordinator_leader::registration::{Admission, Applicant};
 use tresor_coordinator_leader::sources::{VmCopies, VmCopy};
 use tresor_coordinator_leader::{registration, sources};
+use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::BATCH_MAX;
-use tresor_coordinator_state::command::Command;
+use tresor_coordinator_state::command::{Command, Work};
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::locations::StorageId;
 use tresor_coordinator_state::observations::{HostIdentity, OBSERVATIONS_FORM, Observation};
-use tresor_coordinator_view::{convert, machine};
+use tresor_coordinator_state::protections::Carried;
+use tresor_coordinator_state::site::SiteTask;
+use tresor_coordinator_view::{catalogue, convert, machine};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
@@ -42,6 +45,66 @@ impl AgentService {
     async fn observe(&self, observation: Observation) -> Answer<()> {
         let command = Command::Observe(observation);
         Ok(self.services.handle.change_if_due(Actor::Cluster, command).await?)
+    }
+
+    /// Records what a proof of locks has changed about the promise of its store.
+    pub(super) async fn record_proof(
+        &self,
+        worker: WorkerId,
+        (job, epoch): (JobId, Epoch),
+        report: &v1::LocksReport,
+    ) -> Answer<()> {
+        let judged = self.services.handle.read(|state| {
+            own_attempt(state, worker, job, epoch).ok()?;
+            state.judge_proof(job, report)
+        });
+        match judged {
+            Some(observation) => self.observe(observation).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Inherits the protections of a vault's catalogue. A standby follows only the two-person rule, until it claims the vault.
+    pub(super) async fn inherit(&self, worker: WorkerId, request: &v1::AdoptPointsRequest) -> Answer<()> {
+        /// A record has up to two kilobytes.
+        const RECORDS_AN_ENTRY: usize = 200;
+        let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
+        self.services.handle.barrier().await?;
+        let (vault, claims, may_wait) = self.services.handle.read(|state| {
+            let (row, _) = own_attempt(state, worker, job, epoch)?;
+            match &row.spec.work {
+                Work::Claim => Ok((row.spec.vault, true, true)),
+                Work::Site(work) if state.is_standby(row.spec.vault) => {
+                    Ok((row.spec.vault, work.task == SiteTask::Claim, false))
+                }
+                _ => Err(Refused::invalid(
+                    "id",
+                    "is not the lease of a job that finds protections",
+                )),
+            }
+        })?;
+        let mut records = catalogue::protections(vault, &request.protections, &request.former_state);
+        records.retain(|record| claims || matches!(record, Carried::TwoPersonRule(_)));
+        self.services
+            .handle
+            .read(|state| records.retain(|record| state.is_news(vault, record)));
+        for batch in records.chunks(RECORDS_AN_ENTRY) {
+            let command = Command::Observe(Observation::Inherited(vault, batch.to_vec()));
+            match self.services.handle.change(Actor::Cluster, None, command).await {
+                Ok(_) => {}
+                // ◆ A takeover waits for the end of a rolling upgrade, or its first catalogue would end the protections. A failover must not wait.
+                Err(NodeError::Refused(refusal))
+                    if may_wait && self.services.handle.read(|state| state.marks().form) < OBSERVATIONS_FORM =>
+                {
+                    return Err(NodeError::Refused(refusal).into());
+                }
+                Err(NodeError::Refused(refusal)) => {
+                    tracing::warn!(%vault, %refusal, "could not inherit the protections of a vault");
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a process whose identity belongs to another host.

@@ -133,6 +133,9 @@ impl AgentService {
         if let Some(report) = report.as_ref().filter(|report| !report.created_machine.is_empty()) {
             self.record_restored(worker, lease, &report.created_machine).await?;
         }
+        if let Some(locks) = report.as_ref().and_then(|report| report.locks.as_ref()) {
+            self.record_proof(worker, lease, locks).await?;
+        }
         if let Outcome::Copied { copied, .. } = &completion.outcome {
             self.leave_out(worker, lease, copied).await?;
         }
@@ -156,6 +159,9 @@ impl AgentService {
             completion.outcome = Outcome::Locks(*counts, lock_result(locks));
         }
         let samples = take_samples(&mut completion.outcome);
+        if !samples.is_empty() || self.services.handle.read(State::has_locks) {
+            self.services.track_protections().await;
+        }
         if let Some(placed) = placed {
             let outcome = Box::new(completion.outcome);
             completion.outcome = Outcome::Placed { outcome, placed };
@@ -312,6 +318,10 @@ impl AgentService {
         worker: WorkerId,
         request: v1::AdoptPointsRequest,
     ) -> Answer<v1::AdoptPointsResponse> {
+        if !request.protections.is_empty() || !request.former_state.is_empty() {
+            self.inherit(worker, &request).await?;
+            return Ok(v1::AdoptPointsResponse::default());
+        }
         let content = request.encode_to_vec();
         let lease = report_parsing::lease_id(request.id.as_ref())?;
         let held = report_parsing::held(&request.points)?;
