@@ -1,7 +1,7 @@
 //! Labels, icons, colours and URL building that all pages share. Pure.
 
 use tresor_vocabulary::human;
-use tresor_vocabulary::values::ItemState;
+use tresor_vocabulary::values::{ConditionState, ItemState};
 use url::form_urlencoded::Serializer;
 
 /// Parses `Item.state`. An unknown state from a later version counts as failing.
@@ -22,7 +22,7 @@ impl Appearance for ItemState {
         match self {
             Self::Ok => "ok",
             Self::Late | Self::NeedsDrill | Self::NoSchedule => "late",
-            Self::Damaged | Self::Failing => "failing",
+            Self::Damaged | Self::Failing | Self::AtRisk => "failing",
             Self::Never => "never",
             Self::Unprotected => "off",
         }
@@ -32,8 +32,26 @@ impl Appearance for ItemState {
         match self {
             Self::Ok => "good",
             Self::Late | Self::NeedsDrill | Self::NoSchedule => "warn",
-            Self::Damaged | Self::Failing | Self::Never => "bad",
+            Self::Damaged | Self::Failing | Self::Never | Self::AtRisk => "bad",
             Self::Unprotected => "soft",
+        }
+    }
+}
+
+impl Appearance for ConditionState {
+    fn icon(self) -> &'static str {
+        match self {
+            Self::True => "ok",
+            Self::False => "failing",
+            Self::Unknown => "late",
+        }
+    }
+
+    fn tone(self) -> &'static str {
+        match self {
+            Self::True => "good",
+            Self::False => "bad",
+            Self::Unknown => "warn",
         }
     }
 }

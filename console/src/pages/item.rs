@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::shell;
-use tresor_vocabulary::values::{ItemState, JobKind, JobState};
+use tresor_vocabulary::values::{ConditionState, ItemState, JobKind, JobState};
 
 use super::items::{brief_why, host_of, item_url};
 use super::job_display::{job_url, result, sign, took};
@@ -111,6 +111,7 @@ struct Page {
     remove_why: Option<String>,
     verify_why: Option<String>,
     drill_why: Option<String>,
+    conditions: Vec<ConditionRow>,
     /// The evidence of drills: labels and values.
     drills: Vec<(&'static str, String)>,
     change_why: Option<String>,
@@ -229,14 +230,15 @@ fn alarm(item: &v1::Item, standing: ItemState, because: &[String], ask: &Request
         ItemState::Failing => "Not safe: its last backup failed",
         ItemState::Late => "Not safe: its backup is late",
         ItemState::Never => "Not safe: it has never been backed up",
-        ItemState::NeedsDrill => "Not safe: its drill failed or is overdue",
+        ItemState::NeedsDrill => "Not safe: no drill has passed in time",
+        ItemState::AtRisk => "Not safe: one of its conditions is false or unknown",
         _ => return None,
     };
     let clock = &ask.frame.clock;
     let newest = item.newest_time.parse::<Timestamp>().ok();
-    let lost = newest
-        .map(|newest| ask.now.duration_since(newest))
-        .filter(|lost| lost.is_positive() && !matches!(standing, ItemState::Damaged | ItemState::NeedsDrill));
+    let lost = newest.map(|newest| ask.now.duration_since(newest)).filter(|lost| {
+        lost.is_positive() && !matches!(standing, ItemState::Damaged | ItemState::NeedsDrill | ItemState::AtRisk)
+    });
     Some(Alarm {
         icon: standing.icon(),
         title,
@@ -252,6 +254,29 @@ fn alarm(item: &v1::Item, standing: ItemState, because: &[String], ask: &Request
             )
         }),
     })
+}
+
+struct ConditionRow {
+    kind: String,
+    state: ConditionState,
+    why: String,
+    evidence: String,
+    cure: String,
+}
+
+fn conditions(conditions: &[v1::Condition], clock: &Clock) -> Vec<ConditionRow> {
+    let row = |condition: &v1::Condition| ConditionRow {
+        kind: condition.kind.clone(),
+        state: condition.state().unwrap_or(ConditionState::Unknown),
+        why: condition.why.clone(),
+        evidence: if condition.evidence_at.is_empty() {
+            String::new()
+        } else {
+            clock.short(&condition.evidence_at)
+        },
+        cure: condition.cure.clone(),
+    };
+    conditions.iter().map(row).collect()
 }
 
 fn drills(drills: Option<v1::ItemDrills>, clock: &Clock) -> Vec<(&'static str, String)> {
@@ -412,6 +437,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         remove_why: who.may("RemovePoint"),
         verify_why: who.may("StartVerify"),
         drill_why: who.may("StartDrill"),
+        conditions: conditions(&item.conditions, &ask.frame.clock),
         drills: drills(item.drills.clone(), &ask.frame.clock),
         change_why: who.may("UnprotectItem"),
         frame: ask.frame.titled(spec.name.as_str(), Section::Items),

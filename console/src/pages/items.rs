@@ -63,6 +63,7 @@ pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(ItemState, u64)> {
         (ItemState::Late, counts.late),
         (ItemState::Never, counts.never),
         (ItemState::NeedsDrill, counts.needs_drill),
+        (ItemState::AtRisk, counts.at_risk),
         (ItemState::NoSchedule, counts.no_schedule),
         (ItemState::Unprotected, counts.unprotected),
     ];
@@ -178,6 +179,12 @@ fn chips(fields: &Fields, counts: &v1::ItemCounts) -> Vec<Chip> {
 pub(super) fn brief_why(item: &v1::Item, standing: ItemState, clock: &Clock) -> String {
     let why = match standing {
         ItemState::Failing => clock.sentence(&item.last_failure),
+        ItemState::AtRisk => item
+            .conditions
+            .iter()
+            .find(|condition| !condition.cure.is_empty())
+            .map(|unmet| unmet.why.clone())
+            .unwrap_or_default(),
         ItemState::NeedsDrill => clock.sentence(item.drills.as_ref().map_or("", |drills| &drills.why)),
         ItemState::Late if !item.late_since.is_empty() => format!("late since {}", clock.short(&item.late_since)),
         ItemState::Never if !item.last_failure.is_empty() => clock.sentence(&item.last_failure),

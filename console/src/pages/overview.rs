@@ -177,13 +177,13 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
             add(String::from("Restore them elsewhere…"), there, who.may_restore_many());
         }
         Some(CauseKind::Limit) => add(String::from("See the limits"), String::from("/cluster#limits"), None),
-        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage) if !name.is_empty() => {
+        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Quota) if !name.is_empty() => {
             add(format!("Open vault {name}"), url("/vault", &[("name", name)]), None);
         }
         Some(CauseKind::Host | CauseKind::Cluster) => {
             add(String::from("See the cluster"), String::from("/cluster"), None);
         }
-        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Item) | None => {}
+        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Quota | CauseKind::Item) | None => {}
     }
     actions
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::{some, v1};
-use tresor_vocabulary::values::{ItemState, JobKind, JobState};
+use tresor_vocabulary::values::{ConditionReason, ItemState, JobKind, JobState};
 
 use super::page::Tone;
 use super::window::{Window, read};
@@ -14,12 +14,13 @@ use super::{Head, percent};
 mod layout;
 
 /// Item states as in `tresor status` and the metrics, worst first, each with its bar's CSS class.
-const STATES: [(&str, &str, Tone); 8] = [
+const STATES: [(&str, &str, Tone); 9] = [
     ("damaged", "worst", Tone::Bad),
     ("failing", "bad", Tone::Bad),
     ("never", "four", Tone::Bad),
     ("late", "warn", Tone::Warn),
     ("needs drill", "three", Tone::Bad),
+    ("at risk", "one", Tone::Bad),
     ("no schedule", "two", Tone::Warn),
     (UNPROTECTED, "five", Tone::Dim),
     ("ok", "good", Tone::Good),
@@ -99,6 +100,7 @@ struct Totals {
     damaged: u64,
     late: u64,
     needs_drill: u64,
+    at_risk: u64,
     failing: u64,
     never: u64,
     no_schedule: u64,
@@ -351,7 +353,15 @@ fn row(mut known: ItemHistory, window: Window, now: Timestamp) -> ItemRow {
         .filter(|_| known.item.state() != Some(ItemState::Unprotected));
     // This host's clock may be behind, so points in the future count as new.
     let seconds_since = |time: &str| Some(now.duration_since(read(time)?).as_secs().max(0).unsigned_abs());
-    let item = known.item;
+    let mut item = known.item;
+    if item.state() == Some(ItemState::NoSchedule)
+        && item
+            .conditions
+            .iter()
+            .any(|condition| ConditionReason::of(&condition.reason) == Some(ConditionReason::NoPoint))
+    {
+        item.state = ItemState::Never.into();
+    }
     let spec = item.spec.unwrap_or_default();
     let (last_job, last_outcome, why) = match known.last {
         Some((_, job, state, why)) => (Some(job), Some(state), why),
@@ -398,6 +408,7 @@ fn totals(items: &[ItemRow]) -> Totals {
         damaged: in_state("damaged"),
         late: in_state("late"),
         needs_drill: in_state("needs drill"),
+        at_risk: in_state(ItemState::AtRisk.word()),
         failing: in_state("failing"),
         never: in_state("never"),
         no_schedule: in_state("no schedule"),

@@ -18,6 +18,7 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::error::LoadError;
+use tresor_coordinator_state::protections::Carried;
 use tresor_coordinator_state::rows::Point;
 use tresor_coordinator_state::table::RowChange;
 use tresor_coordinator_state::{RowSelector, State};
@@ -39,8 +40,11 @@ pub(crate) const CATALOGUE_BYTES_MAX: usize = 900 << 20;
 pub(crate) const HIDDEN_MAX: usize = 100_000;
 /// Limit of held points outside the rows, for a cluster that takes the vault over without them. It equals the format's limit.
 pub(crate) const HELD_MAX: usize = 20_000;
-/// Both lists, the inline rows and the hashes of the parts must fit into one small object of the store.
-const _: () = assert!(HIDDEN_MAX * 72 + HELD_MAX * 280 + DAMAGE_BYTES_MAX + (1 << 20) < (15 << 20));
+/// Size limit of the protections, with their framing: about 45,000 keep-until dates.
+const PROTECTIONS_BYTES_MAX: usize = 5 << 18;
+/// Both lists, the protections, the inline rows and the hashes of the parts must fit into one small object of the store.
+const _: () =
+    assert!(HIDDEN_MAX * 72 + HELD_MAX * 280 + DAMAGE_BYTES_MAX + PROTECTIONS_BYTES_MAX + (1 << 20) < (15 << 20));
 /// A vault's maximum of points, and ten thousand of the largest items, must fit.
 const _: () =
     assert!(tresor_coordinator_state::VAULT_POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
@@ -82,6 +86,8 @@ pub struct Catalogue {
     pub hidden: Vec<HiddenPoint>,
     pub held: Vec<HeldPoint>,
     pub damage: Damage,
+    /// The encoded protections that the next owner inherits.
+    pub protections: Vec<Vec<u8>>,
     /// The rows, encoded.
     pub state: Vec<u8>,
     pub time: Time,
@@ -135,6 +141,8 @@ pub struct Encoder {
     hidden: Vec<HiddenPoint>,
     held: Vec<HeldPoint>,
     special: Vec<PointId>,
+    /// Points with a keep-until date.
+    kept: Vec<PointId>,
     policies: BTreeSet<PolicyId>,
     rows: Vec<u8>,
     /// The size limit of `rows`.
@@ -150,6 +158,7 @@ impl Encoder {
             hidden: Vec::new(),
             held: Vec::new(),
             special: Vec::new(),
+            kept: Vec::new(),
             policies: BTreeSet::new(),
             rows: Vec::new(),
             room: CATALOGUE_BYTES_MAX - HEADER_BYTES_MAX,
@@ -216,6 +225,9 @@ impl Encoder {
                 if is_special(point) {
                     self.special.push(id);
                 }
+                if point.keep_until > Some(state.now()) {
+                    self.kept.push(id);
+                }
             }
         }
         if next.is_some() {
@@ -239,6 +251,7 @@ impl Encoder {
         self.write(state, RowSelector::Keys(self.vault));
         self.write(state, RowSelector::Locks(self.vault));
         self.write(state, RowSelector::Quota(self.vault));
+        self.write(state, RowSelector::Protections(self.vault));
         self.write(state, RowSelector::Site(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
@@ -269,6 +282,7 @@ impl Encoder {
                 RowSelector::ItemDrills,
                 RowSelector::Signal,
                 RowSelector::Location,
+                RowSelector::SourceChange,
             ];
             if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;
@@ -365,9 +379,19 @@ impl Encoder {
     }
 
     /// Builds the catalogue with the number `index`. None if the cluster or the vault does not exist.
-    pub fn finish(self, state: &State, index: u64) -> Option<Catalogue> {
+    pub fn finish(mut self, state: &State, index: u64) -> Option<Catalogue> {
         let cluster = state.cluster()?;
         state.vaults().get(&self.vault)?;
+        let (mut protections, mut bytes) = (Vec::new(), 0);
+        for record in state.carried(self.vault, &self.kept) {
+            let record = record.encode();
+            bytes += record.len() + 3;
+            if bytes > PROTECTIONS_BYTES_MAX {
+                self.is_whole = false;
+                break;
+            }
+            protections.push(record);
+        }
         let header = Header {
             cluster: cluster.id,
             cluster_name: cluster.name.chars().take(255).collect(),
@@ -383,10 +407,27 @@ impl Encoder {
             hidden: self.hidden,
             held: self.held,
             damage: state.known_damage(self.vault),
+            protections,
             state: bytes,
             time: state.now(),
             is_whole: self.is_whole,
         })
+    }
+}
+
+/// Decodes the protections of a catalogue. Earlier versions wrote none, so theirs come from the rows in `former_state`.
+pub fn protections(vault: VaultId, records: &[impl AsRef<[u8]>], former_state: &[u8]) -> Vec<Carried> {
+    match decode(former_state).ok().and_then(|rows| rows.state().ok()) {
+        Some(former) => {
+            let mut records = former.carried(vault, &Vec::from_iter(former.points().iter().map(|(point, _)| *point)));
+            // The rows do not say whether there was a rule, so they must not end one.
+            records.retain(|record| !matches!(record, Carried::TwoPersonRule(_)));
+            records
+        }
+        None => records
+            .iter()
+            .filter_map(|record| Carried::decode(record.as_ref()))
+            .collect(),
     }
 }
 

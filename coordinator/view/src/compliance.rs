@@ -5,18 +5,21 @@
 //! policy is not late on its second day. A policy for every 15 minutes can be configured to be late only after a day.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use jiff::SignedDuration;
-use tresor_coordinator_leader::drills::proof;
 use tresor_coordinator_leader::plans::Plans;
+use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_schedule::{CalendarInstant, CompiledCalendar, Decision};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{Item, Policy};
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, PointId, PolicyId};
+use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
+use tresor_vocabulary::values::{ConditionKind, ConditionReason};
 
 use super::policy::span_in_words;
+use crate::conditions::{Backups, Condition, Conditions, VaultEvidence, overdue_verifies};
 
 /// Grace period for a due backup to start, run and perhaps retry, milliseconds. A smaller `late_after` shortens it.
 pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
@@ -35,11 +38,33 @@ pub struct ItemCompliance {
     pub unscheduled: bool,
     /// The item is protected, and its newest job failed.
     pub failing: bool,
-    /// The item is protected, and its drill failed or is overdue.
+    /// The item is protected, and no drill has passed in time.
     pub needs_drill: bool,
+    pub conditions: Conditions,
 }
 
 impl ItemCompliance {
+    /// The state in the item's own message. Without schedule and point, that has its released word, although the item counts as `never`.
+    pub(crate) fn shown_state(&self) -> ItemState {
+        match self.state {
+            ItemState::Never if self.unscheduled => ItemState::NoSchedule,
+            state => state,
+        }
+    }
+
+    /// The false and unknown conditions that no other state stands for.
+    pub fn risks(&self) -> impl Iterator<Item = Condition> {
+        self.conditions
+            .unmet()
+            .filter(|condition| match condition.reason.kind() {
+                ConditionKind::Point => matches!(
+                    condition.reason,
+                    ConditionReason::QuotaReached | ConditionReason::PointSuspect
+                ),
+                kind => kind != ConditionKind::Drill,
+            })
+    }
+
     /// Whether `state` applies, even if another state takes precedence.
     pub fn is(&self, state: ItemState) -> bool {
         let protected = self.state != ItemState::Unprotected;
@@ -50,6 +75,7 @@ impl ItemCompliance {
             ItemState::Late => self.late_since.is_some(),
             ItemState::NeedsDrill => self.needs_drill,
             ItemState::NoSchedule => self.unscheduled,
+            ItemState::AtRisk => self.risks().next().is_some(),
             ItemState::Ok | ItemState::Damaged => self.state == state,
         }
     }
@@ -63,6 +89,7 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
         ItemState::Never => &mut counts.never,
         ItemState::Late => &mut counts.late,
         ItemState::NeedsDrill => &mut counts.needs_drill,
+        ItemState::AtRisk => &mut counts.at_risk,
         ItemState::NoSchedule => &mut counts.no_schedule,
         ItemState::Ok => &mut counts.ok,
     } += items;
@@ -73,6 +100,9 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
 pub struct ComplianceEvaluator<'p> {
     plans: &'p Plans,
     standings: BTreeMap<PolicyId, CalendarInstant<'p>>,
+    /// Each vault's evidence is collected when its first item needs it.
+    vaults: BTreeMap<VaultId, OnceLock<VaultEvidence>>,
+    overdue: Vec<(VaultId, u16)>,
     pub(crate) now: Time,
 }
 
@@ -84,7 +114,26 @@ impl<'p> ComplianceEvaluator<'p> {
             standings: ids
                 .filter_map(|id| Some((id, calendar(plans, id)?.standing(now.timestamp()))))
                 .collect(),
+            vaults: state.vaults().iter().map(|(id, _)| (*id, OnceLock::new())).collect(),
+            overdue: overdue_verifies(state, now),
             now,
+        }
+    }
+
+    /// As [`Self::new`]. A node that lives for one command runs no scheduled checks, so none of them is overdue there.
+    pub fn on_node(state: &State, plans: &'p Plans, presence: &Presence, now: Time) -> Self {
+        let mut evaluator = Self::new(state, plans, now);
+        evaluator.overdue.retain(|_| !presence.is_of_one_command());
+        evaluator
+    }
+
+    fn conditions(&self, state: &State, (id, item): (ItemId, &Item), backups: Backups) -> Conditions {
+        let collect = || VaultEvidence::of(state, item.spec.vault, &self.overdue, self.now);
+        let of = |vault: &VaultEvidence| Conditions::of(state, vault, (id, item), backups, self.now);
+        match self.vaults.get(&item.spec.vault) {
+            Some(vault) => of(vault.get_or_init(collect)),
+            // The vault was added during a scan.
+            None => of(&collect()),
         }
     }
 
@@ -99,6 +148,7 @@ impl<'p> ComplianceEvaluator<'p> {
             unscheduled: false,
             failing: false,
             needs_drill: false,
+            conditions: Conditions::default(),
         };
         if !item.protected {
             return standing;
@@ -115,18 +165,26 @@ impl<'p> ComplianceEvaluator<'p> {
         });
         standing.late_since = self.late_at(state, item).filter(|at| *at <= self.now);
         standing.failing = item.failures > 0;
-        standing.needs_drill = proof(state, id, item, self.now).is_unsafe();
-        let is_damaged = newest.is_some_and(|(point, _)| state.points().get(&point).is_some_and(|row| row.harmed));
+        let backups = Backups {
+            newest,
+            late_since: standing.late_since,
+        };
+        standing.conditions = self.conditions(state, (id, item), backups);
+        standing.needs_drill = standing
+            .conditions
+            .get(ConditionKind::Drill)
+            .is_some_and(|drill| !drill.is_true());
+        let point = standing.conditions.get(ConditionKind::Point).map(|point| point.reason);
+        // ◆ Only an item without any false or unknown condition gets a safe state.
         standing.state = match () {
-            () if is_damaged => ItemState::Damaged,
+            () if standing.conditions.unmet().next().is_none() && standing.unscheduled => ItemState::NoSchedule,
+            () if standing.conditions.unmet().next().is_none() => ItemState::Ok,
+            () if point == Some(ConditionReason::PointDamaged) => ItemState::Damaged,
             () if standing.failing => ItemState::Failing,
-            // This state tells the user why there is no point, and what to do.
-            () if newest.is_none() && standing.unscheduled => ItemState::NoSchedule,
             () if newest.is_none() => ItemState::Never,
             () if standing.late_since.is_some() => ItemState::Late,
             () if standing.needs_drill => ItemState::NeedsDrill,
-            () if standing.unscheduled => ItemState::NoSchedule,
-            () => ItemState::Ok,
+            () => ItemState::AtRisk,
         };
         standing
     }
@@ -285,7 +343,10 @@ mod tests {
         assert_eq!(standing.state, ItemState::Never);
         assert_eq!(standing.next_due, Some(at("2026-11-21T02:00:00Z")));
         let manual = stands(&story, unscheduled);
-        assert_eq!(manual.state, ItemState::NoSchedule);
+        assert_eq!(
+            (manual.state, manual.shown_state()),
+            (ItemState::Never, ItemState::NoSchedule)
+        );
         assert!(manual.is(ItemState::Never) && manual.is(ItemState::NoSchedule) && !manual.is(ItemState::Ok));
 
         let point = story.backs_up(scheduled);

@@ -22,6 +22,7 @@ use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
 use super::{drills, machine, resolve, stores, sweep};
+use crate::conditions;
 
 #[doc(hidden)]
 pub use crate::released::convert::*;
@@ -91,7 +92,9 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
         }),
         quota: state.quota(id).map_or(0, |(quota, _)| quota),
         quota_used: state.quota(id).map_or(0, |(_, used)| used),
-        locks: state.locks_of(id).map(super::intruder::store_locks).collect(),
+        locks: super::intruder::vault_locks(state, id),
+        protection_warnings: super::intruder::protection_warnings(state, (&vault.spec.name, id)),
+        has_unwritten_protection: state.has_unwritten_protection(id),
         keys: super::keys::message(state, presence, id),
         sweep: sweep::message(state, id),
         stores: stores::messages(state, id),
@@ -154,16 +157,29 @@ pub fn gone_item(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
     item_standing(state, board, id, &item, 0)
 }
 
+/// All conditions of an item, including those that are true.
+pub fn conditions_of(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item) -> Vec<v1::Condition> {
+    let all = board.item(state, id, item).conditions;
+    all.iter()
+        .map(|condition| conditions::message(state, item, condition))
+        .collect()
+}
+
 fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, item: &Item, points: u64) -> v1::Item {
     let standing = board.item(state, id, item);
     let machine = state.machines().get(&id);
     v1::Item {
+        conditions: standing
+            .conditions
+            .unmet()
+            .map(|condition| conditions::message(state, item, condition))
+            .collect(),
         suspect: super::intruder::suspect(state, id).unwrap_or_default(),
         id: id.to_string(),
         version: item.version,
         spec: Some(item_spec_message(state, id, &item.spec)),
         protected: item.protected,
-        state: standing.state.into(),
+        state: standing.shown_state().into(),
         newest_point: standing.newest.map(|(point, _)| point.to_string()).unwrap_or_default(),
         newest_time: time_text(standing.newest.map(|(_, time)| time)),
         next_due: time_text(standing.next_due),

@@ -14,6 +14,7 @@ use super::error::RequestError;
 use super::fields::not_one_of;
 use super::status::ClusterView;
 use super::{convert, resolve};
+use crate::compliance::ComplianceEvaluator;
 
 pub(crate) use item::explain_item;
 pub use job::{explain_job, why_no_log};
@@ -37,6 +38,7 @@ pub fn explain(
     let kind = request
         .kind()
         .ok_or_else(|| not_one_of("kind", &request.kind, &KINDS))?;
+    let mut conditions = Vec::new();
     let (explained, item) = match kind {
         Explainable::Job => {
             let number = name.parse::<JobId>();
@@ -46,6 +48,14 @@ pub fn explain(
         }
         Explainable::Item => {
             let id = resolve::item(state, name, "")?;
+            let board = ComplianceEvaluator::on_node(state, seen.plans, seen.presence, seen.now);
+            conditions.extend(
+                state
+                    .items()
+                    .get(&id)
+                    .into_iter()
+                    .flat_map(|item| convert::conditions_of(state, &board, id, item)),
+            );
             (explain_item(seen, scope, id)?, Some(id))
         }
         Explainable::Point => {
@@ -58,6 +68,7 @@ pub fn explain(
     Ok(v1::ExplainResponse {
         what: explained.what,
         because: explained.because,
+        conditions,
         zone: convert::zone_of(state, item),
     })
 }

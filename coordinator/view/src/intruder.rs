@@ -10,6 +10,7 @@ use tresor_vocabulary::values::{ApprovalState, LockMode};
 use tresor_vocabulary::{human, shell};
 
 use crate::convert;
+use crate::error::shown;
 use crate::fields::span_text;
 
 fn time(time: Time) -> String {
@@ -43,7 +44,39 @@ pub fn store_locks((store, url, row): (u16, &str, &StoreLocks)) -> v1::StoreLock
             human::url(url),
             human::size(row.last.bytes_retained)
         ),
+        pending: false,
     }
+}
+
+/// The locks of a vault's stores, including those that wait for a probe.
+pub(crate) fn vault_locks(state: &State, vault: VaultId) -> Vec<v1::StoreLocks> {
+    let of_store = |(store, url): (u16, &str)| {
+        if let Some(policy) = state.pending_lock(vault, url).filter(|_| !state.is_standby(vault)) {
+            let row = StoreLocks {
+                policy: Some(policy),
+                ..StoreLocks::default()
+            };
+            let summary = format!("store {} resumes its locks when a probe has passed", human::url(url));
+            return Some(v1::StoreLocks {
+                summary,
+                pending: true,
+                ..store_locks((store, url, &row))
+            });
+        }
+        let shown = store_locks((store, url, state.store_locks(vault, store)?));
+        Some(match state.failed_proof(vault, url) {
+            Some(_) => v1::StoreLocks {
+                floor: String::new(),
+                summary: format!(
+                    "store {} promises nothing, because a proof of its locks has failed",
+                    human::url(url)
+                ),
+                ..shown
+            },
+            None => shown,
+        })
+    };
+    state.stores_of(vault).into_iter().filter_map(of_store).collect()
 }
 
 /// Explains an item's suspect change with its numbers, and names the last clean point.
@@ -95,6 +128,17 @@ pub fn approvals(state: &State, now: Time) -> v1::Approvals {
             .chain(row.rule.delay.map(|delay| format!("a delay of {}", span_text(delay)))),
     );
     let mut summary = format!("Destructive commands need {}.", ways.join(", or "));
+    if state.has_inherited_rule() {
+        let vaults = Vec::from_iter(
+            state
+                .vaults_with_inherited_rule()
+                .map(|vault| convert::vault_name(state, vault)),
+        );
+        summary += &format!(
+            " The rule is inherited, and guards only the points of these vaults: {}.",
+            vaults.join(", ")
+        );
+    }
     if row.suspended_until > now && row.rule.delay.is_some() {
         summary += &format!(
             " An admin token was revoked, so the delay approves nothing before {}.",
@@ -152,7 +196,7 @@ fn lock_problem(vault: &str, (store, url, row): (u16, &str, &StoreLocks), now: T
             ),
         ));
     }
-    // The log of a cluster that has taken the vault over has no policy.
+    // The catalogue of an earlier version may not have brought the policy.
     let orphaned = (row.since.0 == 0 && last.header_until > now).then(|| {
         (
             format!(
@@ -165,6 +209,50 @@ fn lock_problem(vault: &str, (store, url, row): (u16, &str, &StoreLocks), now: T
     behind
         .map(|why| (why, String::from("The last job says why: tresor job list --kind locks")))
         .or(orphaned)
+}
+
+/// The cause and the cure of a withdrawn promise: a failed proof, or locks that no store has taken over.
+fn withdrawn_promise(
+    state: &State,
+    (name, vault): (&str, VaultId),
+    (store, url): (u16, &str),
+) -> Option<(String, String)> {
+    if let Some(failed) = state.failed_proof(vault, url) {
+        let why = format!(
+            "A proof found that store {} does not lock all that its points need: {}",
+            human::url(url),
+            shown(&failed.object)
+        );
+        return Some((
+            why,
+            format!(
+                "Nothing there counts as immutable. After the next round of locks, run: tresor vault verify {name} --level locks"
+            ),
+        ));
+    }
+    let (former, _) = state.pending_locks(vault).next().filter(|_| !state.is_standby(vault))?;
+    let stores = state.stores_of(vault);
+    let has_locks = state.locks_of(vault).any(|(.., row)| row.policy.is_some())
+        || stores.iter().any(|(_, url)| state.pending_lock(vault, url).is_some());
+    (!has_locks && stores.first()?.0 == store).then(|| {
+        (
+            format!(
+                "Vault {name} was locked in store {}, and none of its present stores has locks",
+                human::url(former)
+            ),
+            format!("Name a period, or off: tresor vault store set {name} {store} --lock 30d"),
+        )
+    })
+}
+
+/// What a vault's new owner must know about the protections that it has inherited.
+pub(crate) fn protection_warnings(state: &State, (name, vault): (&str, VaultId)) -> Vec<String> {
+    let stores = state.stores_of(vault).into_iter();
+    let locks = stores.filter_map(|store| withdrawn_promise(state, (name, vault), store));
+    let rule = state.protections(vault).and_then(|row| row.inherited_delay).map(|delay| {
+        format!("Vault {name} keeps its two-person rule, so removing its points needs a delay of {}. For details, run: tresor approval list", span_text(delay))
+    });
+    locks.map(|(why, cure)| format!("{why}. {cure}")).chain(rule).collect()
 }
 
 /// A problem for `status`. If it is not urgent, only the digest sends it.
@@ -195,12 +283,20 @@ pub fn warnings(state: &State, now: Time) -> Vec<Warning> {
         });
     };
     for (name, vault) in state.vaults_by_name() {
-        for store in state.locks_of(vault) {
-            if let Some(problem) = lock_problem(name, store, now) {
+        for (store, url) in state.stores_of(vault) {
+            let is_pending = state.pending_lock(vault, url).is_some();
+            let row = state
+                .store_locks(vault, store)
+                .filter(|row| !is_pending || row.last.foreign > 0);
+            let of_rounds = row.and_then(|row| lock_problem(name, (store, url, row), now));
+            // Tampering comes first.
+            let withdrawn = withdrawn_promise(state, (name, vault), (store, url))
+                .filter(|_| row.is_none_or(|row| row.last.foreign == 0));
+            if let Some(problem) = withdrawn.or(of_rounds) {
                 add(
-                    ReportKey::Locks(vault, store.0),
+                    ReportKey::Locks(vault, store),
                     Some(vault),
-                    (NotifiedKind::Store, store.1.to_owned()),
+                    (NotifiedKind::Store, url.to_owned()),
                     problem,
                     true,
                 );

@@ -91,7 +91,7 @@ pub fn single_key(state: &State, vault: VaultId) -> Option<KeyWarning> {
 }
 
 /// A standby or a restored cluster may have missed a rotation. Neither runs key jobs, so its last read of the store decides.
-fn outdated(state: &State, vault: VaultId) -> Option<KeyWarning> {
+pub(crate) fn outdated(state: &State, vault: VaultId) -> Option<KeyWarning> {
     const JOBS_MAX: usize = 1000;
     let row = state
         .vaults()

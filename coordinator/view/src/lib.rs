@@ -6,7 +6,8 @@
 //! - `status`: is everything protected, what runs, and which problems need an operator;
 //! - `explain`: why a job, an item or a point is in its state;
 //! - `compliance`: the state of each item;
-//! - `verdict`: one verdict on each store, from all that jobs and checks report;
+//! - `conditions`: the evidence on which an item's safety rests;
+//! - `verdict`: one verdict on all items and stores;
 //! - `convert`: rows of the state as messages;
 //! - `sweep`: garbage collection, as a message;
 //! - `machine`: VMs, and rules that protect them, as messages;
@@ -20,6 +21,7 @@
 
 pub mod catalogue;
 pub mod compliance;
+pub mod conditions;
 pub mod config;
 pub mod convert;
 pub mod drills;

@@ -52,6 +52,7 @@ struct Items {
     late: Notes,
     failing: Notes,
     needs_drill: Notes,
+    at_risk: Notes,
     /// Items whose newest point is damaged.
     harmed: Notes,
     /// Items whose disks are on a host without a worker.
@@ -118,6 +119,7 @@ impl Census {
             late: self.items.late.named.clone(),
             needs_drill: self.items.needs_drill.named.clone(),
             failing: self.items.failing.named.clone(),
+            at_risk: self.items.at_risk.named.clone(),
             running: running(seen, has_job),
             workers: match &self.holdings {
                 Some(holdings) => workers(seen)
@@ -215,6 +217,9 @@ impl Items {
             self.needs_drill
                 .add(|| note(unproven_because(state, id, item, seen.now)));
         }
+        if standing.risks().next().is_some() {
+            self.at_risk.add(|| note(at_risk_because(state, item, standing)));
+        }
         let host = item.spec.host.as_str();
         if !host.is_empty() && !hosts.contains(host) {
             let why = || format!("its disks are on {host}, where no worker runs");
@@ -258,6 +263,17 @@ pub(super) fn never_because(state: &State, id: ItemId, item: &Item, standing: &I
         true => format!("all its points were removed; {next}"),
         false => format!("protected since {}; {next}", item.since),
     }
+}
+
+/// The reasons of an item's risks, and the cure of the first.
+pub(super) fn at_risk_because(state: &State, item: &Item, standing: &ItemCompliance) -> String {
+    let risks = Vec::from_iter(
+        standing
+            .risks()
+            .map(|risk| crate::conditions::message(state, item, risk)),
+    );
+    let reasons = Vec::from_iter(risks.iter().map(|risk| risk.why.as_str())).join("; ");
+    format!("{reasons}. {}", risks.first().map_or("", |risk| &risk.cure))
 }
 
 pub(super) fn failing_because(item: &Item) -> String {

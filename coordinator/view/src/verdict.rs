@@ -1,7 +1,7 @@
 //! The one answer to "is it safe?". The console, `status`, reports, metrics and notifications all show what [`verdict`] says. Pure.
 //!
-//! Damage comes first. Then come items without a current point or drill, suspect items, and stores at risk. Warnings about the cluster itself, such as an offline
-//! worker, change the verdict only when an item becomes late.
+//! An item is safe only if all of its [conditions](crate::conditions) are true. The summary also names damage in older points,
+//! and faults of vaults without protected items. An offline worker changes the verdict only when an item becomes late.
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::Fault;
@@ -95,7 +95,7 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
         damaged += usize::from(is_damaged(state, id));
         stores += dangers(state, id).len();
     }
-    let unsafe_items = items.damaged + items.failing + items.never + items.late + items.needs_drill;
+    let unsafe_items = items.damaged + items.failing + items.never + items.late + items.needs_drill + items.at_risk;
     let protected = unsafe_items + items.ok + items.no_schedule;
     let are = |count: usize| if count == 1 { "is" } else { "are" };
     let mut parts = Vec::new();

@@ -27,7 +27,8 @@ impl Protection {
             (totals.failing, "failing"),
             (totals.never, "never backed up"),
             (totals.late, "late"),
-            (totals.needs_drill, "with a failed or overdue drill"),
+            (totals.needs_drill, "without a drill that passed in time"),
+            (totals.at_risk, "at risk"),
             (totals.no_schedule, "without a schedule"),
         ] {
             if count > 0 {
@@ -51,6 +52,7 @@ impl Protection {
             + totals.never
             + totals.late
             + totals.needs_drill
+            + totals.at_risk
             + totals.harmed
             + (unread + self.vaults_unsafe.len()) as u64
             > 0;

@@ -203,11 +203,12 @@ fn totals_are_the_sums_of_items_and_of_days() {
         totals.never,
         totals.late,
         totals.needs_drill,
+        totals.at_risk,
         totals.no_schedule,
         totals.unprotected,
         totals.ok,
     ];
-    assert_eq!(states, [1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(states, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     assert_eq!(states.iter().sum::<u64>(), totals.items);
     assert_eq!(totals.items - totals.unprotected, totals.protected);
     for (of_days, of_items) in [

@@ -10,12 +10,12 @@ use crate::compliance::ComplianceEvaluator;
 use crate::convert;
 use crate::error::{RequestError, found};
 use crate::scope::has_job;
-use crate::status::{ClusterView, failing_because, never_because, unscheduled_because};
+use crate::status::{ClusterView, at_risk_because, failing_because, never_because, unscheduled_because};
 
 pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> Result<Explanation, RequestError> {
     let state = seen.state;
     let item = found(state.items().get(&id), "item", id)?;
-    let board = ComplianceEvaluator::new(state, seen.plans, seen.now);
+    let board = ComplianceEvaluator::on_node(state, seen.plans, seen.presence, seen.now);
     let standing = board.item(state, id, item);
     let vault = convert::vault_name(state, item.spec.vault);
     let mut because = Vec::new();
@@ -44,6 +44,9 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> 
         crate::drills::of_item(state, id, item, seen.now).and_then(|drills| tresor_proto::some(drills.why))
     {
         say(format!("Its recovery is not proven: {why}."));
+    }
+    if standing.risks().next().is_some() {
+        say(format!("It is at risk: {}", at_risk_because(state, item, &standing)));
     }
     if let Some(since) = state.machines().get(&id).and_then(|machine| machine.distrusted) {
         say(format!(
@@ -83,7 +86,11 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> 
         say(format!("Its policy is {}, since {}.", policy.spec.name, item.since));
     }
     Ok(Explanation {
-        what: format!("item {} in vault {vault}: {}", item.spec.name, standing.state.word()),
+        what: format!(
+            "item {} in vault {vault}: {}",
+            item.spec.name,
+            standing.shown_state().word()
+        ),
         because,
     })
 }

@@ -15,6 +15,7 @@ use tresor_coordinator_state::rows::JobState;
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId};
+use tresor_vocabulary::values::ConditionReason;
 
 use super::page::{LeftOut, Page, fact, float, seconds};
 use crate::compliance::{ComplianceEvaluator, ItemState, count};
@@ -26,9 +27,9 @@ const ITEMS: usize = 1000;
 const POINTS: usize = 10_000;
 /// Open jobs per step.
 const JOBS: usize = 10_000;
-/// Maximum policies with their own series, nine each.
+/// Maximum policies with their own series, ten each.
 const POLICIES_MAX: usize = 300;
-/// Maximum items with their own series, if enabled. Each has thirteen, and Prometheus needs some kilobytes of memory per series.
+/// Maximum items with their own series, if enabled. Each has fourteen, and Prometheus needs some kilobytes of memory per series.
 pub const ITEM_SERIES_MAX: usize = 10_000;
 
 /// Maximum items that are named as not safe, with or without per-item series.
@@ -44,6 +45,7 @@ fn label(state: ItemState) -> &'static str {
     match state {
         ItemState::NoSchedule => "no_schedule",
         ItemState::NeedsDrill => "needs_drill",
+        ItemState::AtRisk => "at_risk",
         state => state.word(),
     }
 }
@@ -88,6 +90,8 @@ pub struct Fleet {
     failing: u64,
     /// Protected items by the word of their [`Proof`].
     proofs: BTreeMap<&'static str, u64>,
+    /// Protected items by the reasons of their conditions.
+    conditions: BTreeMap<ConditionReason, u64>,
     recovery_ms_max: i64,
     /// The cluster's verdict: safe, not safe or damaged.
     verdict: String,
@@ -179,9 +183,12 @@ impl<'p> FleetScan<'p> {
             fleet.items[standing.state as usize] += 1;
             fleet.late += u64::from(standing.late_since.is_some());
             fleet.failing += u64::from(standing.failing);
+            for condition in standing.conditions.iter() {
+                *fleet.conditions.entry(condition.reason).or_default() += 1;
+            }
             let since = item.last_success.map_or(item.since, |last| last.max(item.since));
             let is_long = fleet.at.since(since) >= NEVER_MS;
-            fleet.without_point += u64::from(standing.state == ItemState::Never && is_long);
+            fleet.without_point += u64::from(standing.shown_state() == ItemState::Never && is_long);
             let newest = standing.newest.and_then(|(point, _)| state.points().get(&point));
             fleet.harmed += u64::from(newest.is_some_and(|point| point.harmed));
             let newest = standing.newest.map(|(_, time)| time);
@@ -295,10 +302,18 @@ impl Fleet {
         );
         page.gauges(
             "tresor_coordinator_items_by_state",
-            "Items by state: ok; damaged (the newest point is); late; failing (the newest job failed); never (it has a schedule, but no point yet); needs_drill (its drill failed or is overdue); no_schedule; unprotected. An item counts once, for the first true state in the order damaged, failing, never, late, needs_drill, no_schedule.",
+            "Items by state: ok; damaged (the newest point is); late; failing (the newest job failed); never (it has no point yet); needs_drill (no drill has passed in time); at_risk (another condition is false or unknown); no_schedule; unprotected. An item counts once, for the first true state in the order damaged, failing, never, late, needs_drill, at_risk, no_schedule.",
             ["state"],
             ItemState::ALL.map(|state| ([label(state)], float(self.items[state as usize]))),
         );
+        let conditions = ConditionReason::ALL.map(|reason| {
+            let labels = [reason.kind().word(), reason.state().word(), reason.word()];
+            (
+                labels.map(|word| word.replace(' ', "_")),
+                float(self.conditions.get(&reason).copied().unwrap_or(0)),
+            )
+        });
+        page.gauges("tresor_coordinator_item_conditions", "Protected items by the reason of each of their conditions. An item is safe only if all of them have the state true.", ["condition", "state", "reason"], conditions.iter().map(|(labels, items)| (labels.each_ref().map(String::as_str), *items)));
         page.gauges(
             "tresor_coordinator_verdict",
             "1 for the verdict that `tresor status` and the console show: safe, not safe or damaged.",
@@ -654,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overdue_drill_changes_the_verdict() {
+    fn a_scheduled_drill_that_has_not_passed_is_not_safe() {
         let mut story = Story::new();
         let spec = PolicySpec {
             name: String::from("gold"),
@@ -671,7 +686,7 @@ mod tests {
         });
         let item = story.protect("web", Some(GOLD));
         story.backs_up(item);
-        for (hours, proof, verdict) in [(29, "unproven", "safe"), (30, "overdue", "not safe")] {
+        for (hours, proof, verdict) in [(29, "unproven", "not safe"), (30, "overdue", "not safe")] {
             let plans = Plans::default();
             let mut scan = FleetScan::begin(&story.state, &plans, story.now.plus(hours * HOUR), false);
             let fleet = (0..3).find_map(|_| scan.step(&story.state)).unwrap_or_default();

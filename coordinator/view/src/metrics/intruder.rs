@@ -34,7 +34,7 @@ pub fn show_intruder(page: &Page, state: &State, now: Time) {
     let floor = |vault| {
         state
             .locks_of(vault)
-            .filter_map(|(.., row)| row.floor())
+            .filter_map(|(_, url, _)| state.promised_floor(vault, url))
             .min()
             .map_or(0, |floor| floor.since(now) / 1000)
     };

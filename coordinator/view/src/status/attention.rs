@@ -56,6 +56,8 @@ pub(super) enum WarningTopic {
     Host,
     /// Jobs that wait.
     Wait,
+    /// [`Causes`](super::causes::Causes) reports the same, with the items.
+    Quota,
 }
 
 /// All warnings, each with its topic.
@@ -99,6 +101,7 @@ pub(super) fn sentences(told: Vec<(WarningTopic, String)>, items: &Items) -> Vec
         ("never", &items.never),
         ("failing", &items.failing),
         ("needs-drill", &items.needs_drill),
+        ("at-risk", &items.at_risk),
         ("no-schedule", &items.unscheduled),
     ] {
         let unnamed = notes.count - notes.named.len() as u64;

@@ -1,7 +1,7 @@
 //! Groups unsafe items by root cause, for on-call staff. An offline host is one cause, however many items it has.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_leader::placement::{Unfit, WaitReason, explain};
 use tresor_coordinator_state::State;
@@ -9,21 +9,24 @@ use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::rows::{Item, JobState};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
-use tresor_vocabulary::values::{CauseKind, WorkerState};
+use tresor_vocabulary::values::{CauseKind, ConditionKind, ConditionReason, WorkerState};
 use tresor_vocabulary::{failure, human, shell};
 
 use super::attention::WarningTopic;
 use super::census::{ItemStateFilter, rank};
 use super::{ClusterView, failing_because, never_because};
 use crate::compliance::{ComplianceEvaluator, ItemCompliance, ItemState};
-use crate::convert;
+use crate::conditions::Condition;
 use crate::error::shown;
 use crate::verdict::is_damaged;
+use crate::{conditions, convert};
 
 /// Most items that are listed individually. The rest are only counted.
 const OWN_MAX: usize = 5;
 /// The state of a cause that affects no item yet.
 const WARNING: &str = "warning";
+/// A quota gets a warning from this percentage on.
+const QUOTA_NEAR: u128 = 80;
 
 /// The cause that unsafe items share. The first variant that applies wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +37,10 @@ enum CauseKey {
     NoWorker(String),
     /// Their store is full.
     Full(VaultId),
+    /// Their vault has reached its quota.
+    Quota(VaultId),
+    /// They share a false or unknown condition of their vault, or of that store.
+    Condition(VaultId, ConditionReason, Option<u16>),
     /// Their jobs wait.
     Waits(VaultId),
     /// Their jobs failed with the same message.
@@ -67,6 +74,8 @@ pub(super) struct Causes<'s> {
     damaged: BTreeMap<VaultId, u64>,
     /// How many protected items depend on each offline worker, including items that are still safe.
     stranded: BTreeMap<WorkerId, u64>,
+    /// The vaults that have protected items of this scope.
+    vaults: BTreeSet<VaultId>,
 }
 
 impl<'s> Causes<'s> {
@@ -92,6 +101,7 @@ impl<'s> Causes<'s> {
             groups: BTreeMap::new(),
             damaged: BTreeMap::new(),
             stranded: BTreeMap::new(),
+            vaults: BTreeSet::new(),
         }
     }
 
@@ -106,6 +116,9 @@ impl<'s> Causes<'s> {
     }
 
     pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemCompliance) {
+        if item.protected {
+            self.vaults.insert(item.spec.vault);
+        }
         if item.protected
             && !self.silent.is_empty()
             && let CauseKey::Silent(worker) = self.why(id, item, standing, None)
@@ -123,6 +136,12 @@ impl<'s> Causes<'s> {
         let why = match standing.state {
             // Its backups work, so their host and their queue are not the cause.
             ItemState::NeedsDrill => CauseKey::Own(id),
+            ItemState::AtRisk => match standing.risks().find(|risk| !self.is_told_apart(risk.reason)) {
+                Some(risk) if risk.reason == ConditionReason::QuotaReached => CauseKey::Quota(item.spec.vault),
+                Some(risk) if risk.reason.kind() == ConditionKind::Source => CauseKey::Own(id),
+                Some(risk) => CauseKey::Condition(item.spec.vault, risk.reason, risk.store),
+                None => return,
+            },
             _ => self.why(id, item, standing, job),
         };
         let group = self.groups.entry(why).or_insert_with(|| Group {
@@ -135,6 +154,42 @@ impl<'s> Causes<'s> {
         if rank(standing.state) < rank(group.state) {
             group.state = standing.state;
         }
+    }
+
+    /// Whether another cause reports a reason in more detail. A limited caller gets no warnings about stores.
+    fn is_told_apart(&self, reason: ConditionReason) -> bool {
+        use ConditionReason::{
+            PointSuspect, StoreExpires, StoreLost, StoreSuspected, StoreTakenOver, StoreUnreachable,
+        };
+        let is_danger = matches!(
+            reason,
+            StoreLost | StoreTakenOver | StoreExpires | StoreUnreachable | StoreSuspected
+        );
+        reason == PointSuspect || is_danger && !self.scope.is_limited()
+    }
+
+    /// The caller's vaults that are near or over their quota.
+    pub(super) fn quotas(&self) -> impl Iterator<Item = v1::Cause> {
+        self.vaults.iter().filter_map(|id| self.quota(*id))
+    }
+
+    fn quota(&self, id: VaultId) -> Option<v1::Cause> {
+        let (quota, used) = self.seen.state.quota(id)?;
+        let percent = u128::from(used) * 100 / u128::from(quota.max(1));
+        let name = convert::vault_name(self.seen.state, id);
+        let effect = if used >= quota {
+            "No backup can start"
+        } else {
+            "At 100 %, no backup can start"
+        };
+        (percent >= QUOTA_NEAR).then(|| v1::Cause {
+            kind: CauseKind::Quota.into(),
+            state: WARNING.to_owned(),
+            what: format!("Vault {name} uses {percent} % of its quota of {}", human::size(quota)),
+            why: format!("{effect}. Keep fewer points, or ask an admin to run: tresor vault quota {name} 10TiB"),
+            name,
+            ..v1::Cause::default()
+        })
     }
 
     /// The item's backup job, if it is queued and runnable.
@@ -170,7 +225,9 @@ impl<'s> Causes<'s> {
             .rooms
             .of(vault)
             .is_some_and(|room| room.free == 0 && room.total > 0);
+        let is_over_quota = state.quota(vault).is_some_and(|(quota, used)| used >= quota);
         match failed {
+            Some(_) if is_over_quota => CauseKey::Quota(vault),
             Some(failed) if failed.kind == failure::Kind::Full || is_full => CauseKey::Full(vault),
             Some(failed) => CauseKey::Failed(vault, shown(&failed.message)),
             None if job.is_some() => CauseKey::Waits(vault),
@@ -225,8 +282,15 @@ impl<'s> Causes<'s> {
         let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == CauseKey::Silent(*id));
         let idle = self.silent.iter().filter(|id| !has_items(id) && self.concerns(**id));
         told.extend(idle.map(|id| self.silent_worker(*id, WARNING)));
+        let is_told = |id: &VaultId| groups.iter().any(|(why, _)| *why == CauseKey::Quota(*id));
+        told.extend(
+            self.vaults
+                .iter()
+                .filter(|id| !is_told(id))
+                .filter_map(|id| self.quota(*id)),
+        );
         let is_news = |about: WarningTopic| match about {
-            WarningTopic::Host | WarningTopic::Damage | WarningTopic::Danger => false,
+            WarningTopic::Quota | WarningTopic::Host | WarningTopic::Damage | WarningTopic::Danger => false,
             WarningTopic::Wait => !has_waiting,
             _ => true,
         };
@@ -236,6 +300,7 @@ impl<'s> Causes<'s> {
                 WarningTopic::Vault | WarningTopic::Damage => CauseKind::Vault,
                 WarningTopic::Store | WarningTopic::Danger => CauseKind::Store,
                 WarningTopic::Wait => CauseKind::Limit,
+                WarningTopic::Quota => CauseKind::Quota,
                 WarningTopic::Cluster | WarningTopic::Host => CauseKind::Cluster,
             }),
             state: WARNING.to_owned(),
@@ -313,6 +378,38 @@ impl<'s> Causes<'s> {
                 hint: format!("tresor vault show {}", shell::word(&vault(id))),
                 ..v1::Cause::default()
             },
+            CauseKey::Quota(id) => v1::Cause {
+                which: Some(in_vault(id)),
+                ..self.quota(*id).unwrap_or_default()
+            },
+            CauseKey::Condition(id, reason, store) => {
+                let condition = Condition {
+                    reason: *reason,
+                    store: *store,
+                    evidence_at: None,
+                };
+                let first = state.items().get(&group.first);
+                let said = first
+                    .map(|item| conditions::message(state, item, condition))
+                    .unwrap_or_default();
+                v1::Cause {
+                    kind: String::from(if store.is_some() {
+                        CauseKind::Store
+                    } else {
+                        CauseKind::Vault
+                    }),
+                    name: vault(id),
+                    what: format!(
+                        "{items} {} at risk: {}",
+                        if group.items == 1 { "is" } else { "are" },
+                        said.why
+                    ),
+                    why: said.cure,
+                    which: Some(in_vault(id)),
+                    hint: explain_item(state, group.first),
+                    ..v1::Cause::default()
+                }
+            }
             CauseKey::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
             CauseKey::Failed(id, message) => v1::Cause {
                 kind: CauseKind::Vault.into(),
@@ -367,6 +464,7 @@ impl<'s> Causes<'s> {
         let standing = self.board.item(state, id, item);
         match (standing.state, standing.late_since) {
             (ItemState::Failing, _) => failing_because(item),
+            (ItemState::AtRisk, _) => super::at_risk_because(state, item, &standing),
             (ItemState::NeedsDrill, _) => crate::drills::unproven_because(state, id, item, self.seen.now),
             (ItemState::Late, Some(since)) => self.board.late_because(state, item, since),
             _ => never_because(state, id, item, &standing),

@@ -13,6 +13,7 @@ use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
+use super::attention::WarningTopic;
 use super::causes::Causes;
 use super::history::History;
 use super::{ClusterView, Items, attention};
@@ -55,7 +56,7 @@ impl Census {
         let ClusterView { state, now, .. } = seen;
         let history = before.map(|before| &before.history).filter(|known| known.is_good(now));
         let history = history.map_or_else(|| Arc::new(History::of(state, scope, zone, now)), Arc::clone);
-        let board = ComplianceEvaluator::new(state, seen.plans, now);
+        let board = ComplianceEvaluator::on_node(state, seen.plans, seen.presence, now);
         let hosts = attention::hosts(state);
         let (mut items, mut causes) = (Items::default(), Causes::new(seen, scope, &board));
         let mut rows = Vec::new();
@@ -79,11 +80,16 @@ impl Census {
         }
         let silent = causes.silent();
         // The warnings name the vaults, stores and hosts of all tenants.
-        let warnings = if scope.is_limited() {
+        let mut warnings = if scope.is_limited() {
             Vec::new()
         } else {
             attention::told(seen, &items)
         };
+        warnings.extend(
+            causes
+                .quotas()
+                .map(|cause| (WarningTopic::Quota, format!("{}. {}", cause.what, cause.why))),
+        );
         Self {
             made_ms: seen.now_ms,
             audited: state.marks().audit_next,

@@ -94,14 +94,17 @@ fn lists_are_ordered_and_counts_are_those_of_all_states() {
         order,
         ..search("", &labels)
     };
-    assert_eq!(found(&story, &by(Order::State)).0, ["mail", "Billing DB", "ämter"]);
+    assert_eq!(found(&story, &by(Order::State)).0, ["mail", "ämter", "Billing DB"]);
     assert_eq!(found(&story, &by(Order::Age)).0, ["ämter", "Billing DB", "mail"]);
     assert_eq!(found(&story, &by(Order::Size)).0, ["Billing DB", "mail", "ämter"]);
     let unsafe_ones = Search {
         wanted: ItemStateFilter::NotSafe,
         ..by(Order::Name)
     };
-    assert_eq!(found(&story, &unsafe_ones), (vec![String::from("mail")], 2));
+    assert_eq!(
+        found(&story, &unsafe_ones),
+        (vec![String::from("mail"), String::from("ämter")], 1)
+    );
 }
 
 #[test]

@@ -1,0 +1,149 @@
+//! Explains a condition, and names its cure. Tenants read these texts, so they name no URL, no host and no other item.
+
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::rows::Item;
+use tresor_proto::v1;
+use tresor_vocabulary::shell;
+use tresor_vocabulary::values::ConditionReason as Reason;
+
+use super::Condition;
+use crate::convert;
+use crate::fields::{span_text, time_text};
+
+pub(crate) fn message(state: &State, item: &Item, condition: Condition) -> v1::Condition {
+    v1::Condition {
+        kind: condition.reason.kind().into(),
+        state: condition.reason.state().into(),
+        reason: condition.reason.into(),
+        evidence_at: time_text(condition.evidence_at),
+        why: why(&convert::vault_name(state, item.spec.vault), condition),
+        cure: cure(state, item, condition),
+    }
+}
+
+fn why(vault: &str, condition: Condition) -> String {
+    let store = format!("store {} of vault {vault}", condition.store.unwrap_or_default());
+    match condition.reason {
+        Reason::PointCurrent => "the newest point is current".into(),
+        Reason::NoPoint => "there is no point".into(),
+        Reason::PointDamaged => "the newest point is damaged".into(),
+        Reason::BackupFailed => "the last backup failed".into(),
+        Reason::BackupLate => "a scheduled backup is late".into(),
+        Reason::QuotaReached => format!("vault {vault} has reached its quota, so no backup can start"),
+        Reason::PointSuspect => "ransomware may have encrypted the newest point".into(),
+        Reason::SourceConfirmed => "the newest point has the item's disks".into(),
+        Reason::SourceChanged => "the item got other disks or another VM after its newest point".into(),
+        Reason::SourceDisputed => "two hosts may have the VM's current disks".into(),
+        Reason::StoreHasPoint => format!("{store} has the newest point"),
+        Reason::StoreLost => format!("{store} no longer has the vault"),
+        Reason::StoreTakenOver => format!("another cluster has taken {store} over"),
+        Reason::StoreExpires => format!("an expiry rule of {store} deletes objects that points need"),
+        Reason::StoreUnreachable => format!("{store} does not answer"),
+        Reason::StoreSuspected => format!("{store} may have lost data"),
+        Reason::StoreUnconfirmed => format!("no store of vault {vault} is confirmed to have the newest point"),
+        Reason::VerifyOverdue => format!("the daily verify of {store} is overdue"),
+        Reason::KeyAvailable => format!("a key of vault {vault} is available"),
+        Reason::KeyUsed => format!("the passphrase of vault {vault} counts by its last use"),
+        Reason::KeyLocked => format!("no key manager gives the key of vault {vault}"),
+        Reason::KeyRejected => format!("the cluster's key does not open vault {vault}"),
+        Reason::ReplicasInSync => "every store has the newest point".into(),
+        Reason::ReplicationRunning => format!("replication is bringing the newest point to {store}"),
+        Reason::ReplicaBehind => format!("replication has not brought the newest point to {store}"),
+        Reason::ReplicaFaulty => format!("{store} is lost, unreachable or unverified"),
+        Reason::ReplicaResyncing => format!("{store} is not in sync yet"),
+        Reason::LocksCurrent => "the locks last for their whole period".into(),
+        Reason::LocksUnconfirmed => format!("no whole round has confirmed the locks in {store}"),
+        Reason::LocksBehind => format!("the locks in {store} have fallen behind"),
+        Reason::LockProofFailed => format!("a proof found objects without their lock in {store}"),
+        Reason::ObjectsTampered => format!("somebody else has deleted or overwritten objects in {store}"),
+        Reason::LocksMissing => format!("vault {vault} had a locked store, and has none now"),
+        Reason::DrillPassed => "a drill has passed in time".into(),
+        Reason::DrillFailed => "the last drill failed".into(),
+        Reason::DrillOverdue => "a drill is overdue".into(),
+        Reason::NoDrill => "no drill has passed yet".into(),
+        Reason::PlanReady => "the standby site has a point within the RPO goal".into(),
+        Reason::PlanSeeding => "the standby site has no point yet".into(),
+        Reason::PlanRpoMissed => "the standby site's point is older than the RPO goal".into(),
+        Reason::PlanNotReady => "the recovery plan has a halted run, a failed drill or a faulty host".into(),
+    }
+}
+
+fn cure(state: &State, item: &Item, condition: Condition) -> String {
+    let id = item.spec.vault;
+    let (name, vault) = (shell::word(&item.spec.name), convert::vault_name(state, id));
+    let store = condition
+        .store
+        .or_else(|| Some(state.stores().get(&id)?.main))
+        .unwrap_or_default();
+    let lock = || {
+        let own = state
+            .store_url(id, store)
+            .ok()
+            .and_then(|url| state.pending_lock(id, url));
+        let policy = state.store_locks(id, store).and_then(|row| row.policy).or(own);
+        let policy = policy.or_else(|| Some(state.pending_locks(id).next()?.1));
+        let mode = if policy.is_some_and(|policy| policy.is_governance) {
+            " --lock-mode governance"
+        } else {
+            ""
+        };
+        let period = span_text(policy.map_or(0, |policy| policy.period) * 1000);
+        format!(
+            "tresor vault store set {vault} {store} --lock {}{mode}",
+            shell::word(&period)
+        )
+    };
+    match condition.reason {
+        Reason::PointCurrent
+        | Reason::SourceConfirmed
+        | Reason::StoreHasPoint
+        | Reason::KeyAvailable
+        | Reason::KeyUsed
+        | Reason::ReplicasInSync
+        | Reason::ReplicationRunning
+        | Reason::LocksCurrent
+        | Reason::DrillPassed
+        | Reason::PlanReady => String::new(),
+        Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::SourceChanged => {
+            format!("Run: tresor backup --item {name}")
+        }
+        Reason::BackupFailed => format!("Solve the error, then run: tresor backup --item {name}"),
+        Reason::QuotaReached => format!("Keep fewer points, or ask an admin to run: tresor vault quota {vault} 10TiB"),
+        Reason::PointSuspect => format!("Check the guest. If the change is yours, run: tresor item accept {name}"),
+        Reason::SourceDisputed => format!("Name the right host: tresor item locate {name} --worker NAME"),
+        Reason::StoreLost | Reason::StoreUnreachable | Reason::ReplicaFaulty => {
+            format!("Repair or replace the store. For the error, run: tresor vault show {vault}")
+        }
+        Reason::StoreTakenOver => {
+            format!("Back up through the vault's new owner. For its name, run: tresor vault show {vault}")
+        }
+        Reason::StoreExpires => {
+            format!("Remove the rule from the bucket, then run: tresor vault verify {vault} --level names")
+        }
+        Reason::StoreSuspected => {
+            format!("A verify follows by itself, or run: tresor vault verify {vault} --level all")
+        }
+        Reason::VerifyOverdue => {
+            format!("Give a worker access to the store, then run: tresor vault verify {vault} --level names")
+        }
+        Reason::StoreUnconfirmed | Reason::ReplicaBehind | Reason::ReplicaResyncing => {
+            format!("Let the vault's jobs finish: tresor job list --vault {vault}")
+        }
+        Reason::KeyLocked => format!("Restore access to the key, then run: tresor vault key check --vault {vault}"),
+        Reason::KeyRejected => format!("Name a present key or the kit to: tresor vault key import --vault {vault}"),
+        Reason::LocksUnconfirmed | Reason::LocksBehind => format!("A round follows by itself, or run: {}", lock()),
+        Reason::LockProofFailed => format!("Run `{}`, then: tresor vault verify {vault} --level locks", lock()),
+        Reason::ObjectsTampered => format!(
+            "Replace the store's credentials, then run: tresor vault store verify {vault} {store} --level locks"
+        ),
+        Reason::LocksMissing => format!(
+            "Run `{}`, or accept the end of the locks: tresor vault store set {vault} {store} --lock off",
+            lock()
+        ),
+        Reason::DrillFailed | Reason::DrillOverdue | Reason::NoDrill => format!("Run: tresor recovery drill {name}"),
+        Reason::PlanSeeding | Reason::PlanRpoMissed | Reason::PlanNotReady => {
+            let plan = state.recovery_plan(id).map_or("", |plan| &plan.name);
+            format!("Run: tresor recovery show {plan}")
+        }
+    }
+}
