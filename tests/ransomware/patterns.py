@@ -1,5 +1,6 @@
 """The ransomware signal on real file systems. Each pattern starts from the same week of normal backups."""
 
+import gzip
 import random
 import shutil
 import sys
@@ -45,6 +46,50 @@ def story():
     fails("item accept", "point", "release", clean)
     tresor("item", "accept", "web")
     assert not suspect() and not tresor("point", "show", clean)["held"]
+
+
+def week(disk, change):
+    for day in range(7):
+        change(day)
+        tresor("backup", disk)
+
+
+def lost_cache():
+    """In format 2, small writes leave patches all over the disk."""
+    disk, place = Path("web.img"), random.Random(2).randrange
+    disk.write_bytes(bytes(4096) + text(8 * MIB - 4096))
+    tresor("backup", disk)
+    tresor("vault", "upgrade", "main", "--yes")
+    week(disk, lambda _: write(disk, [(place(1, 2046) * 4096, text(8192)) for _ in range(100)]))
+    caches = list(Path("home").rglob("grains.cache"))
+    assert caches and not suspect()
+    for cache in caches:
+        cache.unlink()
+    write(disk, [(4096, noise(8 * MIB - 4096))])
+    assert "Ransomware may have encrypted web" in sh("sh", "-c", "tresor backup web.img 2>&1")
+
+
+def rotated_log():
+    """A compressed log replaces old data. Then a small alarm does not hide the attack that follows it."""
+    disk, number = Path("web.img"), random.Random(3).getrandbits
+    disk.write_bytes(bytes(4096) + text(16 * MIB - 4096))
+    week(disk, lambda _: None)
+    log = "".join(f"10:{line // 60 % 60}:{line % 60} INFO request {number(128):032x} took {number(9)} ms\n" for line in range(280_000))
+    packed = gzip.compress(log.encode(), 6)[: 6 * MIB]
+    assert len(packed) == 6 * MIB
+    write(disk, [(MIB, packed)])
+    points = [tresor("backup", disk)["point"]]
+    assert not suspect()
+    for places in [(8 * MIB, noise(6 * MIB))], [(4096, text(4096))], [(4096, noise(16 * MIB - 4096))]:
+        write(disk, places)
+        points.append(tresor("backup", disk)["point"])
+
+    def held():
+        return [bool(tresor("point", "show", point)["held"]) for point in points]
+
+    assert held() == [True, False, True, False]
+    tresor("item", "accept", "web")
+    assert not any(held())
 
 
 @contextmanager

@@ -189,6 +189,9 @@ async fn a_new_cut_counts_only_new_data_as_scrambled() {
     db.night(200, false).await;
     assert!(db.night(3000, false).await.bytes_scrambled > 3 << 19);
     db.night(200, false).await;
+    assert!(db.night(1, false).await.bytes_scrambled < 1 << 19);
+    // Without the cache, old and new data of patched chunks cannot be told apart. They count once, or a lost cache would blind the signal.
     std::fs::remove_file(db.stage.grain_cache().unwrap()).unwrap();
+    assert!(db.night(1, false).await.bytes_scrambled > 1 << 19);
     assert!(db.night(1, false).await.bytes_scrambled < 1 << 19);
 }

@@ -249,11 +249,17 @@ impl DiskContext {
 
         let child = self.parents_child(segment).await;
         let data = Bytes::from_owner(pooled);
-        let mut to_cache = None;
+        let (mut to_cache, mut has_counted_patches) = (None, false);
         if let Some(child) = child.filter(|_| self.vault.keyring.is_upgraded) {
             match Box::pin(self.patch_whole(segment, child, &data, counts)).await {
                 Patched::Done(step) => return Ok(step),
-                Patched::Not(prints) => to_cache = self.grain_cache.as_ref().zip(Some(prints)),
+                Patched::Not {
+                    prints,
+                    has_counted_patches: has_counted,
+                } => {
+                    to_cache = self.grain_cache.as_ref().zip(Some(prints));
+                    has_counted_patches = has_counted;
+                }
             }
         }
         let before = child.and_then(|child| self.trusted_print(child));
@@ -276,7 +282,8 @@ impl DiskContext {
                 if let Some((cache, prints)) = to_cache {
                     cache.put(segment, leaf.id, &prints).await;
                 }
-                self.place(segment, child, leaf, None, counts).await
+                self.place((segment, child), leaf, None, has_counted_patches, counts)
+                    .await
             }
         }
     }
@@ -363,7 +370,9 @@ impl DiskContext {
             runs,
             patched: None,
         };
-        self.place(segment, child, new, Some(leaf), counts).await.map(Some)
+        self.place((segment, child), new, Some(leaf), false, counts)
+            .await
+            .map(Some)
     }
 
     /// Reads grains of a segment, with zeros after the disk's end.
@@ -386,10 +395,10 @@ impl DiskContext {
     /// Locates a leaf's chunks, first in the parent at the same offset, then in the index. The vault may also have the leaf itself.
     async fn place(
         &self,
-        segment: u64,
-        child: Option<Child>,
+        (segment, child): (u64, Option<Child>),
         mut leaf: NewLeaf,
         parents_leaf: Option<Leaf>,
+        has_counted_patches: bool,
         counts: &mut Counts,
     ) -> Result<Step, WorkerError> {
         let same = child.filter(|child| child.id == leaf.id).map(|child| Child {
@@ -416,7 +425,9 @@ impl DiskContext {
             }
         }
         // Count before the lookup, because a failed attempt may have stored these chunks.
-        counts.bytes_scrambled += parents_leaf.map_or(0, |parent| super::scrambled::count(&parent, &leaf.runs));
+        counts.bytes_scrambled += parents_leaf.map_or(0, |parent| {
+            super::scrambled::count(&parent, &leaf.runs, has_counted_patches)
+        });
         Ok(self.look_up(segment, leaf, counts).await)
     }
 

@@ -21,7 +21,11 @@ use crate::error::WorkerError;
 pub(super) enum Patched {
     Done(Step),
     /// The caller cuts the segment, and caches these fingerprints for the next backup.
-    Not(GrainPrints),
+    Not {
+        prints: GrainPrints,
+        /// Whether the ransomware signal has the changes within earlier patches already.
+        has_counted_patches: bool,
+    },
 }
 
 /// A segment as it is now.
@@ -51,8 +55,8 @@ impl DiskContext {
             true => Some(prints.clone()),
             false => self.cached_prints(segment, child).await,
         };
-        if let Some(before) = before
-            && let Some(parent) = self.parents_leaf(segment, Some(child)).await
+        let mut has_counted_patches = false;
+        if let Some(before) = before && let Some(parent) = self.parents_leaf(segment, Some(child)).await
             // ◆ A patch inherits the parent's hints, so none may lead to known damage.
             && self.damage.harmed(&parent.hints(), &self.reader).await.is_empty()
         {
@@ -68,8 +72,12 @@ impl DiskContext {
             }
             // The caller counts the rest.
             counts.bytes_scrambled += in_patches;
+            has_counted_patches = true;
         }
-        Patched::Not(prints)
+        Patched::Not {
+            prints,
+            has_counted_patches,
+        }
     }
 
     /// Patches a segment after reading only its dirty grains. The caller has checked the parent for known damage.
