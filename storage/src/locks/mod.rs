@@ -34,7 +34,7 @@ const PROBE: &str = "probe/lock-";
 const IN_FLIGHT: usize = 16;
 
 /// Whether a put locks this object. Catalogues change too often, so only the round locks them.
-/// Index segments are locked, because a verify reports their loss as damage.
+/// Index segments and pack lists are locked, because a verify reports their loss as damage.
 pub fn is_locked_at_put(name: &str) -> bool {
     [
         names::PACKS,
@@ -42,6 +42,7 @@ pub fn is_locked_at_put(name: &str) -> bool {
         names::MOVED,
         names::POINTS,
         names::KEYS,
+        names::LISTS,
         PROBE,
     ]
     .iter()

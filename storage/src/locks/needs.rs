@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tresor_vocabulary::ids::PointId;
 
 use crate::ids::{PackId, Writer};
-use crate::sweep::List;
+use crate::sweep::{List, PackStatus};
 use crate::vault::{Vault, names};
 
 /// What a store must have, according to the log.
@@ -47,9 +47,19 @@ impl Needs {
         names::parse_index_segment(name).is_some_and(|segment| is_kept(segment.writer))
     }
 
+    /// Whether a verify has missed a pack that no list has released. Later lists omit it, although points need it.
+    pub(super) fn misses_pack(&self, pack: PackId) -> bool {
+        (self.is_damaged)(pack)
+            && self
+                .list
+                .as_ref()
+                .is_none_or(|list| list.standing(pack) != PackStatus::Gone)
+    }
+
     pub(super) fn deletion_of_pack(&self, pack: PackId) -> Deletion {
         match &self.list {
             _ if self.is_behind => Deletion::Unknown,
+            _ if self.misses_pack(pack) => Deletion::Foreign,
             Some(list) if list.explains_absence(pack) && (self.is_damaged)(pack) => Deletion::Unknown,
             Some(list) if list.explains_absence(pack) => Deletion::Ours,
             _ => Deletion::Foreign,

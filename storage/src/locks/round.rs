@@ -251,12 +251,12 @@ impl Round {
     pub async fn repair(&self) -> Result<u64, BackendError> {
         let (store, mut histories, mut count) = (&*self.store, self.histories(), 0);
         while let Some(history) = histories.try_next().await? {
-            let lacks_segment = history.current().is_none()
-                && self
-                    .needs
-                    .as_ref()
-                    .is_some_and(|needs| needs.keeps_segment(&history.name));
-            if (lacks_segment || self.is_foreign(&history, true).await?)
+            let is_needed = |needs: &Needs| {
+                needs.keeps_segment(&history.name)
+                    || names::parse_pack(&history.name).is_some_and(|pack| needs.misses_pack(pack))
+            };
+            let is_missing = history.current().is_none() && self.needs.as_ref().is_some_and(is_needed);
+            if (is_missing || self.is_foreign(&history, true).await?)
                 && let Some(first) = original(store, self.vault, &history).await?
                 && let Some(bytes) = read_intact(store, self.vault, first).await?
             {

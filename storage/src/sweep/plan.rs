@@ -42,7 +42,7 @@ pub struct PlanInput<'a> {
     pub moved: &'a dyn Fn(PackId) -> bool,
     /// Bytes that the next run can move.
     pub moves_max: u64,
-    /// Whether a pack is too young to be condemned.
+    /// Whether a pack must stay where it is: it is too young to be condemned, or a locked point needs it.
     pub young: &'a dyn Fn(PackId) -> bool,
     /// Whether there is known damage in a pack.
     pub damaged: &'a dyn Fn(PackId) -> bool,
@@ -172,7 +172,9 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         }
         let fate = fate(input, &list, pack, needed)?;
         match fate {
-            PackVerdict::Struck(at) if at != 0 => left = left.saturating_sub(needed.unwrap_or(0)),
+            PackVerdict::Struck(at) if at != 0 && !(input.young)(pack) => {
+                left = left.saturating_sub(needed.unwrap_or(0));
+            }
             PackVerdict::Good if !(input.young)(pack) => {
                 let needed = needed.expect("a pack that nobody needs is struck");
                 let share = needed.saturating_mul(1000) / length.max(1);

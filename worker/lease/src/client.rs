@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::StreamExt as _;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -353,6 +354,15 @@ impl<C: Channels> Coordinator for Client<C> {
     async fn adopt_points(&self, lease: LeaseId, points: &[AdoptedPoint]) -> Result<u64, CallError> {
         let message = wire::adopt_points(lease, points);
         Ok(one_try!(self, CALL, adopt_points(message))?.adopted)
+    }
+
+    async fn inherit(&self, lease: LeaseId, protections: &[Bytes], former_state: &Bytes) -> Result<(), CallError> {
+        let message = v1::AdoptPointsRequest {
+            protections: protections.to_vec(),
+            former_state: former_state.clone(),
+            ..wire::adopt_points(lease, &[])
+        };
+        one_try!(self, CALL, adopt_points(message)).map(drop)
     }
 
     async fn drop_points(&self, lease: LeaseId, points: &[PointId]) -> Result<(), CallError> {

@@ -453,6 +453,8 @@ pub struct CatalogueContent {
     pub stores: Vec<NamedStore>,
     pub site_record: Bytes,
     pub term: u64,
+    /// The protections that the vault's next owner inherits.
+    pub protections: Vec<Bytes>,
 }
 
 /// The log's record of a point.
@@ -578,6 +580,11 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Makes the log drop purged points whose manifests are deleted. A claim job reports the points that the vault's former owner purged.
     async fn drop_points(&self, lease: LeaseId, points: &[PointId]) -> Result<(), CallError>;
+
+    /// Reports the protections in the catalogue of a vault's former owner. `former_state` has the rows of a catalogue that lacks them.
+    async fn inherit(&self, _lease: LeaseId, _protections: &[Bytes], _former_state: &Bytes) -> Result<(), CallError> {
+        Ok(())
+    }
 
     /// The next page of the backlog of the lease's store after the entry `after`, in log order. An empty page ends the backlog.
     async fn owed(&self, lease: LeaseId, after: u64) -> Result<Vec<LeaseBacklogRow>, CallError>;

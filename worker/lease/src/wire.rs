@@ -578,6 +578,7 @@ impl Catalogue {
             self.content.list = Some(sweep::list_id(list));
         }
         self.content.stores.extend(store::to_be_named(piece.stores));
+        self.content.protections.extend(piece.protections);
         for undated in &piece.undated {
             self.content.undated.push(logged_point(undated)?);
         }

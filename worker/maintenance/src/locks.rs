@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use tresor_proto::v1;
 use tresor_storage::Result;
+use tresor_storage::backend::Versions;
 use tresor_storage::ids::{ClusterId, ListId};
-use tresor_storage::locks::{Needs, Prover, Round, probe};
+use tresor_storage::locks::{AsOf, Needs, Prover, Round, probe};
 use tresor_storage::sweep::read_list;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
-use tresor_vocabulary::lock::LockPolicy;
+use tresor_vocabulary::lock::{LockPolicy, StoreTime};
 use tresor_vocabulary::values::LockTask;
 use tresor_worker_lease::port::{LeaseVault, LoggedPoint};
 use tresor_worker_pipeline::control::manifests;
@@ -57,6 +58,23 @@ pub async fn needs(
         claim: lease.claim.map(|claim| claim.object_name()).unwrap_or_default(),
         is_damaged: Box::new(move |pack| is_in(&damage, pack)),
     })
+}
+
+/// As [`needs`], but reads the pack list from its versions in `store` if an intruder has deleted or overwritten it.
+pub async fn needs_in(
+    store: Arc<dyn Versions>,
+    lease: &LeaseVault,
+    work: &v1::LocksWork,
+    (vault, keys): (Arc<Vault>, String),
+    points: &[LoggedPoint],
+) -> Result<Needs> {
+    match needs(lease, work, Arc::clone(&vault), keys.clone(), points).await {
+        Err(error) if error.is_lost() => {
+            let survivors = vault.in_store(Arc::new(AsOf::new(store, StoreTime::MAX)));
+            needs(lease, work, Arc::new(survivors), keys, points).await
+        }
+        read => read,
+    }
 }
 
 /// Probes, extends, purges or repairs, and surveys the store in any case.

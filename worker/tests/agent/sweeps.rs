@@ -35,6 +35,7 @@ impl<'a> Cycle<'a> {
             dry: false,
             urgent: false,
             returned: false,
+            locked: Vec::new(),
         };
         Self { cluster, work }
     }

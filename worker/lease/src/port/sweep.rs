@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tresor_proto::damage::Damage;
 use tresor_storage::sweep::ListNumbers;
 use tresor_vocabulary::counts::Counts;
-use tresor_vocabulary::ids::SessionId;
+use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 
 #[doc(hidden)]
 pub use crate::released::port_sweep::*;
@@ -84,6 +84,8 @@ pub struct SweepWork {
     pub urgent: bool,
     /// The main store has packs that the previous list records as gone, and may lack the data moved out of them. They count as condemned.
     pub returned: bool,
+    /// Points with a lock of their own. Their packs stay where they are.
+    pub locked: Vec<(ItemId, PointId)>,
 }
 
 /// The result of one job of a garbage collection run.

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use tresor_proto::v1;
 use tresor_storage::ids::{ClusterId, ListId};
 use tresor_storage::sweep::CondemnedTotals;
-use tresor_vocabulary::ids::{PointId, SessionId};
+use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_worker_pipeline::control::lists::{KnownList, LogLists};
 
 use super::super::port::LeaseId;
 use super::super::port::sweep::{
     DeletionTotals, ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork,
 };
-use super::some_id;
+use super::{array, some_id};
 
 /// Step results per run: those of its own jobs, and those of an earlier run.
 const PAPERS_MAX: usize = 1 << 14;
@@ -66,6 +66,12 @@ pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
             session: SessionId(paper.session),
         })
     };
+    let locked = |point: &v1::AgentPoint| {
+        Ok::<_, String>((
+            ItemId(array("item id", &point.item)?),
+            PointId(array("point id", &point.point)?),
+        ))
+    };
     Ok(SweepWork {
         begin: work.begin,
         step: step(&work.part)?,
@@ -81,6 +87,7 @@ pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
         dry: work.dry,
         urgent: work.urgent,
         returned: work.returned,
+        locked: work.locked.iter().map(locked).collect::<Result<_, _>>()?,
     })
 }
 

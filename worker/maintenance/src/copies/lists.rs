@@ -194,7 +194,7 @@ impl Copier<'_> {
             self.delete_given_up().await?;
         }
         // A list names the packs of all stores, so this store needs no listing.
-        let needed = still_needed(&self.there, &self.engine.damage, list.gone()).await?;
+        let needed = still_needed(&self.there, (Some(list), &self.engine.damage), list.gone()).await?;
         let packs = list.gone().filter(|pack| !needed.contains(pack));
         let packs: Vec<String> = packs.map(names::pack).collect();
         let place: &Self = self;
@@ -229,7 +229,12 @@ impl Copier<'_> {
                 packs.remove(&pack);
             }
         }
-        let kept = still_needed(&self.there, &self.engine.damage, packs.keys().copied()).await?;
+        let kept = still_needed(
+            &self.there,
+            (Some(&counted.list), &self.engine.damage),
+            packs.keys().copied(),
+        )
+        .await?;
         packs.retain(|pack, _| !kept.contains(pack));
         if packs.is_empty() {
             return Ok(false);

@@ -102,7 +102,8 @@ pub(super) async fn pieces(
     let Some(before) = before.filter(|_| !work.dry && !work.urgent) else {
         return Ok((Vec::new(), Counts::default()));
     };
-    let chosen = in_place(|| choose(engine, work, (before, moved), marked, share))?;
+    let staying = moved | &super::locked::packs(engine, work).await?;
+    let chosen = in_place(|| choose(engine, work, (before, &staying), marked, share))?;
     if chosen.is_empty() {
         return Ok((Vec::new(), Counts::default()));
     }
@@ -122,22 +123,17 @@ pub(super) async fn pieces(
 fn choose(
     engine: &SweepEngine,
     work: &SweepWork,
-    (before, moved): (&PreviousList, &BTreeSet<PackId>),
+    (before, staying): (&PreviousList, &BTreeSet<PackId>),
     marked: &MarkSet,
     share: ItemShare,
 ) -> Result<Vec<PackNeeds>, tresor_storage::Error> {
     let id = engine.attempt(work);
     let (list, open) = (&before.list, &work.open);
-    let packs = plan_moves(
-        id,
-        list,
-        before.counted,
-        open,
-        work.ripe,
-        marked.needs(),
-        work.moves_max,
-    )?;
-    let packs: BTreeSet<PackId> = packs.difference(moved).copied().collect();
+    let movable = marked
+        .needs()
+        .filter(|needs| !needs.as_ref().is_ok_and(|(_, needs)| staying.contains(&needs.pack)));
+    let packs = plan_moves(id, list, before.counted, open, work.ripe, movable, work.moves_max)?;
+
     let mut bytes = 0;
     for needs in marked.needs() {
         let (forgotten, needs) = needs?;

@@ -20,7 +20,7 @@ use tresor_vocabulary::ids::PointId;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
 use tresor_worker_pipeline::backup::writer_of;
-use tresor_worker_pipeline::control::lists::read_or_before;
+use tresor_worker_pipeline::control::lists::read_unless_missing;
 use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::damage::by_pack;
 use tresor_worker_pipeline::error::WorkerError;
@@ -60,7 +60,12 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     let id = engine.list.map(|list| list.id);
     let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
     // If the list is damaged, the previous list decides what is deleted. The next run also starts from that one, and deletes the rest.
-    let list = read_or_before(&engine.vault, id).await?;
+    let Some(list) = read_unless_missing(&engine.vault, id).await? else {
+        return Ok(SweepJobResult {
+            freed: Some(DeletionTotals::default()),
+            ..SweepJobResult::default()
+        });
+    };
     if list.id != id {
         // ◆ Delete the damaged list. If a later read succeeded, its packs would count as gone without any redirect to their moved pieces.
         engine.check_claim().await?;
@@ -80,7 +85,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     let unneeded = lead_on(&main.here, &leading, &list, (&names, &gone)).await?;
     engine.port.put_catalogue(id).await?;
     let points = give_up(&main, &list).await?;
-    let needed = still_needed(&main.here, &engine.damage, gone.keys().copied()).await?;
+    let needed = still_needed(&main.here, (Some(&list), &engine.damage), gone.keys().copied()).await?;
     gone.retain(|pack, _| !needed.contains(pack));
     let mut kept = delete_packs(&main, &gone).await?;
     kept.extend(needed);
@@ -119,7 +124,7 @@ pub(super) async fn make_room(engine: &SweepEngine, before: Option<&PreviousList
     if let Some(before) = before {
         let names = read_names(&main.here).await?;
         let mut gone = gone(&before.list, &names);
-        let needed = still_needed(&main.here, &engine.damage, gone.keys().copied()).await?;
+        let needed = still_needed(&main.here, (Some(&before.list), &engine.damage), gone.keys().copied()).await?;
         gone.retain(|pack, _| !needed.contains(pack));
         delete_packs(&main, &gone).await?;
     }

@@ -12,6 +12,7 @@ use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
+use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_pipeline::control::{ControlError, catalogue};
 use tresor_worker_pipeline::damage::frame_of;
 use tresor_worker_pipeline::error::{WorkerError, cause};
@@ -131,18 +132,17 @@ async fn put_and_read(here: &Vault, writer: Writer, moved: Moved) -> Result<(), 
 /// Packs that a store must keep although the list calls them gone. `damage` is what no store has intact.
 ///
 /// ◆ Moved pieces may have been damaged since the move. The old pack then has the only intact copy, and restores fall back to it.
-/// It stays until nothing needs the damaged copy.
+/// It stays until nothing needs the damaged copy. ◆ The same holds if the copy is missing, as in a vault that was seeded after an attack.
 pub(crate) async fn still_needed(
     here: &Vault,
-    damage: &Damage,
+    (list, damage): (Option<&List>, &Damage),
     gone: impl IntoIterator<Item = PackId>,
 ) -> Result<BTreeSet<PackId>, WorkerError> {
-    if damage.is_empty() {
-        return Ok(BTreeSet::new());
-    }
     let looks = gone.into_iter().map(|pack| async move {
         let is_needed = match read_moved(here, pack).await {
-            Ok(moved) => moved.places().any(|new| damage.has(frame_of(&new))),
+            Ok(moved) => {
+                moved.places().any(|new| damage.has(frame_of(&new))) || lacks_target(here, list, &moved).await?
+            }
             // No piece of this pack is needed.
             Err(error) if error.is_missing() => false,
             Err(error) if error.is_lost() => true,
@@ -153,6 +153,19 @@ pub(crate) async fn still_needed(
     let looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
     let needed: Vec<Option<PackId>> = looks.try_collect().await?;
     Ok(needed.into_iter().flatten().collect())
+}
+
+/// Whether a redirect leads to a pack that the store lacks, although no list has released it.
+async fn lacks_target(here: &Vault, list: Option<&List>, moved: &Moved) -> Result<bool, tresor_storage::Error> {
+    let targets = BTreeSet::from_iter(moved.places().map(|new| new.pack));
+    let is_kept = |pack: &PackId| list.is_none_or(|list| !list.explains_absence(*pack)) && holds(Rule::RedirectTarget);
+    for pack in targets.into_iter().filter(is_kept) {
+        match here.backend.length(&names::pack(pack)).await {
+            Err(BackendError::NotFound(..)) => return Ok(true),
+            found => found.doing(|| format!("find pack {pack}, to which data have moved"))?,
+        };
+    }
+    Ok(false)
 }
 
 /// Deletes packs. Returns those that the store keeps, for example under an object lock. Fails with [`SweepError::Undeletable`] if it keeps all.

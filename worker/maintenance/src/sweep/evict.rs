@@ -77,7 +77,12 @@ pub async fn evict(
     }
     log.fence(&of_packs(largest.iter().map(|(pack, _)| *pack))).await?;
     let mut packs = unneeded(engine, work, before, &names, largest.into_iter().collect()).await?;
-    let needed = still_needed(main.here(), &engine.damage, packs.keys().copied()).await?;
+    let needed = still_needed(
+        main.here(),
+        (before.map(|before| &*before.list), &engine.damage),
+        packs.keys().copied(),
+    )
+    .await?;
     packs.retain(|pack, _| !needed.contains(pack));
 
     for number in 0..LOOKS {

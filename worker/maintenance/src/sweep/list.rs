@@ -136,7 +136,8 @@ async fn make(
     found: ListInputs,
     moved: Vec<Moved>,
 ) -> Result<PackListReport, WorkerError> {
-    let (planned, bytes_moved) = in_place(|| plan(engine, work, before, &found))?;
+    let locked = super::locked::packs(engine, work).await?;
+    let (planned, bytes_moved) = in_place(|| plan(engine, work, before, &found, &locked))?;
     let (mut list, numbers) = planned.checked(&engine.vault).await?;
     let mut said = PackListReport {
         numbers,
@@ -191,6 +192,7 @@ fn plan(
     work: &SweepWork,
     before: Option<&PreviousList>,
     found: &ListInputs,
+    locked: &BTreeSet<PackId>,
 ) -> Result<(PlannedList, u64), Error> {
     let is_ours = |pack: PackId| pack.writer.cluster == engine.claim.cluster;
     let input = PlanInput {
@@ -199,9 +201,12 @@ fn plan(
         before: before.map(|before| (before.list.as_ref(), before.counted)),
         open: &work.open,
         ripe: work.ripe,
-        moved: &|pack| found.moved.contains(&pack),
+        // ◆ A point may have got its lock after the move.
+        moved: &|pack| found.moved.contains(&pack) && !locked.contains(&pack),
         moves_max: work.moves_max,
-        young: &|pack| work.young != 0 && is_ours(pack) && pack.writer.session.0 >= work.young,
+        young: &|pack| {
+            locked.contains(&pack) || work.young != 0 && is_ours(pack) && pack.writer.session.0 >= work.young
+        },
         damaged: &|pack| is_in(&engine.damage, pack),
     };
     let mut bytes_moved = u64::from(!found.moved.is_empty());

@@ -14,6 +14,7 @@ mod delete;
 pub mod deleting;
 mod evict;
 mod list;
+mod locked;
 mod mark;
 mod names;
 mod takeover;
@@ -36,7 +37,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 use tresor_worker_lease::port::{AdoptedPoint, LoggedPoint};
 use tresor_worker_pipeline::backup::{Effort, Steering};
-use tresor_worker_pipeline::control::lists::{KnownList, read_or_any_before, read_or_before};
+use tresor_worker_pipeline::control::lists::{KnownList, read_or_any_before, read_unless_missing};
 use tresor_worker_pipeline::control::{ControlError, Session};
 use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::home::{PROGRAM, now};
@@ -44,7 +45,7 @@ use tresor_worker_pipeline::home::{PROGRAM, now};
 pub use adoption::ManifestProbe;
 pub use adoption::read as read_found;
 pub use evict::{Evictor, evict};
-pub use takeover::{given_up_by_former, list_of_former, points_of_former};
+pub use takeover::{doubt_of_former, given_up_by_former, list_of_former, points_of_former};
 
 #[doc(hidden)]
 pub use crate::released::sweep::*;
@@ -179,7 +180,7 @@ impl SweepEngine {
         };
         let list = match work.returned {
             true => read_or_any_before(&self.vault, id).await?.map(List::returned),
-            false => Some(read_or_before(&self.vault, id).await?),
+            false => read_unless_missing(&self.vault, id).await?,
         };
         Ok(list.map(Arc::new).map(|list| PreviousList { list, counted }))
     }

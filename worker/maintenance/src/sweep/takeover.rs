@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_pipeline::control::catalogue::is_damage;
-use tresor_worker_pipeline::control::lists::read_or_before;
+use tresor_worker_pipeline::control::lists::read_unless_missing;
 use tresor_worker_pipeline::control::manifests;
 
 use super::adoption::{self, ManifestProbe};
@@ -17,14 +17,25 @@ use super::adoption::{self, ManifestProbe};
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
 
-/// The pack list that the newest catalogue names. Fails if both this list and the previous one are damaged.
+/// The pack list that the newest catalogue names. Fails if both this list and the previous one are damaged. `None` if both are missing.
 ///
 /// ◆ The former holder may have begun to delete by this list, and its deletes may arrive late. So the new cluster uses the same list.
 pub async fn list_of_former(vault: &Vault, catalogue: &Catalogue) -> Result<Option<List>> {
     match catalogue.list.filter(|_| holds(Rule::Adopt)) {
-        Some(list) => read_or_before(vault, list).await.map(Some),
+        Some(list) => read_unless_missing(vault, list).await,
         None => Ok(None),
     }
+}
+
+/// Why the new owner must verify the store before it calls a point safe. `list` is the result of [`list_of_former`].
+///
+/// ◆ A catalogue says where damage is, but not which points it affects.
+pub fn doubt_of_former(catalogue: &Catalogue, list: Option<&List>) -> Option<&'static str> {
+    if catalogue.list.is_some() && list.is_none() {
+        return Some("its pack lists are gone, so it may show points that were removed");
+    }
+    (!tresor_worker_pipeline::damage::of_catalogue(catalogue).is_empty())
+        .then_some("the vault's former owner knew of damage")
 }
 
 /// The vault's points, and its unreadable or deleted manifests. `list` is the former holder's.

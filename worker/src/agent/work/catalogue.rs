@@ -102,6 +102,7 @@ pub(super) async fn write(
         stores: content.stores,
         site_record: content.site_record,
         term: content.term,
+        protections: content.protections,
         ..Catalogue::default()
     };
     let mut states = Vec::new();

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use tresor_proto::damage::Damage;
+use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::OpenStore;
 use tresor_storage::catalogue::Catalogue;
 use tresor_storage::chunk::Profile;
-use tresor_storage::ids::ClusterId;
+use tresor_storage::ids::{ClusterId, ListId};
 use tresor_storage::keys::{StretchedPassphrase, Unlock};
 use tresor_storage::sweep::List;
 use tresor_storage::vault::claim::{self, Claimant, ListedClaim, SETTLING, check_standing};
@@ -26,7 +27,9 @@ use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
-use tresor_worker_maintenance::sweep::{ManifestProbe, given_up_by_former, list_of_former, points_of_former};
+use tresor_worker_maintenance::sweep::{
+    ManifestProbe, doubt_of_former, given_up_by_former, list_of_former, points_of_former,
+};
 use tresor_worker_pipeline::control::catalogue::read_newest;
 use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::cause;
@@ -227,6 +230,8 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
     if let Some(list) = &list {
         give_up(job, &main, list).await?;
     }
+    inherit(job, &catalogue).await?;
+    report_doubt(job, &catalogue, list.as_ref()).await;
     job.unless_stopped(check_standing(backend, vault.vault.id, claim))
         .await?;
     Ok(done(Claimed {
@@ -235,7 +240,7 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
         points_unreadable,
         // Do not rely on anything that the former owner found damaged.
         damage: damage::of_catalogue(&catalogue),
-        list: list.map(|list| list.id),
+        list: list_in_effect(&catalogue, list.as_ref()),
         stores: catalogue.stores,
     }))
 }
@@ -264,6 +269,41 @@ async fn adopt(job: &Job, vault: &Vault, catalogue: &Catalogue, list: Option<&Li
         tracing::debug!(adopted, read = points.len(), "reported the points of the vault");
     }
     Ok(unreadable)
+}
+
+/// ◆ Reports the former owner's protections. Call this after the adoption of its points, and before the claim is reported.
+pub(super) async fn inherit(job: &Job, catalogue: &Catalogue) -> Result<(), JobError> {
+    let Catalogue {
+        protections,
+        cluster_state,
+        ..
+    } = catalogue;
+    let former_state = if protections.is_empty() {
+        cluster_state.clone()
+    } else {
+        Default::default()
+    };
+    if protections.is_empty() && former_state.is_empty() {
+        return Ok(());
+    }
+    job.ask("hand over the protections of the vault", || {
+        job.coordinator.inherit(job.lease.id, protections, &former_state)
+    })
+    .await
+}
+
+/// ◆ A list that is missing stays in effect, so the index answers with no pack. Without any list, it would answer with deleted ones.
+pub(super) fn list_in_effect(catalogue: &Catalogue, read: Option<&List>) -> Option<ListId> {
+    read.map(|list| list.id).or(catalogue.list)
+}
+
+/// Has the store verified if the former owner's catalogue gives a reason.
+pub(super) async fn report_doubt(job: &Job, catalogue: &Catalogue, list: Option<&List>) {
+    if let Some(why) = doubt_of_former(catalogue, list) {
+        job.reports()
+            .offer(&job.lease.vault.url, Finding::Suspicion(why.to_owned()))
+            .await;
+    }
 }
 
 /// Drops the points from the log that the former owner gave up.

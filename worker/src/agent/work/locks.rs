@@ -33,7 +33,8 @@ async fn needs(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Nee
     // ◆ Our log does not know what another holder needs.
     check_standing(store.backend.as_ref(), vault.vault.id, job.claim()?).await?;
     let keys = vault.keys.revision.object_name();
-    Ok(locks::needs(&job.lease.vault, work, vault.vault, keys, &logged(job).await?).await?)
+    let points = logged(job).await?;
+    Ok(locks::needs_in(store.versions()?, &job.lease.vault, work, (vault.vault, keys), &points).await?)
 }
 
 async fn prove(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Vec<v1::PointLock>, JobError> {

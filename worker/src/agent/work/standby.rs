@@ -16,7 +16,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_worker_maintenance::sweep::{ManifestProbe, list_of_former, read_found};
 use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest};
 
-use super::claim::{BATCH, claimant};
+use super::claim::{BATCH, claimant, inherit, list_in_effect, report_doubt};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, Outcome};
@@ -81,7 +81,12 @@ pub(super) async fn check_term(job: &Job, vault: &JobVault, others: &[String], k
 pub(super) async fn read(job: &Job, work: &v1::SiteWork) -> Result<v1::SiteReport, JobError> {
     let vault = job.open_vault().await?;
     if work.standby {
-        return follow(job, &vault.vault, work, &read_newest(&vault.vault).await?).await;
+        let newest = read_newest(&vault.vault).await?;
+        let report = follow(job, &vault.vault, work, &newest).await?;
+        if report.seen != work.seen && !newest.catalogue.protections.is_empty() {
+            inherit(job, &newest.catalogue).await?;
+        }
+        return Ok(report);
     }
     let stores = survey(job, &vault, &work.stores)
         .await
@@ -206,11 +211,17 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork, above_rival: bool) -> 
     let claim = claim_for_site(main.backend.as_ref(), &claimant, known, !above_rival, settle).await?;
     let newest = read_newest(&main).await?;
     let report = if work.standby {
-        follow(job, &main, work, &newest).await?
+        let report = follow(job, &main, work, &newest).await?;
+        inherit(job, &newest.catalogue).await?;
+        report
     } else {
         v1::SiteReport::default()
     };
-    let list = list_of_former(&main, &newest.catalogue).await?.map(|list| list.id);
+    let list = list_of_former(&main, &newest.catalogue).await?;
+    if work.standby {
+        report_doubt(job, &newest.catalogue, list.as_ref()).await;
+    }
+    let list = list_in_effect(&newest.catalogue, list.as_ref());
     check_standing(main.backend.as_ref(), main.id, claim).await?;
     Ok(Outcome::Site(
         Box::new(report),

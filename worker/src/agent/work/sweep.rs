@@ -280,6 +280,7 @@ mod tests {
             dry: false,
             urgent: false,
             returned: false,
+            locked: Vec::new(),
         };
         let said = |work: &SweepWork, free, size| {
             let within = within(work, Some(FileSystemSpace { free, size }));

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tresor_proto::v1;
-use tresor_storage::backend::Backend;
+use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::vault::names;
-use tresor_storage::verify::{self, Finding, Options, Report, Scope, Target};
+use tresor_storage::verify::{self, DamageSite, Finding, FindingKind, Options, Report, Scope, Target};
 use tresor_storage::{Error, survey};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::{Counts, Requests};
@@ -41,7 +41,9 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
     let index = Box::pin(job.index_for_reading(&vault, INDEX_PATIENCE)).await;
     job.enter(Stage::Verifying);
     let mut target = Target::opened(Arc::clone(&vault.vault), index);
+    let mut lost_list = None;
     if work.point.is_none() {
+        lost_list = job.unless_stopped(missing_list(&vault)).await?;
         target = surveyed(job, target, &job.lease.vault.url, vault.vault.backend.as_ref()).await?;
     }
     let progress = job.activity.count_verify();
@@ -50,8 +52,28 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
         .await?;
     check(&report)?;
     excuse_evicted(job, &mut report);
+    report.findings.extend(lost_list);
     mark(job, &vault, &report).await;
     Ok(done(&vault, &report, work.point.is_none()))
+}
+
+/// The finding that no store has the pack list in effect. Only the log knows which list that is.
+async fn missing_list(vault: &JobVault) -> Result<Option<Finding>, Error> {
+    let Some(object) = vault.lists.newest.map(|list| names::list(list.id)) else {
+        return Ok(None);
+    };
+    match vault.vault.backend.length(&object).await {
+        Err(BackendError::NotFound(..)) => Ok(Some(Finding {
+            kind: FindingKind::Missing,
+            what: String::from(
+                "the pack list is gone; no point needs it, and `tresor vault sweep --now` writes a new one",
+            ),
+            spots: vec![DamageSite::Object(object.clone())],
+            harms: Vec::new(),
+            object,
+        })),
+        _ => Ok(None),
+    }
 }
 
 /// Reports the lifecycle rules of the store at `url`, and tells the verify which packs are archived there. Directories have neither.
