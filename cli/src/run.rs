@@ -51,6 +51,7 @@ pub fn run() -> ExitCode {
         Err(error) => return refuse(error),
     };
     let screen = Screen::new(cli.global.quiet, cli.global.json);
+    let is_as_of = cli.global.as_of.is_some();
     let (result, vault) = match prepare(&cli, &screen) {
         Ok((app, logging)) => {
             let result = start(&app, cli.verb, &word);
@@ -61,7 +62,13 @@ pub fn run() -> ExitCode {
     };
     let answer = match result {
         Ok(answer) => answer,
-        Err(error) => fail(&error, &vault, &screen),
+        Err(error) => {
+            let answer = fail(&error, &vault, &screen);
+            if is_as_of && answer.code == Code::Denied {
+                screen.say("note: `--as-of` shows the key slots of that time; use the kit or the key version that you had then, or choose a later time");
+            }
+            answer
+        }
     };
     let code = match screen.print(&answer) {
         Ok(()) => answer.code,

@@ -25,6 +25,7 @@ mod node;
 mod otlp;
 mod own_data;
 mod pages;
+mod protections;
 mod quick_start;
 #[doc(hidden)]
 mod released;

@@ -127,6 +127,21 @@ impl Secrets {
         self.key_file.as_deref()
     }
 
+    pub fn has_kit(&self) -> bool {
+        self.recovery_kit.is_some()
+    }
+
+    /// The kit that `--recovery-kit` names.
+    pub fn kit(&self) -> Result<Option<RecoveryKit>, KeyError> {
+        let load = |path: &PathBuf| {
+            RecoveryKit::from_text(&text::decode(&read(path)?)).map_err(|error| match error {
+                KeyError::File(what, why) => KeyError::File(format!("{what} {}", path.display()), why),
+                error => error,
+            })
+        };
+        self.recovery_kit.as_ref().map(load).transpose()
+    }
+
     pub fn key_manager(&self) -> Option<&ManagedKey> {
         self.key_manager.as_ref()
     }
@@ -282,11 +297,7 @@ impl UnlockSource for Secrets {
         if let Some(path) = &self.key_file {
             return Ok(vec![KeyFile::load(path, Some(vault))?.unlock()]);
         }
-        if let Some(path) = &self.recovery_kit {
-            let kit = RecoveryKit::from_text(&text::decode(&read(path)?)).map_err(|error| match error {
-                KeyError::File(what, why) => KeyError::File(format!("{what} {}", path.display()), why),
-                error => error,
-            })?;
+        if let Some((path, kit)) = self.recovery_kit.as_ref().zip(self.kit()?) {
             if kit.vault != vault {
                 let why = format!("it belongs to vault {}, but this is vault {vault}", kit.vault);
                 return Err(KeyError::Wrong(

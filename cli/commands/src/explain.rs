@@ -9,12 +9,17 @@ use tresor_proto::v1::ExplainRequest;
 use tresor_vocabulary::human;
 use tresor_vocabulary::values::Explainable;
 
+use crate::conditions;
+use crate::conditions::ConditionOutput;
 use crate::point::named_point;
 
 #[derive(Serialize)]
 struct ExplainOutput {
     what: String,
     because: Vec<String>,
+    /// Only a protected item has conditions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    conditions: Vec<ConditionOutput>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
@@ -36,6 +41,7 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
     let shown = ExplainOutput {
         what: explained.what,
         because: explained.because,
+        conditions: ConditionOutput::all(explained.conditions),
         zone: explained.zone,
     };
     Ok(app.screen.answer(&shown, || text(&shown)))
@@ -47,7 +53,7 @@ fn text(shown: &ExplainOutput) -> String {
     for sentence in &shown.because {
         text.push_str(&format!("\n- {}", plain(sentence)));
     }
-    text
+    text + &conditions::paragraph(&shown.conditions, &shown.zone)
 }
 
 #[cfg(test)]
@@ -57,6 +63,7 @@ mod tests {
     #[test]
     fn the_text_of_an_explanation() {
         let shown = ExplainOutput {
+            conditions: Vec::new(),
             what: String::from("job 812, backup of web-03, waits"),
             because: vec![
                 String::from("Only workers on kvm-7 reach its disks."),

@@ -7,6 +7,7 @@ pub mod approval;
 pub mod audit;
 pub mod catalogue_summary;
 pub mod completion;
+mod conditions;
 pub mod disk_location;
 pub mod disks;
 pub mod explain;

@@ -14,7 +14,7 @@ mod vault;
 mod worker;
 
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, VaultVerb, Verb};
+use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, VaultVerb, Verb};
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
@@ -57,9 +57,13 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         (entered, _) => entered?,
     }
     let is_backup = matches!(&verb, Verb::Backup(args) if !args.detach.detach);
+    let protects = matches!(
+        &verb,
+        Verb::Point(PointVerb::Hold { .. } | PointVerb::Lock { .. }) | Verb::Approval(_)
+    );
     let result = Box::pin(dispatch(app, verb)).await;
     if result.is_ok() {
-        Box::pin(bootstrap::put_catalogues(app)).await;
+        Box::pin(bootstrap::put_catalogues(app, protects)).await;
     }
     let is_interrupted = match &result {
         Err(CliError::Interrupted) => true,

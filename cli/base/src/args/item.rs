@@ -196,6 +196,7 @@ impl ItemVerb {
 fn typed(state: ItemState) -> &'static str {
     match state {
         ItemState::NeedsDrill => "needs-drill",
+        ItemState::AtRisk => "at-risk",
         ItemState::NoSchedule => "no-schedule",
         state => state.word(),
     }

@@ -62,6 +62,8 @@ pub enum VaultVerb {
         region: Option<String>,
     },
     /// Writes a key file that opens a cluster's vault, for its standby site
+    ///
+    /// If the vault has several stores, the file gets a key slot of its own. Then no key rotation here locks the standby out.
     ExportKey {
         /// The vault
         #[arg(value_name = "NAME")]
@@ -346,6 +348,10 @@ pub struct KeyRotateArgs {
     /// Read the new passphrase from this file's first line instead of asking
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub new_passphrase_file: Option<PathBuf>,
+
+    /// Do not ask, even if the standby site loses its key
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// Removes a key slot
@@ -358,6 +364,10 @@ pub struct KeyRemoveArgs {
     /// Somebody else may know its key or passphrase: new backups then use new data keys
     #[arg(long)]
     pub compromised: bool,
+
+    /// Do not ask, even if the standby site loses its key
+    #[arg(long)]
+    pub yes: bool,
 }
 
 impl VaultVerb {

@@ -8,6 +8,8 @@ use tresor_console::report::recovery::DrillsRow;
 use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
 
+use crate::conditions;
+use crate::conditions::ConditionOutput;
 use crate::output::{labels, some};
 
 #[derive(Debug, Serialize)]
@@ -56,6 +58,8 @@ pub(super) struct ItemOutput {
     last_failure: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     drills: Option<DrillsRow>,
+    /// Lists leave out the conditions that are true.
+    conditions: Vec<ConditionOutput>,
     /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
@@ -104,6 +108,7 @@ impl From<v1::Item> for ItemOutput {
             failures: item.failures,
             last_failure: some(item.last_failure),
             drills: item.drills.map(DrillsRow::from),
+            conditions: ConditionOutput::all(item.conditions),
             zone: item.zone,
         }
     }
@@ -178,6 +183,7 @@ impl ItemOutput {
             ("labels", labels(&self.labels)),
             ("allowed", allowed.join(", ")),
         ]);
+        shown.push_str(&conditions::paragraph(&self.conditions, &self.zone));
         if let Some(drills) = &self.drills {
             shown.push_str("\n\n");
             shown.push_str(&human::pairs(&drills.details(&self.zone)));

@@ -13,12 +13,43 @@ use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, RecoveryPlan, RecoveryRun};
 use tresor_vocabulary::human;
+use tresor_vocabulary::key_manager::is_standby_slot;
 use tresor_vocabulary::values::{PlanRole, PlanState, RunKind, RunState};
 
 use super::output;
 use crate::job::{JobOutput, wait_done};
 
 type Reply = Result<Answer, CliError>;
+
+/// Gives the standby of a new plan a key slot under the vault's key manager. Without a key manager, `vault export-key` makes the slot.
+async fn add_managed_slot(app: &App, cluster: &Cluster, plan: &str) -> Result<(), CliError> {
+    let vault = cluster
+        .get_vault(&cluster.get_recovery_plan(plan).await?.vault_id)
+        .await?;
+    let keys = vault.keys.unwrap_or_default();
+    let is_managed = !keys.access.is_empty() && keys.access.iter().all(|access| !access.key_manager.is_empty());
+    let has_slot = keys
+        .listing
+        .iter()
+        .flat_map(|listing| &listing.slots)
+        .any(|slot| is_standby_slot(&slot.slot));
+    if is_managed && !has_slot {
+        let key = cluster
+            .export_vault_key(v1::ExportVaultKeyRequest {
+                vault: vault.id,
+                own_slot: true,
+            })
+            .await?;
+        if let Some(job) = key.job {
+            Box::pin(crate::job::wait_done(app, cluster, job)).await?;
+            app.screen.note(&format!(
+                "the standby site has key slot {}, under the vault's key manager",
+                key.slot
+            ));
+        }
+    }
+    Ok(())
+}
 
 pub(super) async fn apply(app: &App, cluster: &Cluster, file: &Path, dry_run: bool, yes: bool) -> Reply {
     let doing = || format!("could not apply {}", file.display());
@@ -43,6 +74,15 @@ pub(super) async fn apply(app: &App, cluster: &Cluster, file: &Path, dry_run: bo
     app.screen.note(&changes);
     confirm(&app.screen, yes, &format!("apply plan {}?", preview.name))?;
     let applied = cluster.apply_recovery_plan(request(false)).await.doing(doing)?;
+    if applied.version == 1
+        && !cluster.is_of_home()
+        && let Err(error) = Box::pin(add_managed_slot(app, cluster, &applied.name)).await
+    {
+        app.screen.say(&format!(
+            "warning: could not give the standby site a key slot of its own: {}",
+            error.chain()
+        ));
+    }
     if app.is_node_brief() {
         app.screen
             .say("warning: a home replicates only while `tresor node start` runs");
@@ -164,6 +204,13 @@ async fn follow(
     if is_brief && run.state() == Some(RunState::Done) && run.kind() == Some(RunKind::Failover) {
         app.screen.note("the VMs run, and this command waits until their disks are complete; `tresor node start` then keeps them protected");
         plan = until(app, cluster, plan, |plan| plan.streaming == 0).await?;
+    }
+    if run.kind() == Some(RunKind::Failover)
+        && let Ok(vault) = cluster.get_vault(&plan.vault_id).await
+    {
+        for warning in &vault.protection_warnings {
+            app.screen.say(&format!("warning: {}", human::plain(warning)));
+        }
     }
     let has_failed = !matches!(
         run.state(),

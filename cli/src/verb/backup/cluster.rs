@@ -154,6 +154,9 @@ async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer
     }
     // The point exists, even if this lookup fails.
     let point = cluster.get_point(&job.point).await.ok();
+    if let Some(point) = point.as_ref().filter(|point| !point.suspect.is_empty()) {
+        app.screen.say(&format!("warning: {}", human::plain(&point.suspect)));
+    }
     let vault = match &point {
         // `whole_in` is empty for a vault with a single store.
         Some(point) if !point.whole_in.is_empty() => cluster.get_vault(&point.vault).await.ok(),

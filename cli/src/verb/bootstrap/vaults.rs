@@ -9,6 +9,7 @@
 //!
 //! Several commands may do this concurrently, each continuing the others' work. A command that loses a race reads the state again.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -171,15 +172,24 @@ pub(super) async fn check_key(app: &App, home: &Home, name: &str) -> Result<(), 
 
 /// Makes the node write the catalogues of vaults whose keys this command lends, because that is impossible later.
 /// Users with only the store and the key learn from the catalogue which points are held or removed.
-pub(crate) async fn put_catalogues(app: &App) {
+/// After a command that `protects`, the vaults with a new protection follow, because a takeover would lose it.
+pub(crate) async fn put_catalogues(app: &App, protects: bool) {
     let (Some(seat), Some(cluster)) = (app.seat(), app.node_of_home()) else {
         return;
     };
-    for vault in seat.lent() {
+    let mut vaults = BTreeSet::from_iter(seat.lent().iter().map(ToString::to_string));
+    if protects && let Ok(listed) = cluster.vaults(Default::default(), None).await {
+        let unwritten = listed
+            .rows
+            .into_iter()
+            .filter(|vault| vault.has_unwritten_protection && !vault.key.is_empty());
+        vaults.extend(unwritten.map(|vault| vault.id));
+    }
+    for vault in vaults {
         let putting = async {
             // The first job may have started before this command's last change.
             for _ in 0..2 {
-                let Some(job) = cluster.put_catalogue(&vault.to_string()).await?.job else {
+                let Some(job) = cluster.put_catalogue(&vault).await?.job else {
                     break;
                 };
                 seat.work().await?;
@@ -409,7 +419,7 @@ pub(super) async fn request(app: &App, home: &Home, entry: &VaultEntry) -> Resul
     };
     if is_managed(app, home, entry.id) {
         return Ok(CreateVaultRequest {
-            managed: Some(key_slots::managed_slots(app, &entry.url).await?),
+            managed: Some(key_slots::managed_slots(app, &entry.url, false).await?),
             ..request
         });
     }

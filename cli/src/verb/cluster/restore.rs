@@ -13,7 +13,7 @@ use tresor_cli_base::unlock::Secrets;
 use tresor_coordinator::process::{
     Folder, RecoverySettings, SalvageError, SalvageSummary, SalvagedState, load_cluster_key, refound,
 };
-use tresor_storage::keys::{Key, KeyError, KeyFile, Unlock};
+use tresor_storage::keys::{Key, KeyError, KeyFile, RecoveryKit, Unlock};
 use tresor_storage::vault::names::parse_key_revision;
 use tresor_storage::vault::revisions::Revisions;
 use tresor_vocabulary::human;
@@ -86,6 +86,7 @@ pub(super) async fn restore(app: &App, args: ClusterRestoreArgs) -> Result<Answe
             .await?
         }
     };
+    let remains = with_kit(app, remains)?;
     let inventory = remains.inventory();
     app.screen.note(&told(&inventory));
     confirm(
@@ -114,9 +115,27 @@ pub(super) async fn recover(app: &App, args: ClusterRecoverArgs) -> Result<Answe
         ));
     }
     let folder = Folder::new(&args.folder);
-    let remains = waiting(RECOVERING, move || SalvagedState::of_folder(&folder)).await?;
+    let remains = with_kit(
+        app,
+        waiting(RECOVERING, move || SalvagedState::of_folder(&folder)).await?,
+    )?;
     app.screen.note(&told(&remains.inventory()));
     begin_again(app, RECOVERING, remains, args.refound).await
+}
+
+/// Gives the recovered cluster the secret of `--recovery-kit`, because the vault's key manager may be lost, too.
+fn with_kit(app: &App, mut remains: SalvagedState) -> Result<SalvagedState, CliError> {
+    if let Some(kit) = app.secrets.kit()? {
+        if !remains.has_vault(kit.vault) {
+            return Err(CliError::usage(format!(
+                "the recovery kit belongs to vault {}, which this cluster did not have",
+                human::plain(&kit.vault_name)
+            )));
+        }
+        let kept = remains.keep_secret(kit.vault, kit.secret.expose(), None);
+        kept.map_err(|error| failed("could not keep the secret of the recovery kit", error))?;
+    }
+    Ok(remains)
 }
 
 fn told(inventory: &SalvageSummary) -> String {
@@ -191,21 +210,27 @@ fn text(shown: &RefoundedOutput, data: &Path) -> String {
     )
 }
 
-/// Opens a vault with its own key file, a key manager, or a key that the cluster derived for it.
+/// Opens a vault with its own key file, its recovery kit, a key manager, or a key that the cluster derived for it.
 struct ClusterKeys<'a> {
     cluster_key: &'a Path,
     files: Vec<KeyFile>,
+    kit: Option<RecoveryKit>,
     managers: Vec<Secrets>,
 }
 
 impl UnlockSource for ClusterKeys<'_> {
     fn explicit(&self, vault: VaultId) -> Result<Vec<Unlock>, KeyError> {
-        Ok(self
+        let files = self
             .files
             .iter()
             .filter(|file| file.vault == vault)
-            .map(KeyFile::unlock)
-            .collect())
+            .map(KeyFile::unlock);
+        let kit = self
+            .kit
+            .iter()
+            .filter(|kit| kit.vault == vault)
+            .map(RecoveryKit::unlock);
+        Ok(files.chain(kit).collect())
     }
 
     fn for_revisions(&self, vault: VaultId, revisions: &Revisions) -> Result<Vec<Unlock>, KeyError> {
@@ -265,6 +290,7 @@ async fn from_stores(
     let source = ClusterKeys {
         cluster_key,
         files,
+        kit: app.secrets.kit()?,
         managers,
     };
     let (mut catalogues, mut secrets) = (Vec::with_capacity(urls.len()), Vec::new());
@@ -300,6 +326,7 @@ pub(super) async fn vault_key(app: &App, args: &ClusterVaultKeyArgs) -> Result<A
     let source = ClusterKeys {
         cluster_key: &args.cluster_key,
         files: Vec::new(),
+        kit: app.secrets.kit()?,
         managers: Vec::new(),
     };
     let opening = home::open_for_reading(None, VaultSelector::Url(url), &source, &app.stores);

@@ -76,8 +76,10 @@ pub(super) struct StatusOutput {
     /// Items whose newest job failed.
     failing: Vec<NoteOutput>,
     late: Vec<NoteOutput>,
-    /// Items whose drill failed or is overdue.
+    /// Items without a drill that has passed in time.
     needs_drill: Vec<NoteOutput>,
+    /// Items with another condition that is false or unknown.
+    at_risk: Vec<NoteOutput>,
     /// Protected items without any point.
     never: Vec<NoteOutput>,
     /// Protected items without a policy.
@@ -124,6 +126,7 @@ impl From<v1::StatusReport> for StatusOutput {
             failing: notes(report.failing),
             late: notes(report.late),
             needs_drill: notes(report.needs_drill),
+            at_risk: notes(report.at_risk),
             never: notes(report.never),
             no_schedule: notes(report.unscheduled),
             running: report.running.into_iter().map(JobOutput::from).collect(),
@@ -205,6 +208,7 @@ pub(super) fn attention(shown: &StatusOutput, no_schedule: &[NoteOutput], now: j
         ("late", &shown.late),
         ("never", &shown.never),
         ("needs-drill", &shown.needs_drill),
+        ("at-risk", &shown.at_risk),
         ("no-schedule", no_schedule),
     ] {
         for note in notes.iter().take(ROWS_SHOWN) {

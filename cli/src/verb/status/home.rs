@@ -57,6 +57,9 @@ struct VaultStatus {
     /// Manifests and catalogues that cannot be read.
     #[serde(skip)]
     unreadable: usize,
+    /// The home has a key or a key manager, and it does not open the vault. A passphrase counts by its last use instead.
+    #[serde(skip)]
+    is_key_refused: bool,
     items: Vec<ItemOutput>,
 }
 
@@ -107,6 +110,14 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
             }
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
+        // No process asks the key managers between commands. A failure becomes part of the node's answer.
+        for entry in home
+            .vaults()?
+            .iter()
+            .filter(|entry| !home.key_managers(entry.id).is_empty())
+        {
+            let _ = node.check_key_access(&entry.id.to_string()).await;
+        }
         let says = cluster::ask(node).await?;
         shown.warnings.extend(says.warnings.iter().cloned());
         shown.verdict.clone_from(&says.verdict);
@@ -128,7 +139,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
             vault.store = Some(first.clone());
             warnings.extend(lost.iter().map(|why| format!("vault {}: {why}", vault.vault)));
         }
-        unusable += usize::from(vault.store.as_deref() != Some(OK) || vault.unreadable > 0);
+        unusable += usize::from(vault.store.as_deref() != Some(OK) || vault.unreadable > 0 || vault.is_key_refused);
         for item in &mut vault.items {
             if let Some((policy, zone)) = policies.get(&item.item_id).cloned() {
                 (item.schedule, item.zone) = (Some(policy), zone);
@@ -201,6 +212,7 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
         key: None,
         recovery_kit: None,
         unreadable: 0,
+        is_key_refused: false,
         items: Vec::new(),
     };
     let mut warn = |text: String| warnings.push(format!("vault {}: {text}", entry.name));
@@ -241,6 +253,7 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
             if is_key(&error) {
                 status.store = Some(OK.to_owned());
                 status.key = Some(why.clone());
+                status.is_key_refused = !matches!(error, CliError::Home(HomeError::NoKey { .. }));
             } else {
                 status.store = Some(why.clone());
             }
@@ -338,7 +351,11 @@ fn vaults_text(shown: &StatusOutput, now: Timestamp) -> String {
             text.extend(lines.map(|line| format!("  {line}\n")));
         }
         if vault.items.is_empty() {
-            text.push_str("  no items\n");
+            text.push_str(if vault.recovery_kit.is_some() {
+                "  no items\n"
+            } else {
+                "  its items cannot be listed\n"
+            });
             continue;
         }
         let mut table = Table::new(&["item", ">points", "newest", ">age", ">size", "schedule"]);
@@ -395,6 +412,7 @@ mod tests {
             key: key.map(str::to_owned),
             recovery_kit: key.map(|_| true),
             unreadable: 0,
+            is_key_refused: false,
             items,
         };
         let shown = StatusOutput {
@@ -414,7 +432,7 @@ mod tests {
           ITEM    POINTS  NEWEST                     AGE      SIZE  SCHEDULE
           web-03      12  2026-03-10T13:00:00+01:00  2 h  20.0 GiB  nightly
         vault away at file:///backup/away: store WARNING, key unknown, recovery kit unknown
-          no items
+          its items cannot be listed
         file-level restore: not available yet: there is no image; install it
         warning: vault away: it did not answer
         ");

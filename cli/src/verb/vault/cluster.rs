@@ -213,7 +213,7 @@ async fn take_over(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<A
         name => name,
     };
     let url = store(app, &name)?;
-    let (key_file, managed) = Box::pin(key_slots::existing_key(app, &url)).await?;
+    let (key_file, managed) = Box::pin(key_slots::existing_key(app, &url, false)).await?;
     let request = CreateVaultRequest {
         name,
         url,
@@ -243,6 +243,7 @@ async fn make(
     for warning in super::lifecycle::warnings(&vault)
         .into_iter()
         .chain(key_slots::warnings(&vault))
+        .chain(vault.protection_warnings.clone())
     {
         app.screen.say(&format!("warning: {warning}"));
     }

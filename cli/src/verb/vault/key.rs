@@ -12,6 +12,7 @@ use tresor_storage::keys::{
 use tresor_storage::vault::revisions::{draft_change, open_keys};
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::key_manager::is_standby_slot;
 use tresor_worker::home::{HeldVault, Home};
 
 use super::key_slots;
@@ -160,6 +161,9 @@ pub(super) fn warn_of_old_keys(app: &App, now: &v1::Vault, removes_key: bool) {
         app.screen.say(&format!(
             "warning: removed keys still open the former key revision, because {stay}"
         ));
+    }
+    if removes_key && now.locks.iter().any(|store| store.period_seconds > 0) {
+        app.screen.say("warning: `--as-of` an earlier time needs a key of that time; keep the old key, key version or kit until the locks of that time have ended");
     }
 }
 
@@ -333,6 +337,9 @@ async fn remove(app: &App, args: KeyRemoveArgs) -> Result<Answer, CliError> {
     }
     if !vault.open.keys.revision.slots().any(|there| there.name == *slot) {
         return Err(no_slot(slot));
+    }
+    if let Some(node) = app.node_of_home().filter(|_| is_standby_slot(slot)) {
+        super::standby_key::confirm_lockout(app, &node, &id.to_string(), slot, args.yes).await?;
     }
     let removal = Change::Remove {
         slot: slot.clone(),

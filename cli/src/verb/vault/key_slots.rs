@@ -9,19 +9,25 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
-use tresor_storage::keys::{Grant, Key, KeyFile, KeySlotKind, StretchedPassphrase, Unlock};
+use tresor_storage::keys::{Grant, Key, KeyFile, KeySlotKind, StretchedPassphrase, Unlock, standby_secrets};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::read_revisions;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
-use tresor_vocabulary::values::{SlotAction, VaultState};
+use tresor_vocabulary::key_file;
+use tresor_vocabulary::key_manager::is_standby_slot;
+use tresor_vocabulary::values::{JobKind, JobState, SlotAction, VaultState};
 use tresor_worker::home::{self, Stores as _, UnlockSource as _, VaultSelector};
 
 use super::key::{self, NEW_PASSPHRASE, SlotOutput};
+use super::standby_key::{confirm_lockout, is_of_other_site};
 use crate::verb::wait_done;
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<Answer, CliError> {
     let mut vault = super::cluster::of_either(app, cluster, None).await?;
+    if vault.state() == Some(VaultState::BeingMade) && app.secrets.has_kit() && !matches!(verb, KeyVerb::Import) {
+        vault = Box::pin(claim_with_kit(app, cluster, vault)).await?;
+    }
     if matches!(verb, KeyVerb::Add(_) | KeyVerb::Rotate(_) | KeyVerb::Remove(_))
         || matches!(verb, KeyVerb::List) && listing(&vault).slots.is_empty()
     {
@@ -79,16 +85,21 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: KeyVerb) -> Result<A
                     "`tresor vault key add` adds a key manager",
                 ));
             }
+            confirm_end(app, cluster, &vault, slot, args.yes).await?;
             let new = (slot.kind == KeySlotKind::Passphrase.word()).then(ask).transpose()?;
             v1::SlotChange {
                 compromised: args.compromised,
                 ..slot_change(SlotAction::Rotate, &slot.slot, new.map(Unlock::Passphrase))?
             }
         }
-        KeyVerb::Remove(args) => v1::SlotChange {
-            compromised: args.compromised,
-            ..slot_change(SlotAction::Remove, &find(&args.slot)?.slot, None)?
-        },
+        KeyVerb::Remove(args) => {
+            let slot = find(&args.slot)?;
+            confirm_end(app, cluster, &vault, slot, args.yes).await?;
+            v1::SlotChange {
+                compromised: args.compromised,
+                ..slot_change(SlotAction::Remove, &slot.slot, None)?
+            }
+        }
     };
     Ok(answer(app, &Box::pin(change(app, cluster, &vault, asked)).await?))
 }
@@ -116,6 +127,10 @@ fn access(vault: &v1::Vault) -> &[v1::KeyAccess] {
 fn own_slot(vault: &v1::Vault) -> Result<String, CliError> {
     let mut slots = Vec::from_iter(access(vault).iter().map(|access| access.slot.as_str()));
     slots.dedup();
+    // A primary site may also hold the secret that it has made for its standby.
+    if slots.iter().any(|slot| !is_standby_slot(slot)) {
+        slots.retain(|slot| !is_standby_slot(slot));
+    }
     match slots[..] {
         [slot] => Ok(slot.to_owned()),
         _ => Err(CliError::usage_hint(
@@ -123,6 +138,56 @@ fn own_slot(vault: &v1::Vault) -> Result<String, CliError> {
             "`tresor vault key list` lists the slots",
         )),
     }
+}
+
+async fn confirm_end(
+    app: &App,
+    cluster: &Cluster,
+    vault: &v1::Vault,
+    slot: &v1::KeySlot,
+    yes: bool,
+) -> Result<(), CliError> {
+    let held = Vec::from_iter(access(vault).iter().map(|access| access.slot.as_str()));
+    match is_of_other_site(slot, &listing(vault).slots, &held) {
+        true => confirm_lockout(app, cluster, &vault.id, &slot.slot, yes).await,
+        false => Ok(()),
+    }
+}
+
+/// Gives a recovered cluster the kit's secret, and waits for the claim. A key change needs that claim, and the claim needs a key.
+async fn claim_with_kit(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<v1::Vault, CliError> {
+    if let Some(key_file) = key_of_kit(app)? {
+        let request = v1::ImportKeyRequest {
+            vault: vault.id.clone(),
+            key_file,
+            ..Default::default()
+        };
+        let imported = cluster.import_key(request).await;
+        imported.doing(|| format!("could not import a key of vault {}", vault.name))?;
+    }
+    let claims = v1::ListJobsRequest {
+        vault: vault.id.clone(),
+        kind: JobKind::Claim.into(),
+        page_size: 1,
+        ..Default::default()
+    };
+    if let Some(mut job) = cluster.list_jobs(claims).await?.jobs.pop() {
+        if job.state() == Some(JobState::Failed) {
+            job = cluster.retry_job(job.id).await?;
+        }
+        let claimed = Box::pin(wait_done(app, cluster, job)).await;
+        claimed.doing(|| format!("could not claim vault {}", vault.name))?;
+    }
+    Ok(cluster.get_vault(&vault.id).await?)
+}
+
+/// The secret of `--recovery-kit`, as the text of a key file.
+fn key_of_kit(app: &App) -> Result<Option<Bytes>, CliError> {
+    let text = app
+        .secrets
+        .kit()?
+        .map(|kit| key_file::write(kit.vault, kit.secret.expose()));
+    Ok(text.map(|text| text.as_bytes().to_vec().into()))
 }
 
 /// Without `new`, the cluster makes the secret. A passphrase never leaves this host.
@@ -242,17 +307,7 @@ pub(super) async fn change(
     );
     let now = Box::pin(run_job(app, cluster, vault, change)).await.doing(|| doing)?;
     key::warn_of_old_keys(app, &now, removes_key);
-    if removes_key
-        && cluster
-            .list_recovery_plans(Default::default())
-            .await?
-            .plans
-            .iter()
-            .any(|plan| plan.vault_id == now.id)
-    {
-        app.screen
-            .say("warning: if the standby site used this slot, it now needs `tresor vault key import`");
-    }
+
     // A cluster that is restored from the store needs the new secret. If this call fails, the leader writes it within minutes.
     let _ = cluster.put_catalogue(&now.id).await;
     Ok(now)
@@ -313,7 +368,7 @@ async fn check(app: &App, cluster: &Cluster, vault: &str) -> Result<Answer, CliE
 
 async fn import(app: &App, cluster: &Cluster, vault: v1::Vault) -> Result<Answer, CliError> {
     let url = app.store().unwrap_or(&vault.url);
-    let (key_file, managed) = existing_key(app, url).await?;
+    let (key_file, managed) = existing_key(app, url, vault.state() == Some(VaultState::Standby)).await?;
     // A standby runs no key job, and drops its old secret at once. So this command proves the new one.
     if vault.state() == Some(VaultState::Standby) {
         let open = Box::pin(home::open_for_reading(
@@ -345,24 +400,36 @@ pub(crate) fn for_new_vault(app: &App) -> Option<v1::ManagedSlots> {
     })
 }
 
-/// The text of `--key-file`, or else what the coordinators need for `--key-manager`.
-pub(super) async fn existing_key(app: &App, url: &str) -> Result<(Bytes, Option<v1::ManagedSlots>), CliError> {
+/// The key file of `--key-file` or `--recovery-kit`, or else what the coordinators need for `--key-manager`.
+pub(super) async fn existing_key(
+    app: &App,
+    url: &str,
+    is_standby: bool,
+) -> Result<(Bytes, Option<v1::ManagedSlots>), CliError> {
+    if let Some(key_file) = key_of_kit(app)? {
+        return Ok((key_file, None));
+    }
     match (app.secrets.key_file(), app.secrets.key_manager()) {
         // Send only the key, whatever else the file contains.
         (Some(path), _) => Ok((KeyFile::load(path, None)?.to_text().as_bytes().to_vec().into(), None)),
-        (None, Some(_)) => Ok((Bytes::new(), Some(managed_slots(app, url).await?))),
+        (None, Some(_)) => Ok((Bytes::new(), Some(managed_slots(app, url, is_standby).await?))),
         (None, None) => Err(CliError::usage_hint(
-            "a cluster needs a key file or a key manager for that, and keeps the key",
-            "use --key-file FILE or --key-manager NAME:KEY; `tresor vault key add` makes a key file",
+            "a cluster needs a key file, a key manager or a recovery kit for that, and keeps the key",
+            "use --key-file FILE, --key-manager NAME:KEY or --recovery-kit FILE; `tresor vault key add` makes a key file",
         )),
     }
 }
 
-/// Reads the wrapped secrets from a store. That needs no key.
-pub(crate) async fn managed_slots(app: &App, url: &str) -> Result<v1::ManagedSlots, CliError> {
+/// Reads the wrapped secrets from a store. That needs no key. A standby gets those of its own slot first, and others get them last.
+pub(crate) async fn managed_slots(app: &App, url: &str, is_standby: bool) -> Result<v1::ManagedSlots, CliError> {
     let store = app.stores.open(url, false)?.backend;
     let vault = open_header(store.as_ref(), url).await?.0.vault;
-    let slots = app.secrets.managed_slots(vault, &read_revisions(store.as_ref()).await?);
+    let revisions = read_revisions(store.as_ref()).await?;
+    let (mut slots, of_standby) = (
+        app.secrets.managed_slots(vault, &revisions),
+        standby_secrets(vault, &revisions.objects),
+    );
+    slots.sort_by_key(|(_, secret)| of_standby.contains(secret) != is_standby);
     let first = app.secrets.key_manager().or(slots.first().map(|(manager, _)| manager));
     Ok(v1::ManagedSlots {
         key_manager: first.map(ToString::to_string).unwrap_or_default(),

@@ -174,6 +174,52 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
     }))
 }
 
+/// Resumes the locks that a home has inherited with a vault, and prints what needs a decision. A cluster's leader resumes them by itself.
+pub(super) async fn resume(app: &App, cluster: &Cluster, vault: &str) {
+    let resuming = async {
+        let vault = cluster.get_vault(vault).await?;
+        for warning in &vault.protection_warnings {
+            app.screen.say(&format!("warning: {}", human::plain(warning)));
+        }
+        for store in vault.locks.iter().filter(|store| store.pending) {
+            let (mode, period) = (store.mode.clone(), format!("{}s", store.period_seconds));
+            report(
+                app,
+                cluster,
+                v1::CheckLocksRequest {
+                    mode,
+                    period,
+                    ..request(&vault, &store.url, LockCheck::Probe)
+                },
+            )
+            .await?;
+            report(app, cluster, request(&vault, &store.url, LockCheck::Round)).await?;
+            app.screen
+                .note(&format!("store {} keeps its locks", human::url(&store.url)));
+        }
+        Ok::<_, CliError>(())
+    };
+    if let Err(error) = Box::pin(resuming).await {
+        app.screen.say(&format!(
+            "warning: could not resume the vault's locks: {}",
+            error.chain()
+        ));
+    }
+}
+
+/// Warns if the only locked store is about to leave its vault.
+pub(super) fn warn_of_last_lock(app: &App, vault: &v1::Vault, store: &str) {
+    let locked = Vec::from_iter(vault.locks.iter().filter(|known| known.period_seconds > 0));
+    if let [only] = locked[..]
+        && (only.url == store.trim_end_matches('/') || only.store.to_string() == store)
+    {
+        app.screen.say(&format!(
+            "warning: only store {} has locks. Without it, the vault is not safe until you run: tresor vault store set {} STORE --lock 30d, or off",
+            human::url(&only.url), vault.name
+        ));
+    }
+}
+
 /// Purges the old versions in all versioned stores, and describes the result. A failure only costs space.
 pub(super) async fn purge(app: &App, cluster: &Cluster, vault: &v1::Vault) -> Result<(u64, String), CliError> {
     let (mut bytes, mut text) = (0, String::new());

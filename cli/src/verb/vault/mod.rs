@@ -22,6 +22,7 @@ mod seed;
 mod show;
 mod space;
 pub(crate) mod standby;
+mod standby_key;
 mod store_shown;
 mod stores;
 mod sweep;

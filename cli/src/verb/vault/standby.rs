@@ -22,13 +22,48 @@ use crate::verb::bootstrap::adopt;
 use crate::verb::{recovery, wait_done};
 
 pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &Path) -> Result<Answer, CliError> {
-    let key = cluster
-        .export_vault_key(name)
-        .await
-        .doing(|| format!("could not export the key of vault {}", human::plain(name)))?;
+    let doing = || format!("could not export the key of vault {}", human::plain(name));
+    if std::fs::symlink_metadata(file).is_ok() {
+        return Err(CliError::usage(format!("{} exists", file.display())));
+    }
+    let vault = cluster.get_vault(name).await.doing(doing)?;
+    let has_key_manager = vault
+        .keys
+        .iter()
+        .flat_map(|keys| &keys.access)
+        .any(|access| !access.key_manager.is_empty());
+    // A standby needs a store of its own. The cluster refuses to export a key manager's key.
+    let own_slot =
+        vault.stores.len() > 1 && !has_key_manager && vault.state() == Some(VaultState::Ready) && !cluster.is_of_home();
+    if own_slot {
+        Box::pin(super::key_slots::listed(app, cluster, vault))
+            .await
+            .doing(doing)?;
+    }
+    let request = v1::ExportVaultKeyRequest {
+        vault: name.to_owned(),
+        own_slot,
+    };
+    let key = cluster.export_vault_key(request).await.doing(doing)?;
     create_secret(file, &key.text)?;
-    Ok(app.screen.answer(&json!({ "vault": name, "key_file": file }), || {
-        format!("wrote {}; keep it secret, and outside this site", file.display())
+    if let Some(job) = key.job {
+        let added = Box::pin(wait_done(app, cluster, job)).await;
+        added.doing(|| {
+            format!(
+                "{} opens nothing, because the cluster could not add key slot {}",
+                file.display(),
+                key.slot
+            )
+        })?;
+    }
+    let shown = json!({ "vault": name, "key_file": file, "slot": tresor_proto::some(key.slot.clone()) });
+    Ok(app.screen.answer(&shown, || {
+        let slot = if key.slot.is_empty() {
+            String::new()
+        } else {
+            format!(" for key slot {}", key.slot)
+        };
+        format!("wrote {}{slot}; keep it secret, and outside this site", file.display())
     }))
 }
 
@@ -99,7 +134,7 @@ async fn add(
                 None,
             )
         }
-        None => super::key_slots::existing_key(app, url).await?,
+        None => super::key_slots::existing_key(app, url, true).await?,
     };
     let id = match managed.as_ref().and_then(|managed| managed.vault.first_chunk()) {
         Some(id) => VaultId(*id),

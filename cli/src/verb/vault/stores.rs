@@ -307,6 +307,7 @@ async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer,
 
 async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.of.name)).await?;
+    super::locks::warn_of_last_lock(app, &vault, &args.of.store);
     ask_first(app, args.yes, &vault)?;
     let old = vault.stores.iter().find(|store| is_named(store, &args.of.store));
     // A vault that has one store does not list it.
@@ -373,6 +374,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
         confirm(&app.screen, args.yes, &question)?;
     }
     let vault = of_either(app, cluster, Some(&of.name)).await?;
+    super::locks::warn_of_last_lock(app, &vault, &of.store);
     let doing = || format!("could not take store {store} out of vault {name}");
     let request = RemoveStoreRequest {
         vault: vault.id.clone(),

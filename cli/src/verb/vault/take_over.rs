@@ -46,6 +46,9 @@ async fn take_over(app: &App, home: &Home, name: &str) -> Result<TakeOverOutput,
     let entry = Box::pin(adding.take_over(&open)).await?;
     let slot_made = own_key(app, home, &open, &entry).await?;
     adding.enter(&entry)?;
+    if let Some(node) = app.node_of_home() {
+        Box::pin(super::locks::resume(app, &node, &entry.id.to_string())).await;
+    }
     let from = former.and_then(|(_, claim)| claim).map(|claim| FormerHolder {
         host: claim.holder,
         since: claim.claimed_at,
