@@ -16,7 +16,7 @@ const PAGE: usize = 5;
 #[derive(Default)]
 pub(super) struct Bucket(Mutex<Contents>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Contents {
     pub(super) now: StoreTime,
     /// By name and id. Ids count down.

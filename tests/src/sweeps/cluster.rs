@@ -12,6 +12,10 @@ use tresor_coordinator::state::command::{
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::{BackupJob, VerifyJob};
 use tresor_coordinator::state::{Reply, State};
+use tresor_coordinator::view::catalogue::Encoder;
+use tresor_coordinator::view::convert;
+use tresor_storage::catalogue::{Catalogue, SoftDeletion};
+use tresor_storage::ids::ListId;
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::claim::{self, ListedClaim};
@@ -50,7 +54,7 @@ pub struct Ground {
     /// The vault.
     pub stage: Stage,
     /// What each point is to contain, also those that never counted.
-    contents: Mutex<BTreeMap<PointId, (ItemId, Vec<u8>)>>,
+    pub(super) contents: Mutex<BTreeMap<PointId, (ItemId, Vec<u8>)>>,
     /// Points that counted once, and that nobody gave up.
     promised: Mutex<BTreeSet<PointId>>,
     /// Points that need something of which no whole copy is known.
@@ -202,6 +206,36 @@ impl Cluster {
         }
     }
 
+    /// What a catalogue says now, apart from the rows that only a recovered cluster reads.
+    pub(super) fn catalogue(&self, list: Option<ListId>) -> Catalogue {
+        let encoded = self.log.read(|state| {
+            let mut encoder = Encoder::new(self.ground.stage.id());
+            while !encoder.step(state) {}
+            encoder.finish(state, 0).unwrap()
+        });
+        let hidden = encoded.hidden.iter().map(|hidden| {
+            (
+                hidden.point,
+                SoftDeletion {
+                    item: hidden.item,
+                    removed_at: hidden.hidden.to_string(),
+                },
+            )
+        });
+        Catalogue {
+            hidden: hidden.collect(),
+            held: encoded
+                .held
+                .iter()
+                .map(|held| (held.point, held.reason.to_string()))
+                .collect(),
+            damage: encoded.damage.to_bytes().into(),
+            protections: encoded.protections.into_iter().map(Into::into).collect(),
+            list,
+            ..Catalogue::default()
+        }
+    }
+
     /// Protects a machine with one disk.
     pub fn protects(&self) -> ItemId {
         let item = ItemId::random();
@@ -329,7 +363,7 @@ impl Cluster {
         let request = BackupRequest {
             point,
             item,
-            item_name: String::from("machine"),
+            item_name: self.log.read(|state| convert::item_name(state, item)),
             disks: vec![BackupDisk {
                 name: DISK.to_owned(),
                 source: disk.source(),

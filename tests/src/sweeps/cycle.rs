@@ -1,6 +1,5 @@
 //! What a leader and its workers do to free space, a step at a time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,7 +13,7 @@ use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::SweepJob;
 use tresor_coordinator::state::{Reply, State};
 use tresor_storage::backend::ListedObject;
-use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, SoftDeletion};
+use tresor_storage::catalogue::{CATALOGUES_KEPT, CatalogueId};
 use tresor_storage::ids::ListId;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::failure::Kind;
@@ -363,7 +362,7 @@ impl Cluster {
             point: found.point,
             item: found.item,
             item_name: found.item_name.clone(),
-            time: now,
+            time: found.time.parse().map_or(now, |time: jiff::Timestamp| time.into()),
             keep_until: None,
             manifest: found.manifest,
             consistency: found.consistency,
@@ -558,19 +557,7 @@ impl SweepPort for Port {
             cluster: self.cluster.claim.cluster,
             index: self.lease.session.session.0,
         };
-        let hidden = self.cluster.log.read(|state| {
-            let hidden = state.points().iter().filter_map(|(point, row)| {
-                let removed_at = row.hidden?.to_string();
-                let item = row.item;
-                Some((*point, SoftDeletion { item, removed_at }))
-            });
-            hidden.collect::<BTreeMap<_, _>>()
-        });
-        let catalogue = Catalogue {
-            hidden,
-            list: Some(list),
-            ..Catalogue::default()
-        };
+        let catalogue = self.cluster.catalogue(Some(list));
         let sealed = catalogue.seal(&self.vault.keyring, self.vault.id, id)?;
         let put = self.vault.backend.create(&id.object_name(), &[sealed]).await;
         put.map_err(tresor_storage::Error::from)?;

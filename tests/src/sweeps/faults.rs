@@ -173,7 +173,7 @@ fn newest_packs(known: &LeaseVault) -> Vec<(u16, PackId)> {
 }
 
 /// Where a verify has found damage.
-fn damage_of(marks: &verify::Marks) -> Damage {
+pub(super) fn damage_of(marks: &verify::Marks) -> Damage {
     let spans = marks.damage.iter().map(|(pack, frame)| {
         let at = FrameAt {
             cluster: pack.writer.cluster.0,

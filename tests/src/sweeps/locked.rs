@@ -13,7 +13,7 @@ use tresor_coordinator::state::entry::Time;
 use tresor_coordinator::state::locks::{LockResult, LockTask};
 use tresor_coordinator::state::work::LocksJob;
 use tresor_proto::v1;
-use tresor_storage::backend::Versions as _;
+use tresor_storage::backend::{Lock, Versions as _};
 use tresor_storage::locks::{AsOf, Prover, Round};
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
@@ -43,40 +43,57 @@ pub struct Locked {
     store: u16,
     bucket: Arc<Bucket>,
     mirrored: BTreeMap<String, Bytes>,
+    /// How far the store's clock is ahead of the cluster's.
+    ahead: SignedDuration,
 }
 
 impl Locked {
     /// Locks a store if its probe passes, but runs no round.
     pub async fn new(cluster: &Arc<Cluster>, store: u16, ignores_locks: bool) -> Self {
         let mut this = Self {
+            ahead: AHEAD,
+            ..Self::unlocked(cluster, store)
+        };
+        this.bucket.contents().ignores_locks = ignores_locks;
+        let _ = this.locks().await;
+        this
+    }
+
+    /// A store with versions, the cluster's clock and no locks yet.
+    pub fn unlocked(cluster: &Arc<Cluster>, store: u16) -> Self {
+        Self {
             cluster: Arc::clone(cluster),
             has_key: true,
             report: Default::default(),
             store,
             bucket: Arc::default(),
             mirrored: BTreeMap::new(),
-        };
-        this.bucket.contents().ignores_locks = ignores_locks;
+            ahead: SignedDuration::ZERO,
+        }
+    }
+
+    /// Probes the store, and sets its lock period.
+    pub async fn locks(&mut self) -> Result<(), String> {
         let policy = LockPolicy {
             period: PERIOD_DAYS * 86_400,
             is_governance: false,
         };
-        if this.runs(LockTask::Probe(policy)).await.is_ok() {
-            let policy = Some(policy);
-            cluster.log.does(Command::SetLock {
-                vault: cluster.ground.stage.id(),
-                store,
-                policy,
-            });
-        }
-        this
+        self.runs(LockTask::Probe(policy)).await?;
+        let (vault, store, policy) = (self.cluster.ground.stage.id(), self.store, Some(policy));
+        self.cluster.log.does(Command::SetLock { vault, store, policy });
+        Ok(())
     }
 
     /// Brings the store's changes to the bucket, from workers that lock their puts or from others.
     pub fn mirrors(&mut self, locks: bool) {
         let (mut contents, objects) = (self.bucket.contents(), self.cluster.ground.objects(self.store));
-        let policy = self.cluster.vault_now().locks.into_values().next().filter(|_| locks);
-        contents.now = StoreTime(self.cluster.log.now().timestamp() + AHEAD);
+        let vault = self.cluster.ground.stage.id();
+        let policy = self
+            .cluster
+            .log
+            .read(|state| state.store_locks(vault, self.store)?.policy)
+            .filter(|_| locks);
+        contents.now = StoreTime(self.cluster.log.now().timestamp() + self.ahead);
         for name in self.mirrored.keys().filter(|name| !objects.contains_key(*name)) {
             contents.add(name, None, None);
         }
@@ -124,10 +141,16 @@ impl Locked {
         let port::Work::Plain(v1::lease::Work::Locks(work)) = &told.work else {
             panic!("{told:?}")
         };
-        let needs = locks::needs(&told.vault, work, Arc::clone(vault), self.keys(), &points)
-            .await
-            .ok()
-            .filter(|_| self.has_key);
+        let needs = locks::needs_in(
+            self.bucket.clone(),
+            &told.vault,
+            work,
+            (Arc::clone(vault), self.keys()),
+            &points,
+        )
+        .await
+        .ok()
+        .filter(|_| self.has_key);
         let (began, policy) = (
             self.bucket.now().await.unwrap(),
             told.vault.locks.get(&work.url).copied(),
@@ -146,14 +169,89 @@ impl Locked {
         self.report = report
             .map_err(|error| chain(&error))
             .inspect_err(|_| cluster.runs_out(lease.job, lease.epoch))?;
+        if matches!(task, LockTask::Lock(..) | LockTask::Prove(_) | LockTask::Repair) {
+            self.report.points = self.proof(task).await;
+        }
+        if let Some(observation) = cluster.log.read(|state| state.judge_proof(lease.job, &self.report)) {
+            cluster.log.does(Command::Observe(observation));
+        }
         let result = LockResult {
             until: Time(self.report.until * 1000),
+            header_until: Time(self.report.header_until * 1000),
+            foreign: self.report.foreign,
+            is_keyed: self.report.keyed,
             ..Default::default()
         };
         cluster
             .ends(lease, Outcome::Locks(Default::default(), result))
             .map(drop)
             .map_err(|refused| refused.why)
+    }
+
+    /// Reads the locks of the points that a task is about. For the task `Lock`, it first extends them.
+    async fn proof(&self, task: LockTask) -> Vec<v1::PointLock> {
+        let (only, wanted) = match task {
+            LockTask::Lock(point, until) => (
+                Some(point),
+                Some(Lock {
+                    until: StoreTime(until.timestamp()),
+                    is_governance: false,
+                }),
+            ),
+            _ => (None, None),
+        };
+        let vault = self.cluster.ground.stage.id();
+        let points = self.cluster.log.read(|state| {
+            let is_meant = |point: &PointId| {
+                only.is_none_or(|only| only == *point) && state.is_whole_in(vault, self.store, *point)
+            };
+            state
+                .points()
+                .iter()
+                .filter(|(point, _)| is_meant(point))
+                .map(|(point, row)| (row.item, *point))
+                .collect()
+        });
+        let here = self
+            .cluster
+            .ground
+            .stage
+            .vault
+            .in_store(self.cluster.ground.backend(self.store));
+        let mut prover = Prover::new(self.bucket.clone(), self.keys(), wanted);
+        locks::prove(&mut prover, &here, points, &std::env::temp_dir())
+            .await
+            .unwrap()
+    }
+
+    /// Brings the objects that a repair has undeleted in the bucket back to the store.
+    pub fn shows_repairs(&mut self) {
+        let (memory, contents) = (self.cluster.ground.memory(self.store), self.bucket.contents());
+        let mut before = "";
+        for (version, bytes, _) in contents.versions.values() {
+            let is_current = std::mem::replace(&mut before, &version.name) != version.name && !version.is_marker;
+            if is_current && names::is_known(&version.name) && !self.mirrored.contains_key(&version.name) {
+                memory.replace(&version.name, bytes.clone());
+                self.mirrored.insert(version.name.clone(), bytes.clone());
+            }
+        }
+    }
+
+    /// In a copy of the bucket, an intruder deletes every version whose lock ends before `until`. Returns why the point does not restore then.
+    pub async fn loses_before(&self, (item, point): (ItemId, PointId), until: Timestamp) -> Option<String> {
+        let copy = Arc::new(Bucket::default());
+        *copy.contents() = self.bucket.contents().clone();
+        copy.contents()
+            .versions
+            .retain(|_, (.., lock)| lock.is_some_and(|lock| lock.until.as_second() >= until.as_second()));
+        let survivors = self
+            .cluster
+            .ground
+            .stage
+            .vault
+            .in_store(Arc::new(AsOf::new(copy, StoreTime::MAX)));
+        let reader = Arc::new(VaultReader::new(Arc::new(survivors), None));
+        self.cluster.ground.restores(&reader, item, point).await.err()
     }
 
     /// Lets days pass, with the rounds that the leader schedules.
@@ -248,7 +346,7 @@ impl Locked {
                     .all(|share| now.since(share.at) < 8 * 86_400_000)
             })
         });
-        let end = now.plus(PERIOD_DAYS * 86_400_000).timestamp() + AHEAD;
+        let end = now.plus(PERIOD_DAYS * 86_400_000).timestamp() + self.ahead;
         self.bucket
             .contents()
             .versions

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use tresor_coordinator::state::command::{BootstrapSpec, Command, MemberSpec};
-use tresor_coordinator::state::entry::{Actor, Entry, Time};
+use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
 use tresor_coordinator::state::{Reply, State};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MemberId;
@@ -136,6 +136,13 @@ impl Log {
         match self.asks(Actor::Cluster, command)? {
             Reply::Made(number) => Ok(number),
             other => panic!("made nothing: {other:?}"),
+        }
+    }
+
+    /// Raises the log to the newest version, whose rules differ from the released ones.
+    pub fn raises_version(&self) {
+        for to in self.read(|state| state.marks().form) + 1..=LOG_VERSION {
+            self.does(Command::RaiseVersion { to });
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Read `cluster` (a cluster that holds the vault, and its backups), then `cycle` (what its leader and its workers do to free space). `log` keeps the state, and
 //! `late` has what comes late. `takeover` lets another cluster take the vault. `stores` has the copies of a vault that lies in several places, and `faults` what goes
-//! wrong there.
+//! wrong there. `mixed` draws stories from a seed that combine all of this with locks, keys, tenants and approvals.
 
 mod bucket;
 mod cluster;
@@ -15,6 +15,7 @@ mod late;
 mod lease;
 mod locked;
 mod log;
+mod mixed;
 mod stores;
 mod takeover;
 
@@ -24,4 +25,5 @@ pub use faults::Trouble;
 pub use late::{Gate, Late, LateStore};
 pub use locked::{Locked, PERIOD_DAYS};
 pub use log::{Kept, Log, Refused};
+pub use mixed::MixedLife;
 pub use stores::{ALL_ROWS, Copying};

@@ -207,3 +207,134 @@ fn promised_points_survive_random_months() {
         }));
     }
 }
+
+/// A store with the cluster's clock, the newest log version, and a whole round.
+async fn current() -> Locked {
+    let cluster = Cluster::new().await;
+    cluster.log.raises_version();
+    back_up(&cluster, 1).await;
+    make_small_packs(&cluster).await;
+    let mut store = Locked::unlocked(&cluster, 0);
+    store.locks().await.unwrap();
+    store.waits(1).await;
+    store
+}
+
+#[test]
+fn a_failed_proof_withdraws_the_floor_until_a_round_and_a_proof_have_passed() {
+    needs(Rule::LockProof, async || {
+        let mut store = current().await;
+        let (item, until) = (store.cluster.protects(), store.promised()[0].2);
+        let point = store.cluster.backs_up(item, &disk(2), How::default()).await;
+        store.mirrors(false);
+        store.runs(LockTask::Prove(None)).await.unwrap();
+        if !store.promised().is_empty() {
+            return store.loses_before((item, point), until).await;
+        }
+        store
+            .runs(LockTask::Round(tresor_vocabulary::lock::ALL_SHARES))
+            .await
+            .unwrap();
+        assert!(store.promised().is_empty(), "a round alone is no proof");
+        store.waits(1).await;
+        assert_eq!(store.promised().len(), 5);
+        store.loses_before((item, point), until).await
+    });
+}
+
+#[test]
+fn the_packs_of_a_locked_point_do_not_move() {
+    needs(Rule::LockedPacks, async || {
+        let mut store = current().await;
+        let (cluster, (_, point, _)) = (store.cluster.clone(), store.promised()[0]);
+        let until = cluster.log.now().plus(400 * super::DAY);
+        store.runs(LockTask::Lock(point, until)).await.unwrap();
+        back_up(&cluster, 2).await;
+        for _ in 0..2 {
+            cluster.frees_space(MOVING).await;
+        }
+        assert!(
+            cluster.ground.objects(0).keys().any(|name| name.starts_with("moved/")),
+            "the other packs move"
+        );
+        store.runs(LockTask::Prove(None)).await.unwrap();
+        let proven = store
+            .report
+            .points
+            .iter()
+            .find(|proven| proven.point == point.to_string());
+        (proven.unwrap().until < until.0 / 1000).then(|| String::from("the point's lock has become an ordinary one"))
+    });
+}
+
+#[test]
+fn a_pack_stays_while_the_target_of_its_redirect_is_missing() {
+    needs(Rule::RedirectTarget, async || {
+        let cluster = Cluster::new().await;
+        back_up(&cluster, 1).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(MOVING).await;
+        let packs = || {
+            Vec::from_iter(
+                cluster
+                    .ground
+                    .objects(0)
+                    .into_keys()
+                    .filter(|name| name.starts_with(PACKS)),
+            )
+        };
+        let originals = packs();
+        cluster.begins_cycle(MOVING).unwrap();
+        while cluster.due() != super::Due::Parts(vec![super::SweepPart::Delete]) {
+            cluster.does_next().await.unwrap();
+        }
+        for copy in packs().iter().filter(|name| !originals.contains(name)) {
+            cluster.ground.loses_object(0, copy).await;
+        }
+        cluster.does_next().await.unwrap();
+        (packs() != originals).then(|| String::from("the only copies are deleted"))
+    });
+}
+
+#[test]
+fn a_repair_brings_back_deleted_packs_and_their_list() {
+    run(Box::pin(async {
+        let mut store = current().await;
+        store.cluster.frees_space(STILL).await;
+        store.mirrors(true);
+        let names = Vec::from_iter(store.cluster.ground.objects(0).into_keys());
+        for name in names
+            .iter()
+            .filter(|name| name.starts_with(PACKS) || name.starts_with("lists/"))
+        {
+            store.cluster.ground.loses_object(0, name).await;
+        }
+        store.runs(LockTask::Repair).await.unwrap();
+        store.shows_repairs();
+        assert_eq!(store.cluster.loses().await, None);
+    }));
+}
+
+#[test]
+fn a_vault_without_pack_lists_is_marked_anew_and_can_be_taken_over() {
+    run(Box::pin(async {
+        let mut cluster = Cluster::new().await;
+        back_up(&cluster, 1).await;
+        for is_taken_over in [false, true] {
+            cluster.frees_space(STILL).await;
+            for name in cluster
+                .ground
+                .objects(0)
+                .keys()
+                .filter(|name| name.starts_with("lists/"))
+            {
+                cluster.ground.loses_object(0, name).await;
+            }
+            if is_taken_over {
+                cluster = cluster.loses_vault().await;
+            }
+            cluster.frees_space(STILL).await;
+            assert_eq!((cluster.points().len(), cluster.loses().await), (1, None));
+        }
+    }));
+}

@@ -1,6 +1,7 @@
 //! Space is freed while backups run, and nothing that a point needs is lost.
 
 mod intruder;
+mod mixed;
 mod removals;
 mod rules;
 mod seeded;
