@@ -8,6 +8,41 @@ fn an_encrypted_disk_holds_the_last_clean_point() {
 }
 
 #[test]
+fn a_lost_grain_cache_does_not_blind_the_signal() {
+    run_case("ransomware/patterns.py", "lost_cache");
+}
+
+#[test]
+fn a_rotated_log_raises_no_alarm_and_an_alarm_hides_no_attack() {
+    run_case("ransomware/patterns.py", "rotated_log");
+}
+
+#[test]
+fn long_protections_survive_the_moves_of_a_home() {
+    run_case("ransomware/moves.py", "home");
+}
+
+#[test]
+fn long_protections_survive_the_moves_of_a_cluster() {
+    run_case("ransomware/moves.py", "long_cluster");
+}
+
+#[test]
+fn long_the_kit_recovers_a_cluster_whose_key_manager_is_lost() {
+    run_case("ransomware/moves.py", "long_lost_manager");
+}
+
+#[test]
+fn long_the_day_after_runs_as_typed_in_a_home() {
+    run_case("ransomware/day_after.py", "long_home");
+}
+
+#[test]
+fn long_the_day_after_runs_as_typed_in_a_cluster() {
+    run_case("ransomware/day_after.py", "long_cluster");
+}
+
+#[test]
 fn a_home_delays_destructive_commands() {
     run_case("ransomware/people.py", "home");
 }

@@ -2,6 +2,7 @@
 //!
 //! `site` is one site with its failures, and `world` judges both. `rules` has a schedule for each rule, and `random` draws schedules from a seed.
 //! `host` tests the rules of one host, and the leader's `sites` module tests the others. `large` times a failover.
+//! `protections` tests the row "site failover" of `docs/protections.md`.
 
 #![expect(clippy::print_stdout, reason = "a failed test shows its events")]
 
@@ -16,6 +17,7 @@ macro_rules! call {
 mod host;
 mod large;
 mod link;
+mod protections;
 mod random;
 mod rules;
 mod site;

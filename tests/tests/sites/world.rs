@@ -68,7 +68,7 @@ impl World {
     /// Site `a` runs the VM, and site `b` is ready.
     pub(super) async fn paired(has_replica: bool) -> Self {
         FASTER.store(25, Ordering::Relaxed);
-        Self::paired_slowly(has_replica).await
+        Box::pin(Self::paired_slowly(has_replica)).await
     }
 
     /// As [`Self::paired`], with a leader that advances runs at the pace of production.
