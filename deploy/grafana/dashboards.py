@@ -172,11 +172,12 @@ def fleet():
     return dashboard("tresor-fleet", "Tresor: is everything safe?", "This page shows whether every VM is protected, and which ones are not. If everything is green, all VMs are safe.", [
         ("In ten seconds", [
             stat("Verdict", "This is the first line of `tresor status`. It also counts damaged points and stores in danger.", "short", f'max({C}verdict{{state="safe"}})', GOOD_FROM_ONE, text=[(0, "not safe"), (1, "safe")]),
-            state("ok", "Safe", "These items have a whole point that is as new as their policy demands.", None),
+            state("ok", "Safe", "These items have a schedule, and all of their conditions are true.", None),
             stat("Late", "These items had no backup in time. `tresor item list --state late` names them.", "short", f"max({C}items_late)", BAD_ABOVE_ZERO),
             stat("Failing", "The newest job of these items failed. `tresor item list --state failing` names them.", "short", f"max({C}items_failing)", BAD_ABOVE_ZERO),
             state("never", "Never backed up", "These items are protected but have no point yet. `tresor item list --state never` names them.", WARN_ABOVE_ZERO),
-            state("needs_drill", "Need a drill", "The drill of these items failed or is overdue. `tresor report recovery` says why.", BAD_ABOVE_ZERO),
+            state("needs_drill", "Need a drill", "No drill of these items has passed in time. `tresor report recovery` says why.", BAD_ABOVE_ZERO),
+            state("at_risk", "At risk", "Another condition of these items is false or unknown. `tresor item list --state at-risk` names them.", BAD_ABOVE_ZERO),
             state("no_schedule", "No schedule", "These items are protected, but no schedule backs them up.", WARN_ABOVE_ZERO),
             stat("Damaged", "The newest point of these items is damaged.", "short", f"max({C}items_harmed)", BAD_ABOVE_ZERO),
             stat("Leader", "This says whether a coordinator leads the cluster.", "short", f"max({C}is_leader)", GOOD_FROM_ONE, text=[(0, "none"), (1, "there")]),
@@ -188,6 +189,7 @@ def fleet():
         ]),
         ("In a minute", [
             table("VMs that are not safe", "The value is the age of the newest point. Without a point, it counts from 1970.", "s", "time() - max by (item, vault, state, policy, host) (tresor_coordinator_not_safe_item_timestamp_seconds)", width=24),
+            table("Conditions that are not true", "The value counts items. `tresor explain item NAME` gives the cure.", "short", f'max by (condition, state, reason) ({C}item_conditions{{state!="true"}}) > 0', width=24),
             series("Items by state", "Each item counts in one state.", "short", [(f"max by (state) ({C}items_by_state)", "{{state}}")], stack=True),
             bars("Age of the newest point, worst item of each policy", "Each bar shows the item of a policy whose newest point is the oldest.", "s", (f"time() - max by (policy) ({C}policy_point_timestamp_seconds)", "{{policy}}")),
             table("Items by policy and state", "`tresor status` shows the same numbers.", "short", f"max by (policy, state) ({C}policy_items) > 0"),

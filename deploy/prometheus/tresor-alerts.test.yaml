@@ -88,6 +88,7 @@ tests:
       - {eval_time: 27h, alertname: TresorItemsFailing, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorItemsNeverBackedUp, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorItemsWithoutSchedule, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorItemsAtRisk, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorItemsHarmed, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorJobsFailing, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorJobsWaiting, exp_alerts: []}
@@ -205,6 +206,19 @@ tests:
             exp_annotations:
               summary: "1 protected items have no usable schedule"
               runbook_url: docs/runbooks/TresorItemsWithoutSchedule.md
+  - name: TresorItemsAtRisk
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_item_conditions{instance="a:7421",condition="lock",state="false",reason="locks_missing"}', values: '3x400'}
+      - {series: 'tresor_coordinator_item_conditions{instance="a:7421",condition="point",state="true",reason="point_current"}', values: '3x400'}
+    alert_rule_test:
+      - eval_time: 370m
+        alertname: TresorItemsAtRisk
+        exp_alerts:
+          - exp_labels: {severity: "warning", reason: "locks_missing"}
+            exp_annotations:
+              summary: "3 items are not safe, for the reason locks_missing"
+              runbook_url: docs/runbooks/TresorItemsAtRisk.md
   - name: TresorItemsHarmed
     interval: 1m
     input_series:

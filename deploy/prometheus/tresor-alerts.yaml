@@ -59,6 +59,14 @@ groups:
         annotations:
           summary: "{{ $value }} protected items have no usable schedule"
           runbook_url: docs/runbooks/TresorItemsWithoutSchedule.md
+      # The other reasons have alerts of their own, which name the store, the key or the plan.
+      - alert: TresorItemsAtRisk
+        expr: max by (cluster, reason) (tresor_coordinator_item_conditions{reason=~"source_changed|source_disputed|store_unconfirmed|store_expires|locks_missing|locks_unconfirmed"}) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} items are not safe, for the reason {{ $labels.reason }}"
+          runbook_url: docs/runbooks/TresorItemsAtRisk.md
       - alert: TresorItemsHarmed
         expr: max by (cluster) (tresor_coordinator_items_harmed) > 0
         labels: {severity: critical}
