@@ -43,9 +43,11 @@ def attack(worker):
     # A verify and a garbage collection drop the missing packs from the list, before anybody repairs.
     sh("mc", "rm", "--recursive", "--force", "worker/vaults/main/packs/")
     sh("tresor", "vault", "verify", "main", "--level", "names", code=3)
-    subprocess.run(["tresor", "vault", "sweep", "--now", "--yes"], capture_output=True)
+    # A cluster retries a run that cannot read a recipe, and the command waits for it.
+    subprocess.run(["timeout", "10", "tresor", "vault", "sweep", "--now", "--yes"], capture_output=True)
     follow(2)
     assert list(restored(point).values()) == [data]
+    tresor("vault", "sweep", "--now", "--yes")
 
     sh("mc", "rm", "--recursive", "--force", "worker/vaults/main/packs/", "worker/vaults/main/lists/")
     follow(2)

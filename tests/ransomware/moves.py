@@ -50,6 +50,7 @@ class Protected:
 
     def __init__(self, has_locks):
         self.has_locks, self.disk = has_locks, Path("web.img").absolute()
+        self.is_inherited = self.has_new_keys = False
         self.disk.write_bytes(bytes(4096) + text(5 * MIB) + bytes(5 * MIB))
         self.worker = ["--worker", "one"] if "TRESOR_CLUSTER" in os.environ else []
         tresor("item", "protect", "web", self.disk, *self.worker)
@@ -89,11 +90,19 @@ class Protected:
         assert point["keep_until"] > in_seconds(18 * 86400), point
         if any(until > in_seconds(18 * 86400) for until in point.get("immutable_until", {}).values()):
             proven = tresor("vault", "verify", "--level", "locks", "--point", self.locked)["stores"]
+            # The lock covers the key revision of its day, and a proof looks at the newest one.
+            if self.has_new_keys:
+                assert proven[0]["points"][0]["object"].startswith("keys/"), proven
+                approved("point", "lock", self.locked, "--until", self.until, "--yes")
+                self.has_new_keys = False
+                return self.point_lock()
             assert any(store["points"][0]["immutable_until"] > in_seconds(18 * 86400) for store in proven), proven
             return "stays"
         return "old store"
 
     def check(self, move):
+        self.has_new_keys = move in ("key change", "format upgrade")
+
         def stays(is_there):
             return "stays" if is_there else "LOST"
 
@@ -111,7 +120,11 @@ class Protected:
         }
         if self.has_locks:
             found |= {"store lock": self.store_lock(), "point lock": self.point_lock()}
-        assert found == {protection: table()[move][protection] for protection in found}, (move, found)
+        wanted = {protection: table()[move][protection] for protection in found}
+        if self.is_inherited:
+            wanted["two-person rule"] = "delay"
+        assert found == wanted, (move, found)
+        self.is_inherited = found["two-person rule"] == "delay"
 
 
 def moves_of_one_owner(it, first, second):
