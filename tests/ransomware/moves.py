@@ -101,7 +101,7 @@ class Protected:
         return "old store"
 
     def check(self, move):
-        self.has_new_keys = move in ("key change", "format upgrade")
+        self.has_new_keys = move in ("key change", "format upgrade", "takeover")
 
         def stays(is_there):
             return "stays" if is_there else "LOST"
