@@ -117,7 +117,11 @@ fn go_on(
             let job = state.open_part(vault, part).and_then(|job| state.jobs().get(&job));
             job.is_some_and(|job| job.running().is_some())
         });
-        return if reads { Vec::new() } else { end("") };
+        if reads {
+            return Vec::new();
+        }
+        // A run that meets lost data causes a verify, whose findings void it. A new run would meet the same loss at once, for ever.
+        return end(&loss_met(state, vault, cycle).unwrap_or_default());
     }
     if let Some(list) = &cycle.listed {
         let is_read = state.slots().is_empty() || now.since(list.at) >= TIME_TO_READ;
@@ -161,6 +165,20 @@ fn go_on(
         })
     };
     parts.into_iter().map(queue).collect()
+}
+
+/// Describes the job of a run that failed on missing or corrupt data, whether or not it awaits a retry.
+fn loss_met(state: &State, vault: VaultId, cycle: &SweepRun) -> Option<String> {
+    let ended = cycle.failed.iter().map(|failed| (failed.job, &failed.failure));
+    let retried = state.open_jobs().filter_map(|id| {
+        let job = state.jobs().get(&id)?;
+        let is_part = job.spec.vault == vault && matches!(job.spec.work, Work::Sweep(_));
+        Some((id, job.attempts.last().filter(|_| is_part)?.failure.as_ref()?))
+    });
+    let (job, loss) = ended
+        .chain(retried)
+        .find(|(_, failure)| matches!(failure.kind, failure::Kind::Missing | failure::Kind::Corrupt))?;
+    Some(format!("job {job} failed: {}", loss.message))
 }
 
 /// ◆ Whether a worker without support for pack lists serves index slots. It may have joined and got slots just before the first run.

@@ -431,6 +431,37 @@ fn a_void_cycle_begins_anew_when_nobody_reads_the_names_any_more() {
 }
 
 #[test]
+fn a_void_cycle_that_met_lost_data_ends_and_does_not_begin_anew() {
+    for is_retried in [false, true] {
+        let mut lead = Lead::new();
+        lead.gives_up();
+        lead.look();
+        lead.look();
+        let job = lead.story.state.open_part(MAIN, SweepPart::Alone).unwrap();
+        let (epoch, _) = lead.story.leases(job, lead.story.worker);
+        let failure = Failure {
+            kind: failure::Kind::Missing,
+            message: String::from("a pack is missing"),
+            hint: String::new(),
+        };
+        let retry_at = is_retried.then(|| lead.story.now.plus(1000));
+        lead.story.does(Command::Fail {
+            job,
+            epoch,
+            failure,
+            retry_at,
+        });
+        let harmed = Vec::new();
+        lead.story.does(Command::ReportFindings { vault: MAIN, harmed });
+        assert_eq!(lead.look(), 1);
+        assert!(lead.row().cycle.is_none(), "retried: {is_retried}");
+        let ended = lead.row().ended.clone().unwrap();
+        assert!(ended.why.ends_with("a pack is missing"), "{}", ended.why);
+        assert_eq!(lead.due(), []);
+    }
+}
+
+#[test]
 fn a_store_that_is_nearly_full_does_not_wait_for_a_day_if_something_can_go() {
     let mut lead = Lead::new();
     lead.gives_up();
