@@ -252,6 +252,28 @@ async fn names_finds_what_is_gone_and_misses_a_flipped_bit_that_checks_finds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_root_check_finds_a_session_that_vanished_with_its_index_segment() {
+    let Story { stage, mut disk, point } = story().await;
+    disk.bytes[..GRAIN as usize].fill(7);
+    let lost = stage.back_up(&[("vda", &disk)], Some(&point)).await.unwrap().manifest;
+    let run = async || {
+        let target = Target::opened(Arc::clone(&stage.vault), None).with_root_check();
+        let (options, progress) = (verify::Options::default(), verify::Progress::default());
+        Box::pin(verify::run(&target, Level::Names, &options, &progress))
+            .await
+            .unwrap()
+    };
+    assert_eq!(run().await.findings, []);
+
+    let pack = lost.disks[0].root.child.unwrap().hint.pack;
+    for name in [names::pack(pack), names::index_segment(PackId::new(pack.writer, 0))] {
+        stage.memory.delete(&name).await.unwrap();
+    }
+    assert_eq!(stage.verify(Level::Names).await.findings, [], "no name shows the gap");
+    assert_eq!(run().await.harmed(), [lost.point].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_file_that_is_gone_harms_its_point() {
     let Story { mut stage, disk, point } = story().await;
     stage.files = vec![(String::from("domain.xml"), Bytes::from_static(b"<domain/>"))];

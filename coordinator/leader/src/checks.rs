@@ -129,7 +129,7 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     let level = match () {
         () if several.is_none() && read_every > 0 && age(state.read_whole_at(vault)) >= read_every => Level::All,
         () if suspicion.is_none() && !is_daily => return None,
-        // Level `names` misses a pack that vanished with its index segment. If data may be missing, `recipes` finds all of it.
+        // Level `names` can miss a pack that vanished with its index segment. If data may be missing, `recipes` finds all of it.
         () if has_key && (suspicion.is_some() || looks.iter().any(|look| look.verified.findings > 0)) => Level::Recipes,
         () => Level::Names,
     };

@@ -91,6 +91,7 @@ pub struct Target {
     vault: Option<Arc<Vault>>,
     index: Option<Arc<dyn ChunkIndex>>,
     archived: BTreeSet<PackId>,
+    checks_roots: bool,
 }
 
 impl Target {
@@ -102,6 +103,7 @@ impl Target {
             vault: None,
             index: None,
             archived: BTreeSet::new(),
+            checks_roots: false,
         }
     }
 
@@ -113,6 +115,7 @@ impl Target {
             vault: Some(vault),
             index,
             archived: BTreeSet::new(),
+            checks_roots: false,
         }
     }
 
@@ -120,6 +123,19 @@ impl Target {
     #[must_use]
     pub fn with_archived(self, archived: BTreeSet<PackId>) -> Self {
         Self { archived, ..self }
+    }
+
+    /// Also checks that the packs with each point's recipe roots exist. This needs keys, and reads every manifest.
+    ///
+    /// If a session's packs vanish together with its index segments, no name shows a gap. A missing root does, and the verify
+    /// then resolves all recipes. The root alone proves no loss, because a later backup may have stored it again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_root_check(self) -> Self {
+        Self {
+            checks_roots: true,
+            ..self
+        }
     }
 }
 
@@ -257,7 +273,11 @@ pub async fn run(target: &Target, level: Level, options: &Options, progress: &Pr
         scan.check_small(small, level).await?;
         scan.check_packs(packs, level).await?;
     }
-    let resolves_now = level.resolves() && !is_narrow;
+    let checks_roots = target.checks_roots && options.scope == Scope::Vault;
+    let resolves_now = match level.resolves() {
+        true => !is_narrow,
+        false => checks_roots && scan.lacks_a_root(&points).await?,
+    };
     if target.vault.is_some() && !progress.is_stopped() && (resolves_now || !scan.drafts.damaged().is_empty()) {
         let only = match options.scope {
             Scope::Pack(pack) => Some(pack),

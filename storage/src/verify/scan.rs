@@ -300,6 +300,27 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
+    /// Whether a point's recipe root or small file is in a pack that is missing, although garbage collection did not delete it.
+    pub(super) async fn lacks_a_root(&mut self, points: &BTreeMap<ItemId, Vec<PointId>>) -> Result<bool> {
+        let Some(vault) = &self.target.vault else {
+            return Ok(false);
+        };
+        for (item, points) in points {
+            if self.progress.is_stopped() {
+                break;
+            }
+            for manifest in self.manifests(vault, *item, points).await? {
+                let roots = manifest.disks.iter().filter_map(|disk| disk.root.child);
+                let files = manifest.attachments.iter().map(|part| part.hint.pack);
+                let mut packs = roots.map(|root| root.hint.pack).chain(files);
+                if packs.any(|pack| self.names.pack_length(pack).is_none() && !self.let_go().has(pack)) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// The suspects that made a recovery point, according to the plaintext headers of manifests.
     async fn finished(&self, suspects: &BTreeSet<Writer>) -> BTreeSet<Writer> {
         let backend = self.backend();

@@ -164,7 +164,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
             };
             let expected = points.points.iter();
             let expected = expected.map(|point| (point.manifest.item, point.manifest.point));
-            let target = Target::opened(Arc::clone(&vault.vault), None);
+            let target = Target::opened(Arc::clone(&vault.vault), None).with_root_check();
             return Ok(VerifySubject {
                 name: vault.name,
                 target,

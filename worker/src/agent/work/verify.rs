@@ -76,8 +76,9 @@ async fn missing_list(vault: &JobVault) -> Result<Option<Finding>, Error> {
     }
 }
 
-/// Reports the lifecycle rules of the store at `url`, and tells the verify which packs are archived there. Directories have neither.
+/// Prepares the verify of a whole store. Reports its lifecycle rules, and finds its archived packs. Directories have neither.
 pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn Backend) -> Result<Target, JobError> {
+    let target = target.with_root_check();
     let surveying = async {
         job.reports().survey(url).await;
         if url.starts_with("file:") {
