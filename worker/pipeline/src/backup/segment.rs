@@ -143,6 +143,21 @@ impl DiskContext {
         }
     }
 
+    /// Reads the recipe of an unchanged disk that has only one segment, and notes if the store has lost it.
+    /// A larger disk's backup reads the parent's root node anyway. This one would read nothing, and still count as evidence for the store.
+    async fn check_only_leaf(&self) {
+        let tree = self
+            .parent
+            .as_ref()
+            .filter(|tree| tree.root().depth == 0 && self.damage.is_empty());
+        let Some((tree, child)) = tree.and_then(|tree| Some((tree, tree.root().child?))) else {
+            return;
+        };
+        if let Err(error) = tree.read_leaf(0, child).await {
+            self.reader.vault().note_loss("the recipe of the newest point", &error);
+        }
+    }
+
     /// Executes the plan for one segment.
     pub(super) async fn run(self: Arc<Self>, segment: u64, todo: SegmentAction) -> Result<(Step, Counts), WorkerError> {
         let mut counts = Counts::default();
@@ -164,6 +179,9 @@ impl DiskContext {
             SegmentAction::Read(reads) => self.read_whole(segment, &reads, &mut counts).await?,
             _ => self.holes(&(segment..segment + 1)),
         };
+        if counts.segments_inherited > 0 {
+            Box::pin(self.check_only_leaf()).await;
+        }
         Ok((step, counts))
     }
 
