@@ -5,7 +5,7 @@ use tresor_cli_base::app::App;
 use tresor_cli_base::args::ExplainArgs;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::ExplainRequest;
+use tresor_proto::v1::{ExplainRequest, GetItemRequest};
 use tresor_vocabulary::human;
 use tresor_vocabulary::values::Explainable;
 
@@ -29,8 +29,16 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("explain")?;
     let ExplainArgs { kind, name } = args;
     let doing = || format!("could not explain {kind} {name}");
+    let vault = app.cluster_vault(None);
     let asked = match Explainable::of(&kind) {
         Some(Explainable::Point) => named_point(app, &cluster, &name).await.doing(doing)?,
+        Some(Explainable::Item) if !vault.is_empty() => {
+            let request = GetItemRequest {
+                name: name.clone(),
+                vault,
+            };
+            cluster.get_item(request).await.doing(doing)?.id
+        }
         _ => name.clone(),
     };
     let request = ExplainRequest {

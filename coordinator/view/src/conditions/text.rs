@@ -70,7 +70,11 @@ fn why(vault: &str, condition: Condition) -> String {
 
 fn cure(state: &State, item: &Item, condition: Condition) -> String {
     let id = item.spec.vault;
-    let (name, vault) = (shell::word(&item.spec.name), convert::vault_name(state, id));
+    let vault = convert::vault_name(state, id);
+    let name = match state.items_named(&item.spec.name).nth(1) {
+        Some(_) => format!("{} --vault {vault}", shell::word(&item.spec.name)),
+        None => shell::word(&item.spec.name).to_string(),
+    };
     let store = condition
         .store
         .or_else(|| Some(state.stores().get(&id)?.main))
