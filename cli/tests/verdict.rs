@@ -89,3 +89,56 @@ fn status_names_a_cycle_that_has_failed() {
     assert_ne!(sweep.code, 0, "{sweep}");
     site.says(&["status"], 0, &["failed", "lists"]);
 }
+
+#[test]
+fn a_home_without_its_key_file_is_not_safe_until_the_printed_cure_has_run() {
+    let site = Site::new();
+    back_up(&site, 1);
+    site.says(&["vault", "recovery-kit", "--out", "kit.txt"], 0, &[]);
+    std::fs::remove_file(files(&site.path("home/keys")).remove(0)).unwrap();
+    let status = site.run(&CHECK);
+    assert_eq!(status.code, 1, "{}", status.stdout);
+
+    let (_, cure) = status.stdout.split_once("or run `tresor ").unwrap();
+    let cure = cure.split_once('`').unwrap().0.replace("KIT", "kit.txt");
+    site.says(&Vec::from_iter(cure.split(' ')), 0, &[]);
+    assert_restores(&site, &back_up(&site, 2), &[]);
+    site.says(&CHECK, 0, &["your item is safe"]);
+}
+
+#[test]
+fn a_home_whose_store_lacks_the_newest_point_is_not_safe() {
+    let site = Site::new();
+    back_up(&site, 1);
+    std::fs::remove_dir_all(site.path("home/stores/main/points")).unwrap();
+    site.says(&CHECK, 1, &["the store lacks the newest point of 1 item"]);
+}
+
+#[test]
+fn the_backup_of_a_small_unchanged_disk_notices_that_its_recipe_is_lost() {
+    let site = Site::new();
+    back_up(&site, 1);
+    for folder in ["packs", "index"] {
+        std::fs::remove_dir_all(site.path("home/stores/main").join(folder)).unwrap();
+    }
+    site.run(&["backup", &site.text("web.img")]);
+    assert_ne!(site.run(&CHECK).code, 0);
+}
+
+#[test]
+fn explain_and_its_cure_name_the_vault_of_an_item_whose_name_is_ambiguous() {
+    let site = Site::new();
+    back_up(&site, 1);
+    site.json(&["vault", "create", "other"]);
+    site.json(&[
+        "item",
+        "protect",
+        "web",
+        &site.text("web.img"),
+        "--vault",
+        "other",
+        "--also",
+    ]);
+    let explain = ["explain", "item", "web", "--vault", "other"];
+    site.says(&explain, 0, &["tresor backup --item web --vault other"]);
+}

@@ -3,7 +3,7 @@
 //! Checks every vault of the home, but never prompts for a passphrase. A check that cannot be done prints a warning.
 //! No worker monitors the stores between commands, so this command probes each store itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -12,9 +12,10 @@ use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::embedded;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::ListItemsRequest;
-use tresor_storage::keys::{KeyError, KeySlotKind};
+use tresor_proto::v1::{self, ListItemsRequest};
+use tresor_storage::keys::{KeyError, KeySlotKind, names_slot_kind};
 use tresor_storage::vault::create::open_header;
+use tresor_storage::vault::revisions::read_revisions;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::human::Table;
 use tresor_vocabulary::ids::ItemId;
@@ -54,10 +55,10 @@ struct VaultStatus {
     /// `ok`, or why the keys cannot be used. None if that is unknown.
     key: Option<String>,
     recovery_kit: Option<bool>,
-    /// Manifests and catalogues that cannot be read.
+    /// Manifests and catalogues that cannot be read, and newest points that the store lacks.
     #[serde(skip)]
     unreadable: usize,
-    /// The home has a key or a key manager, and it does not open the vault. A passphrase counts by its last use instead.
+    /// The home's key is missing or does not open the vault. A passphrase counts by its last use instead.
     #[serde(skip)]
     is_key_refused: bool,
     items: Vec<ItemOutput>,
@@ -97,7 +98,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         warnings: Vec::new(),
         node: None,
     };
-    let mut policies = BTreeMap::new();
+    let mut known_items = Vec::new();
     if let Some(node) = node {
         // A node answers a moment before its worker has sent the first heartbeat.
         let is_starting = |worker: &tresor_proto::v1::Worker| {
@@ -123,18 +124,21 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         shown.verdict.clone_from(&says.verdict);
         shown.node = Some(says);
         let items = node.items(ListItemsRequest::default(), None).await;
-        let items = items
+        known_items = items
             .doing(|| String::from("could not list the items of the node"))?
             .rows;
-        policies.extend(items.into_iter().filter_map(|item| {
-            let policy = item.spec.map(|spec| spec.policy)?;
-            (!policy.is_empty()).then_some((item.id, (policy, item.zone)))
-        }));
     }
+    let policies: BTreeMap<String, (String, String)> = known_items
+        .iter()
+        .filter_map(|item| {
+            let policy = item.spec.as_ref()?.policy.clone();
+            (!policy.is_empty()).then(|| (item.id.clone(), (policy, item.zone.clone())))
+        })
+        .collect();
     let mut unusable = 0;
     for entry in home.vaults()? {
         let lost = lost_stores(app, &entry).await;
-        let (mut vault, mut warnings) = look(app, &home, entry).await;
+        let (mut vault, mut warnings) = look(app, &home, entry, &known_items).await;
         if let (Some(first), Some(OK)) = (lost.first(), vault.store.as_deref()) {
             vault.store = Some(first.clone());
             warnings.extend(lost.iter().map(|why| format!("vault {}: {why}", vault.vault)));
@@ -202,12 +206,39 @@ fn unfinished_text(entry: &Entry) -> String {
     )
 }
 
-async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<String>) {
+/// Whether a passphrase opens the vault, according to the first store that answers.
+async fn has_passphrase(app: &App, entry: &VaultEntry) -> bool {
+    for url in std::iter::once(&entry.url).chain(&entry.others) {
+        let Ok(store) = app.stores.open(url, false) else {
+            continue;
+        };
+        if let Ok(Ok(revisions)) = tokio::time::timeout(STORE_MAX, read_revisions(store.backend.as_ref())).await {
+            return names_slot_kind(entry.id, &revisions.objects, KeySlotKind::Passphrase);
+        }
+    }
+    false
+}
+
+/// How many items of a vault have a newest point, according to the node, that the stores do not list.
+fn missing_points(vault: &str, known_items: &[v1::Item], points: &Points) -> usize {
+    let listed: BTreeSet<String> = points
+        .points
+        .iter()
+        .map(|point| point.manifest.point.to_string())
+        .collect();
+    let is_in_vault = |item: &&v1::Item| item.spec.as_ref().is_some_and(|spec| spec.vault == vault);
+    let newest = known_items.iter().filter(is_in_vault).map(|item| &item.newest_point);
+    newest
+        .filter(|point| !point.is_empty() && !listed.contains(*point))
+        .count()
+}
+
+async fn look(app: &App, home: &Home, entry: VaultEntry, known_items: &[v1::Item]) -> (VaultStatus, Vec<String>) {
     let mut warnings = Vec::new();
     let mut status = VaultStatus {
         vault: entry.name.clone(),
         id: entry.id.to_string(),
-        url: entry.url,
+        url: entry.url.clone(),
         store: None,
         key: None,
         recovery_kit: None,
@@ -241,19 +272,36 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
                 let manifests = human::many(points.damaged_total, "manifest");
                 warn(format!("cannot read {manifests}; `{verify}` says more"));
             }
+            // An unreadable manifest is not listed either, and has its warning already.
+            let missing = missing_points(&entry.name, known_items, &points);
+            if missing > points.damaged_total {
+                status.unreadable = missing;
+                let verify = format!("tresor vault verify {} --level names", entry.name);
+                let items = human::many(missing, "item");
+                warn(format!(
+                    "the store lacks the newest point of {items}; `{verify}` says more"
+                ));
+            }
             status.items = items(&points, app.now);
         }
         Err(error) => {
-            let why = match &error {
-                CliError::Home(HomeError::NoKey { .. }) => String::from(
+            let lacks_key = matches!(error, CliError::Home(HomeError::NoKey { .. }));
+            let needs_passphrase = lacks_key && has_passphrase(app, &entry).await;
+            let why = match () {
+                () if needs_passphrase => String::from(
                     "its key is not in this home, and `tresor status` does not ask for a passphrase; set TRESOR_PASSPHRASE_FILE=FILE to see its contents",
                 ),
-                error => error.chain(),
+                () if lacks_key => format!(
+                    "its key file is missing; put a copy back, or run `tresor vault key add replacement --vault {} --new-key-file {} --recovery-kit KIT`",
+                    entry.name,
+                    shell::word(&home.key_path(entry.id).display().to_string())
+                ),
+                () => error.chain(),
             };
             if is_key(&error) {
                 status.store = Some(OK.to_owned());
                 status.key = Some(why.clone());
-                status.is_key_refused = !matches!(error, CliError::Home(HomeError::NoKey { .. }));
+                status.is_key_refused = !needs_passphrase;
             } else {
                 status.store = Some(why.clone());
             }

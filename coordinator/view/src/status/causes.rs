@@ -328,7 +328,10 @@ impl<'s> Causes<'s> {
                 points => format!("{points} recovery points of vault {name} are damaged"),
             },
             why: match items {
-                0 => String::from("No protected item has a damaged newest point. Check the store."),
+                0 => format!(
+                    "No protected item has a damaged newest point. Check the store. Remove lost points with `tresor point remove POINT --forget`, \
+                     then run `tresor vault verify {vault} --level all`."
+                ),
                 items => format!(
                     "The newest point of {} is damaged. Back up now, and check the store.",
                     items_text(items)
@@ -341,7 +344,7 @@ impl<'s> Causes<'s> {
             }),
             hint: match state.found_wrong(id) {
                 Some(verified) => format!("tresor job show {}", verified.job),
-                None => format!("tresor point list --vault {vault}"),
+                None => format!("tresor point list --vault {vault} --all"),
             },
         })
     }
