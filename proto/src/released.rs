@@ -33,3 +33,26 @@ pub(crate) mod tls {
     #[deprecated(note = "use `HandshakeBounds`")]
     pub type HandshakeLimits = crate::tls::HandshakeBounds;
 }
+
+/// Released versions had `Eq` and `Hash` for these messages. prost does not derive them for the fields that were added since.
+mod traits {
+    use std::hash::{Hash, Hasher};
+
+    use crate::v1::{ExplainResponse, VaultKeyFile};
+
+    impl Eq for ExplainResponse {}
+
+    impl Hash for ExplainResponse {
+        fn hash<H: Hasher>(&self, state: &mut H) {
+            (&self.what, &self.because, &self.zone, &self.conditions).hash(state);
+        }
+    }
+
+    impl Eq for VaultKeyFile {}
+
+    impl Hash for VaultKeyFile {
+        fn hash<H: Hasher>(&self, state: &mut H) {
+            (&self.text, &self.slot).hash(state);
+        }
+    }
+}
