@@ -4,11 +4,13 @@
 //! item's policy, longest wait, and job id. So one vault with ten thousand queued items does not starve the others.
 //! Backups wait some seconds if the index slots are about to get owners (`index_warmup`).
 
+pub(crate) mod elsewhere;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use tresor_coordinator_schedule::{CompiledCalendar, retry_at};
+use tresor_coordinator_schedule::CompiledCalendar;
 use tresor_coordinator_state::command::{ItemSpec, StoreRequirement, StoreTask, Urgency, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::queue::{JobClass, JobLocation};
@@ -16,7 +18,6 @@ use tresor_coordinator_state::rows::{Job, JobState, VaultState, Worker};
 use tresor_coordinator_state::stores::Stores;
 use tresor_coordinator_state::work::StoreJob;
 use tresor_coordinator_state::{DETACHED_MAX, State};
-use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId, WorkerId};
 
 use super::limits::{covers_stores, full};
@@ -24,14 +25,13 @@ use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
+use elsewhere::should_go_elsewhere;
 
 #[doc(hidden)]
 pub use crate::released::placement::*;
 
 /// Maximum concurrent jobs in one vault, unless its stores have concurrency limits. It protects a store of unknown capacity.
 pub const VAULT_JOBS_MAX: u64 = 256;
-/// How long a job that failed on one worker waits for another eligible worker, in milliseconds.
-pub(crate) const ELSEWHERE_MS: i64 = 120_000;
 
 /// Maximum extra workers that read for one backup. With more, the store is the bottleneck.
 pub(crate) const HELPERS_MAX: usize = 7;
@@ -62,7 +62,7 @@ pub enum Unfit {
     /// It lacks a label: `key=value`.
     #[error("has no label {0}")]
     Label(String),
-    /// The job failed there just now, or another worker is nearer to its store.
+    /// The job has failed there, or another worker is nearer to its store.
     #[error("lets another worker try first, which may do it better")]
     Elsewhere,
     #[error("waits: {limit} is limited to {max} jobs at a time")]
@@ -386,47 +386,6 @@ fn limited(state: &State, plans: &Plans, worker: WorkerId, job: &Job, now: Time)
     Some(Unfit::Limited { limit, max })
 }
 
-/// Whether to leave a job to another worker: it just failed on this one, or an eligible worker is nearer to its store.
-fn should_go_elsewhere(
-    state: &State,
-    presence: &Presence,
-    id: WorkerId,
-    job_id: JobId,
-    job: &Job,
-    now: Time,
-    now_ms: u64,
-) -> bool {
-    let JobState::Queued { not_before } = job.state else {
-        return false;
-    };
-    let row = state.workers().get(&id);
-    let ours = row.map_or((false, false), |row| distance(state, row, job));
-    let failed = has_failed_there(id, job_id, job);
-    if !failed && ours == (false, false) || now.since(not_before) >= ELSEWHERE_MS {
-        return false;
-    }
-    state.workers().iter().any(|(other, worker)| {
-        *other != id
-            && !worker.removed
-            && (failed || distance(state, worker, job) < ours)
-            && unfit_for_work(state, presence, *other, worker, job).is_none()
-            && unfit_now(state, presence, *other, worker, now_ms).is_none()
-    })
-}
-
-/// Whether a job failed on this worker just now, in a way that another one may avoid.
-fn has_failed_there(id: WorkerId, job_id: JobId, job: &Job) -> bool {
-    let Some(last) = job.attempts.last().filter(|last| last.worker == id) else {
-        return false;
-    };
-    let (Some(ended), Some(failure)) = (last.ended, &last.failure) else {
-        return false;
-    };
-    let seed = job_id.0.to_be_bytes();
-    let retry = || retry_at(job.attempts_made, ended.timestamp(), failure.kind, &seed);
-    failure.kind == failure::Kind::Lost || retry().is_some_and(|retry| retry.elsewhere)
-}
-
 /// The sort key of jobs: the urgency of their kind, their earliest start, and their id.
 type Rank = ((Reverse<Urgency>, u64, u64), Time, JobId);
 
@@ -483,7 +442,7 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
 /// The next job for a worker, if any. `choose_apart` returns those that need no permit.
 ///
 /// Cost: reads the head of each kind's queue for every place that the worker matches, including each of its VMs.
-/// It reads further only past jobs that just failed on this worker.
+/// It reads further only past jobs that have failed on this worker.
 pub fn choose(
     state: &State,
     presence: &Presence,

@@ -18,6 +18,7 @@ use super::placement::{Unfit, WaitReason, choose, explain};
 use super::plans::Plans;
 use super::presence::{LEASE_MS, Presence, SILENT_MS};
 
+mod broken_workers;
 mod hosts;
 mod intruder;
 mod machines;

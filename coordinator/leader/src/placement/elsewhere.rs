@@ -1,0 +1,93 @@
+//! Decides when a worker leaves a job to another one.
+//!
+//! A broken worker fails fast, so it is always free and always asks first. Without these rules it would use up every job's attempts.
+
+use tresor_coordinator_schedule::retry_at;
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::rows::{Job, JobState, Worker};
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{JobId, WorkerId};
+
+use super::{Unfit, distance, unfit_for_work, unfit_now};
+use crate::presence::Presence;
+
+/// How long a job waits for a free worker that is nearer to its store, or that has not lost it. Milliseconds.
+const PREFERENCE_MS: i64 = 120_000;
+/// How long a retry waits for a worker on which the job has not failed. That worker may be blocked by a limit or a long job.
+pub(crate) const RETRY_ELSEWHERE_MS: i64 = 3600 * 1000;
+
+/// Whether to leave a job to another worker: it has failed on this one, or an eligible worker is nearer to its store.
+pub(super) fn should_go_elsewhere(
+    state: &State,
+    presence: &Presence,
+    id: WorkerId,
+    job_id: JobId,
+    job: &Job,
+    now: Time,
+    now_ms: u64,
+) -> bool {
+    let JobState::Queued { not_before } = job.state else {
+        return false;
+    };
+    let (waited, others) = (now.since(not_before), || other_workers(state, presence, id, job, now_ms));
+    let prefers_another = retry_prefers_another(job_id, job);
+    if prefers_another
+        && has_failed_on(id, job)
+        && waited < RETRY_ELSEWHERE_MS
+        && others().any(|other| !has_failed_on(other.id, job))
+    {
+        return true;
+    }
+    let ran_here = prefers_another && job.attempts.last().is_some_and(|last| last.worker == id);
+    let row = state.workers().get(&id);
+    let ours = row.map_or((false, false), |row| distance(state, row, job));
+    if !ran_here && ours == (false, false) || waited >= PREFERENCE_MS {
+        return false;
+    }
+    others().any(|other| !other.is_busy && (ran_here || distance(state, other.row, job) < ours))
+}
+
+/// Another worker that could run a job, now or when it has a free permit.
+struct Candidate<'s> {
+    id: WorkerId,
+    row: &'s Worker,
+    is_busy: bool,
+}
+
+fn other_workers<'s>(
+    state: &'s State,
+    presence: &'s Presence,
+    except: WorkerId,
+    job: &'s Job,
+    now_ms: u64,
+) -> impl Iterator<Item = Candidate<'s>> {
+    let others = state.workers().iter().filter(move |(id, row)| **id != except && !row.removed);
+    others.filter_map(move |(id, row)| {
+        let is_busy = match unfit_now(state, presence, *id, row, now_ms) {
+            None => false,
+            Some(Unfit::Busy) => true,
+            Some(_) => return None,
+        };
+        let is_fit = unfit_for_work(state, presence, *id, row, job).is_none();
+        is_fit.then_some(Candidate { id: *id, row, is_busy })
+    })
+}
+
+/// Whether a job's last failure is one that another worker may avoid.
+fn retry_prefers_another(job_id: JobId, job: &Job) -> bool {
+    let last = job.attempts.last();
+    let Some((ended, failure)) = last.and_then(|last| last.ended.zip(last.failure.as_ref())) else {
+        return false;
+    };
+    let seed = job_id.0.to_be_bytes();
+    let retry = || retry_at(job.attempts_made, ended.timestamp(), failure.kind, &seed);
+    failure.kind == Kind::Lost || retry().is_some_and(|retry| retry.elsewhere)
+}
+
+/// Whether a worker has reported a failure of the job. A lost lease does not count: that worker has most likely restarted.
+fn has_failed_on(worker: WorkerId, job: &Job) -> bool {
+    let own = job.attempts.iter().filter(|attempt| attempt.worker == worker);
+    own.filter_map(|attempt| attempt.failure.as_ref())
+        .any(|failure| failure.kind != Kind::Lost)
+}
