@@ -2,7 +2,7 @@
 //! So the server listens on loopback by default.
 //!
 //! ```text
-//! /healthz   200 as long as the process lives: restart it when it does not, or when it does not answer
+//! /healthz   200 as long as the process makes progress: restart it when it does not, or when it does not answer
 //! /readyz    200 when it is of use; else 503 with the reason: send nothing here
 //! /metrics   Prometheus' text format
 //! ```

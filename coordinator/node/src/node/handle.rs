@@ -12,6 +12,7 @@ use tresor_vocabulary::ids::MemberId;
 
 use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
+use super::stall::StallDetector;
 
 #[doc(hidden)]
 pub use crate::released::node_handle::*;
@@ -106,6 +107,7 @@ pub struct Handle {
     leadership: watch::Receiver<Leadership>,
     applied: watch::Receiver<u64>,
     logged: u64,
+    pub(super) stall: StallDetector,
 }
 
 impl Handle {
@@ -124,6 +126,7 @@ impl Handle {
             leadership,
             applied,
             logged,
+            stall: StallDetector::default(),
         }
     }
 
@@ -131,10 +134,21 @@ impl Handle {
         self.me
     }
 
+    /// How long the node's thread has been stuck in one step, if that is longer than any caller waits. A hung disk does that.
+    ///
+    /// Such a member sends no Raft heartbeats, so the others elect another leader. Its state and its [`Leadership`] are stale.
+    pub fn stalled_for(&self) -> Option<Duration> {
+        Some(self.stall.stalled_for()).filter(|stalled| *stalled >= PATIENCE)
+    }
+
     async fn ask<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, NodeError>>) -> Request,
     ) -> Result<T, NodeError> {
+        // The request would time out with this error. Failing at once sends the caller to another coordinator sooner.
+        if self.stalled_for().is_some() {
+            return Err(NodeError::NoMajority);
+        }
         let (answer, answered) = oneshot::channel();
         match self.requests.try_send(request(answer)) {
             Ok(()) => {}

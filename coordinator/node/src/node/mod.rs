@@ -9,6 +9,7 @@ pub mod handle;
 pub mod inbox;
 pub mod log_versions;
 pub mod machine;
+mod stall;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

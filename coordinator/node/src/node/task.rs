@@ -21,6 +21,7 @@ use super::driver::{ClockReading, Driver, DriverRequest, DriverResponse, TICK_MS
 use super::error::NodeError;
 use super::handle::{Handle, Leadership, NodeStatus, REQUESTS_MAX, Request, SnapshotCounts};
 use super::inbox::{Inbound, Inbox, MESSAGES_MAX, STEPS_MAX, SnapshotStep, SnapshotStepRequest};
+use super::stall::StallDetector;
 use crate::peers::{Dial, Peers, send_snapshot};
 
 #[doc(hidden)]
@@ -80,6 +81,7 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
         snapshot_ends,
         snapshots_ended,
         snapshots: SnapshotCounts::default(),
+ stall: handle.stall.clone(),
     };
     let stopped = |error: &std::io::Error| CoreError::from(Stopped(error.to_string()));
     let (end, ended) = oneshot::channel();
@@ -124,6 +126,7 @@ struct Task {
     snapshot_ends: mpsc::Sender<(MemberId, bool)>,
     snapshots_ended: mpsc::Receiver<(MemberId, bool)>,
     snapshots: SnapshotCounts,
+    stall: StallDetector,
 }
 
 fn set_members(peers: &mut Peers, me: MemberId, members: &[(MemberId, String)]) {
@@ -256,7 +259,11 @@ impl Task {
     }
 
     fn settle(&mut self) -> Result<(), CoreError> {
-        let did = self.driver.process(now())?;
+        // This step writes the log and the state, so it is where a hung disk stops the thread.
+        self.stall.begin_work();
+        let did = self.driver.process(now());
+        self.stall.end_work();
+        let did = did?;
         if did.restored {
             *self.state.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.state();
         }

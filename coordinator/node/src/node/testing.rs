@@ -115,6 +115,11 @@ impl TestNode {
         }
     }
 
+    /// From now on, the node's thread looks stuck on its disk.
+    pub fn hang(&self) {
+        self.handle.stall.begin_work();
+    }
+
     /// Applies an entry at once.
     pub fn apply(&self, actor: Actor, key: Option<IdempotencyKey>, command: Command) -> Reply {
         self.task().apply(actor, key, command).reply

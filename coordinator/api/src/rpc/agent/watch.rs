@@ -367,6 +367,10 @@ impl WorkerWatch {
             () = stopping.cancelled() => return Err(NodeError::Stopping.into()),
             () = tokio::time::sleep(TICK) => {}
         }
+        // A stalled coordinator still believes in its last leader, but learns of no new slot map.
+        if self.service.services.handle.stalled_for().is_some() {
+            return Err(NodeError::NotLeader(None).into());
+        }
         if self.leadership.borrow().leader.is_some() {
             self.leaderless_since = None;
             return Ok(());

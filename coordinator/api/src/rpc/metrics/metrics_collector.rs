@@ -66,8 +66,14 @@ pub(crate) fn is_ready(standing: &NodeStatus, has_leader: bool) -> Result<(), &'
 
 impl Monitored for MetricsCollector {
     fn is_alive(&self) -> Result<(), String> {
-        // Answering proves liveness, because the node's thread ends the process if it cannot go on.
-        Ok(())
+        // The node's thread ends the process after an error. A hung disk causes none.
+        match self.services.handle.stalled_for() {
+            Some(stalled) => Err(format!(
+                "the coordinator has made no progress for {} s; its disk may hang",
+                stalled.as_secs()
+            )),
+            None => Ok(()),
+        }
     }
 
     fn is_ready(&self) -> BoxFuture<'_, Result<(), String>> {

@@ -149,6 +149,20 @@ async fn every_coordinator_tells_it_and_it_ends_when_that_one_stops() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_coordinator_whose_disk_hangs_ends_its_watches_and_refuses_new_ones_at_once() {
+    let story = Story::begin();
+    let mut updates = story.watch(story.w1, LIFE).await.unwrap();
+    soon(&mut updates).await;
+    story.node.hang();
+    let ended = tokio::time::timeout(Duration::from_secs(12), updates.next()).await;
+    assert_eq!(info(&ended.unwrap().unwrap().unwrap_err()).kind, "retry");
+
+    let begun = tokio::time::Instant::now();
+    assert!(story.watch(story.w1, LIFE).await.is_err());
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_coordinator_that_knows_of_no_leader_is_not_believed_for_long() {
     let mut story = Story::begin();
     story.service.watches.leaderless = Duration::from_millis(1500);
