@@ -184,6 +184,7 @@ def fleet():
             stat("Coordinators to spare", "The cluster goes on working if this many more coordinators fail. With one coordinator it is always 0.", "short", f"max({C}quorum_spare)", steps((0, YELLOW), (1, GREEN), first=RED)),
             stat("Workers ready", "These workers reported in the last 25 seconds.", "short", f'max({C}workers{{state="ready"}})', GOOD_FROM_ONE),
             stat("Workers offline", "These workers have not reported for 25 seconds.", "short", f'max({C}workers{{state="silent"}})', WARN_ABOVE_ZERO),
+            stat("Workers faulty", "A part of these workers' hosts does not work. `tresor status` names them and the cause.", "short", f'max({C}workers{{state="faulty"}})', WARN_ABOVE_ZERO),
             stat("Findings", "Verifies found these problems, and no later verify has found them repaired. Vaults that were never verified add nothing.", "short", f"sum(max by (vault) ({C}vault_findings)) or vector(0)", BAD_ABOVE_ZERO),
             stat("Expiry", "Expiry removes old points. It stops until somebody confirms a clock that jumped, or a recovered cluster.", "short", f"max({C}expiry_stopped)", BAD_ABOVE_ZERO, text=[(0, "runs"), (1, "stopped")]),
         ]),

@@ -108,6 +108,7 @@ tests:
       - {eval_time: 27h, alertname: TresorLoginsRefused, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorNoWorkers, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorWorkerDown, exp_alerts: []}
+      - {eval_time: 27h, alertname: TresorWorkerFaulty, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorWorkerDiskFilling, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorStoreFilling, exp_alerts: []}
       - {eval_time: 27h, alertname: TresorStoreErrors, exp_alerts: []}
@@ -490,6 +491,18 @@ tests:
             exp_annotations:
               summary: "Worker w2 is offline"
               runbook_url: docs/runbooks/TresorWorkerDown.md
+  - name: TresorWorkerFaulty
+    interval: 1m
+    input_series:
+      - {series: 'tresor_coordinator_worker_fault{instance="a:7421",worker="w2",kind="disk"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: TresorWorkerFaulty
+        exp_alerts:
+          - exp_labels: {worker: "w2", kind: "disk", severity: "warning"}
+            exp_annotations:
+              summary: "Worker w2 has a disk fault"
+              runbook_url: docs/runbooks/TresorWorkerFaulty.md
   - name: TresorWorkerDiskFilling
     interval: 1m
     input_series:

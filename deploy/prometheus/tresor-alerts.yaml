@@ -189,7 +189,7 @@ groups:
     rules:
       - alert: TresorNoWorkers
         # A cluster that has nothing to do yet may have no worker yet.
-        expr: max by (cluster) (tresor_coordinator_workers{state="ready"}) < 1 and (max by (cluster) (tresor_coordinator_items) > 0 or max by (cluster) (tresor_coordinator_jobs) > 0)
+        expr: max by (cluster) (tresor_coordinator_workers{state=~"ready|faulty"}) < 1 and (max by (cluster) (tresor_coordinator_items) > 0 or max by (cluster) (tresor_coordinator_jobs) > 0)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -202,6 +202,13 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} is offline"
           runbook_url: docs/runbooks/TresorWorkerDown.md
+      - alert: TresorWorkerFaulty
+        expr: max by (cluster, worker, kind) (tresor_coordinator_worker_fault) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.worker }} has a {{ $labels.kind }} fault"
+          runbook_url: docs/runbooks/TresorWorkerFaulty.md
       - alert: TresorWorkerDiskFilling
         expr: tresor_worker_disk_free_bytes{place="worker"} / tresor_worker_disk_size_bytes{place="worker"} < 0.1
         for: 10m

@@ -105,11 +105,14 @@ fn spare(coordinators: &[v1::Coordinator]) -> String {
 }
 
 pub(super) fn worker(row: v1::Worker) -> Worker {
-    let off = clock_is_off(row.clock_ms);
+    let faults = row.faults.iter().map(|fault| format!("{}: {}", fault.kind, fault.why));
+    let off = Some(clock_is_off(row.clock_ms)).filter(|off| !off.is_empty());
+    let why = faults.chain(off).collect::<Vec<_>>().join("; ");
     Worker {
         url: url("/worker", &[("name", &row.name)]),
         sign: match row.state() {
             Some(WorkerState::Ready) => StatusBadge::good("ready"),
+            Some(WorkerState::Faulty) => StatusBadge::bad("faulty"),
             Some(WorkerState::Silent) => StatusBadge::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
             Some(WorkerState::Drained | WorkerState::Joined) | None => StatusBadge::warn(&row.state),
         },
@@ -122,7 +125,7 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
             .items
             .filter(|_| row.state() != Some(WorkerState::Silent))
             .map(|items| many(items, "item")),
-        why: off,
+        why,
         name: row.name,
         host: row.host,
         region: row.region,

@@ -43,7 +43,8 @@ pub(super) async fn hosts(ask: &RequestContext) -> Result<Vec<Host>, PageError> 
         name: worker.name,
         machine: worker.host,
         why_not: match WorkerState::of(&worker.state) {
-            Some(WorkerState::Ready) => "",
+            // The fault may not concern this restore, and only that host can write its own disks.
+            Some(WorkerState::Ready | WorkerState::Faulty) => "",
             Some(WorkerState::Drained) => "drained",
             Some(WorkerState::Silent | WorkerState::Joined) | None => "offline",
         },

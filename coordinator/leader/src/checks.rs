@@ -12,7 +12,7 @@ use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
-use tresor_vocabulary::values::ClaimState;
+use tresor_vocabulary::values::{ClaimState, WorkerFaultKind};
 
 use super::placement::reaches_store;
 use super::presence::Presence;
@@ -152,6 +152,12 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
         .get(&worker)
         .filter(|row| row.facts.jobs && !presence.is_of_one_command());
     let Some(reader) = reader else { return Vec::new() };
+    // Other workers reach the store at which this one fails. Its report would call that store lost for the whole cluster.
+    let mut faults = presence.health.kinds(state, worker, now_ms);
+    if faults.any(|kind| kind == WorkerFaultKind::Store) {
+        return Vec::new();
+    }
+    drop(faults);
     let beat_ms = presence.timing().beat_ms;
     let mut checks = Vec::new();
     for (id, vault) in state.vaults().iter() {

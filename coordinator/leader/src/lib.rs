@@ -29,6 +29,7 @@
 //! - `rules`: which VMs are protected automatically;
 //! - `group_barrier`: synchronises the jobs of a consistency group;
 //! - [`timing`]: the leader's timeouts and intervals;
+//! - `health`: the faults of workers that still send heartbeats;
 //! - `presence`: the leader's in-memory knowledge of workers.
 //!
 //! Before the log forgets a backup's job, the leader notes which worker made it. So a restore with `--all-of` finds the items of a lost host.
@@ -47,6 +48,7 @@ pub mod copies;
 pub mod detached;
 pub mod drills;
 pub mod group_barrier;
+pub mod health;
 pub mod hosts;
 pub(crate) mod index_warmup;
 pub mod inventory;

@@ -25,7 +25,7 @@ use super::plans::Plans;
 use super::presence::Presence;
 use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
-use elsewhere::should_go_elsewhere;
+use elsewhere::{should_go_elsewhere, yields_to_healthy};
 
 #[doc(hidden)]
 pub use crate::released::placement::*;
@@ -73,6 +73,8 @@ pub enum Unfit {
     },
     #[error("has a copy of the VM that may be outdated: {0}")]
     OtherCopy(SourceProblem),
+    #[error("has a fault, and leaves the job to a healthy worker")]
+    Faulty,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -347,7 +349,7 @@ fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, 
     }
 }
 
-/// The least busy worker that can restore from a vault through a provider.
+/// The least busy worker that can restore from a vault through a provider. Healthy workers go first.
 pub fn provider_worker(
     state: &State,
     presence: &Presence,
@@ -361,7 +363,13 @@ pub fn provider_worker(
             && (presence.is_of_home()
                 || unfit_now(state, presence, **id, row, now_ms).is_none_or(|unfit| unfit == Unfit::Busy))
     });
-    able.map(|(id, _)| *id).min_by_key(|id| state.running_on(*id).permits)
+    let load = |id: &WorkerId| {
+        (
+            presence.health.is_faulty(state, *id, now_ms),
+            state.running_on(*id).permits,
+        )
+    };
+    able.map(|(id, _)| *id).min_by_key(load)
 }
 
 /// Whether some worker could take a job, now or when it has a free permit.
@@ -501,7 +509,8 @@ pub fn choose(
                 if is_first
                     && (unfit_for_work(state, presence, id, worker, job).is_some()
                         || !window_is_open(state, plans, job, now)
-                        || limited(state, plans, id, job, now).is_some())
+                        || limited(state, plans, id, job, now).is_some()
+                        || yields_to_healthy(state, presence, id, job, now_ms))
                 {
                     break;
                 }
@@ -537,7 +546,7 @@ pub fn helpers(state: &State, presence: &Presence, of: WorkerId, job: JobId, now
     let answer: BTreeSet<WorkerId> = state.slots().values().map(|slot| slot.worker).collect();
     let mut fit: Vec<(usize, WorkerId)> = answer
         .iter()
-        .filter(|id| **id != of)
+        .filter(|id| **id != of && !presence.health.is_faulty(state, **id, now_ms))
         .filter_map(|id| Some((id, state.workers().get(id)?)))
         .filter(|(id, worker)| {
             unfit_now(state, presence, **id, worker, now_ms).is_none() && can_help(state, presence, **id, worker, job)
@@ -609,6 +618,7 @@ pub fn explain(
             let goes_elsewhere = || should_go_elsewhere(state, presence, *worker_id, id, job, now, now_ms);
             unfit_now(state, presence, *worker_id, worker, now_ms)
                 .or_else(|| limited(state, plans, *worker_id, job, now))
+                .or_else(|| yields_to_healthy(state, presence, *worker_id, job, now_ms).then_some(Unfit::Faulty))
                 .or_else(|| goes_elsewhere().then_some(Unfit::Elsewhere))
         });
         match unfit {

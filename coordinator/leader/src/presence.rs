@@ -122,6 +122,7 @@ pub struct Presence {
     pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
     pub drills: super::drills::Drills,
+    pub health: super::health::WorkerHealth,
     pub key_checks: Arc<super::key_access::KeyChecks>,
     /// Vaults whose key job has a key of its own, such as a recovery kit.
     pub keyed_changes: BTreeSet<VaultId>,

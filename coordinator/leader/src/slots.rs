@@ -21,6 +21,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{Slot, VaultState, Worker};
 use tresor_coordinator_state::{SLOTS, State};
 use tresor_vocabulary::ids::{SessionId, WorkerId};
+use tresor_vocabulary::values::WorkerFaultKind;
 
 use super::placement::reaches_store;
 use super::presence::Presence;
@@ -262,6 +263,7 @@ impl SlotBalancer {
             return Plan::default();
         }
         spare_who_reaches_less(state, &mut servers);
+        spare_faulty(state, presence, &mut servers, now_ms);
         let lives: BTreeMap<WorkerId, Option<[u8; 16]>> = servers
             .keys()
             .map(|id| (*id, state.workers().get(id).and_then(|row| row.life)))
@@ -368,6 +370,34 @@ fn spare_who_reaches_less(state: &State, servers: &mut BTreeMap<WorkerId, Server
         for (_, server) in servers.iter_mut().filter(|(id, _)| less.contains(*id)) {
             server.drained = true;
         }
+    }
+}
+
+/// Takes the slots from workers whose faults harm the index, unless no healthy worker could take them.
+fn spare_faulty(state: &State, presence: &Presence, servers: &mut BTreeMap<WorkerId, Server>, now_ms: u64) {
+    let judged = |id: WorkerId, server: Server| {
+        let kinds = presence.health.kinds(state, id, now_ms);
+        kinds.fold(server, |server, kind| match kind {
+            // Every backup waits for such an owner, so its slots move at once.
+            WorkerFaultKind::Disk | WorkerFaultKind::Peers => Server {
+                stand: Liveness::Dead,
+                ..server
+            },
+            // It still answers, but cannot rebuild a slot.
+            WorkerFaultKind::Store => Server {
+                drained: true,
+                ..server
+            },
+            // The index needs neither, and each move costs a rebuild.
+            WorkerFaultKind::Source | WorkerFaultKind::Hypervisor => server,
+        })
+    };
+    let judged: BTreeMap<WorkerId, Server> = servers.iter().map(|(id, server)| (*id, judged(*id, *server))).collect();
+    if judged
+        .values()
+        .any(|server| server.stand == Liveness::Here && !server.drained)
+    {
+        *servers = judged;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tresor_coordinator_leader::health::WorkerFault;
 use tresor_coordinator_leader::placement;
 use tresor_coordinator_leader::presence::{JobProgress, Presence};
 use tresor_coordinator_state::channels::{Channel, Target};
@@ -454,8 +455,17 @@ pub fn state_of_worker(state: &State, presence: &Presence, id: WorkerId, worker:
     match () {
         () if worker.drained => WorkerState::Drained,
         () if worker.life.is_none() => WorkerState::Joined,
-        () if presence.is_present(state, id, now_ms) => WorkerState::Ready,
-        () => WorkerState::Silent,
+        () if !presence.is_present(state, id, now_ms) => WorkerState::Silent,
+        () if presence.health.is_faulty(state, id, now_ms) => WorkerState::Faulty,
+        () => WorkerState::Ready,
+    }
+}
+
+/// The faults of a worker. Those of an offline worker are unknown.
+pub fn faults_of_worker(state: &State, presence: &Presence, id: WorkerId, now_ms: u64) -> Vec<WorkerFault> {
+    match presence.is_present(state, id, now_ms) {
+        true => presence.health.faults(state, id, now_ms),
+        false => Vec::new(),
     }
 }
 
@@ -536,6 +546,10 @@ pub fn worker(
     now_ms: u64,
 ) -> v1::Worker {
     let heard = presence.heard(id);
+    let fault = |fault: WorkerFault| v1::WorkerFault {
+        kind: fault.kind.into(),
+        why: fault.why,
+    };
     v1::Worker {
         id: id.0,
         name: worker.name.clone(),
@@ -554,6 +568,10 @@ pub fn worker(
         no_jobs: !worker.facts.jobs,
         items: None,
         takers: None,
+        faults: faults_of_worker(state, presence, id, now_ms)
+            .into_iter()
+            .map(fault)
+            .collect(),
     }
 }
 

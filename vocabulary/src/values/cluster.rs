@@ -9,6 +9,24 @@ closed_set! {
         Silent = "silent",
         /// It has never registered.
         Joined = "joined",
+        /// It sends heartbeats, but has a fault.
+        Faulty = "faulty",
+    }
+}
+
+closed_set! {
+    /// The part of a worker's host that does not work.
+    WorkerFaultKind {
+        /// The disk with its data hangs, is full, or refuses writes.
+        Disk = "disk",
+        /// It fails at a store that works for other workers.
+        Store = "store",
+        /// It cannot read disks that other workers read.
+        Source = "source",
+        /// Its libvirt does not answer, or refuses it.
+        Hypervisor = "hypervisor",
+        /// Other workers do not reach it, or it does not reach them.
+        Peers = "peers",
     }
 }
 

@@ -403,6 +403,11 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_store(message)).map(|v1::ReportStoreResponse {}| ())
     }
 
+    async fn report_health(&self, report: &v1::ReportHealthRequest) -> Result<v1::ReportHealthResponse, CallError> {
+        let message = report.clone();
+        one_try!(self, CALL, report_health(message))
+    }
+
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError> {
         let message = v1::WatchRequest {
             life: life.0.to_vec().into(),

@@ -598,6 +598,11 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Reports what this worker has found out about a store.
     async fn report_store(&self, report: &v1::ReportStoreRequest) -> Result<(), CallError>;
 
+    /// Reports this worker's faults, and the peers that do not answer it. By default nobody learns of them.
+    async fn report_health(&self, _report: &v1::ReportHealthRequest) -> Result<v1::ReportHealthResponse, CallError> {
+        Ok(v1::ReportHealthResponse::default())
+    }
+
     /// Subscribes to cluster changes that affect all jobs of the worker.
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError>;
 

@@ -16,6 +16,7 @@ mod control;
 mod coordinators;
 pub mod error;
 mod group_backup;
+mod health;
 mod hints;
 mod host_prober;
 mod job;

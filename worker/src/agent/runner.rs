@@ -21,8 +21,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 use tresor_proto::trace;
 use tresor_proto::v1::lease::Work as Message;
+use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
+use tresor_vocabulary::values::WorkerFaultKind;
 use tresor_worker_drill::Drills;
 use tresor_worker_hypervisor::live::discover;
 use tresor_worker_hypervisor::processes::{JobsToStop, Processes};
@@ -36,6 +38,7 @@ use tresor_worker_provider::discovery::Discovery;
 use super::calls::{self, PAUSES};
 use super::config::AgentConfig;
 use super::failure::Failure;
+use super::health::{self, HostFaults};
 use super::host_prober::HostProber;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
@@ -94,7 +97,7 @@ pub(super) struct Agent {
     limits: Arc<Limits>,
     /// Watches the limits for the current incarnation, unless `slots` does that.
     watching: Option<AbortOnDropHandle<()>>,
-    /// Reports this host's VMs for the current incarnation.
+    /// Reports this host's VMs and faults for the current incarnation.
     seeing: Vec<AbortOnDropHandle<()>>,
     desk: PermitPool,
     /// The detached processes of jobs on this host, including those without a lease.
@@ -362,6 +365,15 @@ impl Agent {
                 self.due.poll = now;
                 self.terms = Some(terms);
                 self.seeing.clear();
+                let faults = HostFaults::default();
+                // A standalone node has no slots, and no other worker that could take its work.
+                if let Some(slots) = self.slots.clone() {
+                    let probing = health::watch_disk(self.config.folder.clone(), faults.clone());
+                    let reporting = health::report(Arc::clone(&self.coordinator), self.life, faults.clone(), slots);
+                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(probing)));
+                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(reporting)));
+                }
+                let is_in_cluster = self.slots.is_some();
                 let machines = self.config.machines.as_ref().filter(|_| self.config.jobs);
                 if let Some(hypervisor) = machines.and_then(|machines| machines.clone().libvirt().ok()) {
                     let coordinator = Arc::clone(&self.coordinator);
@@ -369,8 +381,12 @@ impl Agent {
                     let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
                     let changed = Arc::clone(&self.processes.vms_changed);
                     let reporting =
-                        discover::report(hypervisor, coordinator, self.life, memory, changed, move |states| {
-                            metrics.machines.seen.set(states.into_iter());
+                        discover::report(hypervisor, coordinator, self.life, memory, changed, move |scan| {
+                            let scan = scan.map(|states| metrics.machines.seen.set(states.into_iter()));
+                            // A home only guesses that its host has a libvirt. A cluster's worker was told so.
+                            if is_in_cluster {
+                                faults.set(WorkerFaultKind::Hypervisor, scan.map_err(|error| chain(error)));
+                            }
                         });
                     self.seeing.push(AbortOnDropHandle::new(tokio::spawn(reporting)));
                 }

@@ -41,6 +41,14 @@ pub(crate) struct WorkerOutput {
     items: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     takers: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    faults: Vec<FaultOutput>,
+}
+
+#[derive(Debug, Serialize)]
+struct FaultOutput {
+    kind: String,
+    why: String,
 }
 
 #[derive(Serialize)]
@@ -69,6 +77,11 @@ impl From<v1::Worker> for WorkerOutput {
             region: some(worker.region),
             items: worker.items,
             takers: worker.takers,
+            faults: worker
+                .faults
+                .into_iter()
+                .map(|v1::WorkerFault { kind, why }| FaultOutput { kind, why })
+                .collect(),
         }
     }
 }
@@ -174,6 +187,14 @@ fn heard(worker: &WorkerOutput) -> String {
     }
 }
 
+fn faults(worker: &WorkerOutput) -> String {
+    let faults = worker
+        .faults
+        .iter()
+        .map(|fault| format!("{}: {}", fault.kind, fault.why));
+    human::plain(&faults.collect::<Vec<_>>().join("; "))
+}
+
 fn details(worker: &WorkerOutput) -> String {
     let free = worker.permits.saturating_sub(worker.running);
     let jobs = match worker.jobs {
@@ -185,6 +206,7 @@ fn details(worker: &WorkerOutput) -> String {
         ("host", worker.host.clone()),
         ("region", worker.region.clone().unwrap_or_default()),
         ("state", worker.state.clone()),
+        ("faults", faults(worker)),
         ("last seen", heard(worker)),
         ("clock", clock(worker.clock_ms)),
         ("version", worker.version.clone()),

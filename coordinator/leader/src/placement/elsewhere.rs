@@ -30,7 +30,10 @@ pub(super) fn should_go_elsewhere(
     let JobState::Queued { not_before } = job.state else {
         return false;
     };
-    let (waited, others) = (now.since(not_before), || other_workers(state, presence, id, job, now_ms));
+    let (waited, others) = (now.since(not_before), || {
+        // A faulty worker may leave the job to this one, so this one must not wait for it.
+        other_workers(state, presence, id, job, now_ms).filter(|other| !other.is_faulty)
+    });
     let prefers_another = retry_prefers_another(job_id, job);
     if prefers_another
         && has_failed_on(id, job)
@@ -48,11 +51,18 @@ pub(super) fn should_go_elsewhere(
     others().any(|other| !other.is_busy && (ran_here || distance(state, other.row, job) < ours))
 }
 
+/// Whether a worker has a fault, and a healthy one could run the job. So a fault that all eligible workers share pauses none.
+pub(super) fn yields_to_healthy(state: &State, presence: &Presence, id: WorkerId, job: &Job, now_ms: u64) -> bool {
+    presence.health.is_paused(state, id, now_ms)
+        && other_workers(state, presence, id, job, now_ms).any(|other| !other.is_faulty)
+}
+
 /// Another worker that could run a job, now or when it has a free permit.
 struct Candidate<'s> {
     id: WorkerId,
     row: &'s Worker,
     is_busy: bool,
+    is_faulty: bool,
 }
 
 fn other_workers<'s>(
@@ -62,7 +72,10 @@ fn other_workers<'s>(
     job: &'s Job,
     now_ms: u64,
 ) -> impl Iterator<Item = Candidate<'s>> {
-    let others = state.workers().iter().filter(move |(id, row)| **id != except && !row.removed);
+    let others = state
+        .workers()
+        .iter()
+        .filter(move |(id, row)| **id != except && !row.removed);
     others.filter_map(move |(id, row)| {
         let is_busy = match unfit_now(state, presence, *id, row, now_ms) {
             None => false,
@@ -70,7 +83,12 @@ fn other_workers<'s>(
             Some(_) => return None,
         };
         let is_fit = unfit_for_work(state, presence, *id, row, job).is_none();
-        is_fit.then_some(Candidate { id: *id, row, is_busy })
+        is_fit.then(|| Candidate {
+            id: *id,
+            row,
+            is_busy,
+            is_faulty: presence.health.is_faulty(state, *id, now_ms),
+        })
     })
 }
 

@@ -13,6 +13,7 @@ use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::table::looks;
 use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
 use tresor_coordinator_state::work::{BackupJob, KeysJob, RestoreJob, VerifyJob};
+use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::*;

@@ -6,6 +6,7 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::*;
 use crate::capabilities::Capabilities;
+use crate::health::{PEER_SILENT_MS, REPORT_MS, SilentPeer, note_silent_peers};
 use crate::presence::LEASE_MS;
 use tresor_testkit::random::{Random, for_seeds};
 
@@ -642,4 +643,66 @@ fn a_slot_that_lacks_entries_goes_back_to_its_owner_to_begin_afresh() {
     let plan = plan(2, &BTreeMap::from([(0, whole), (1, lacking)]), &servers);
     assert_eq!(plan.at_once, [(1, WorkerId(1))]);
     assert!(plan.moves.is_empty());
+}
+
+impl Lead {
+    /// One worker reports that others have not answered it for long enough. Returns those that need no more probes.
+    fn misses(&mut self, reporter: usize, silent: &[usize]) -> Vec<WorkerId> {
+        let state = &self.story.state;
+        let peer = |place: &usize| SilentPeer {
+            worker: self.workers[*place],
+            serves: state.workers().get(&self.workers[*place]).unwrap().facts.serves.clone(),
+            silent_ms: PEER_SILENT_MS,
+        };
+        let peers: Vec<SilentPeer> = silent.iter().map(peer).collect();
+        note_silent_peers(state, &mut self.presence, self.workers[reporter], &peers, self.now_ms)
+    }
+}
+
+#[test]
+fn an_owner_that_its_peers_do_not_reach_loses_its_slots_at_once_and_gets_them_back() {
+    let mut lead = Lead::new(4);
+    lead.look();
+    lead.misses(0, &[3]);
+    assert_eq!(lead.look(), 1024);
+    assert_eq!(lead.load(lead.workers[3]), 0);
+    assert_eq!(lead.look(), 0);
+
+    lead.pass(REPORT_MS);
+    lead.hear_all();
+    assert_eq!(lead.look(), BATCH_SLOTS);
+    assert_eq!(lead.load(lead.workers[3]), BATCH_SLOTS);
+}
+
+#[test]
+fn an_owner_that_may_be_restarting_keeps_its_slots() {
+    let mut lead = Lead::new(3);
+    lead.look();
+    lead.pass(PEER_SILENT_MS);
+    assert_eq!(lead.misses(0, &[2]), []);
+    assert_eq!(lead.look(), 0);
+    lead.pass(LEASE_MS);
+    assert_eq!(
+        lead.misses(0, &[2]),
+        [lead.workers[2]],
+        "an offline worker needs no probes"
+    );
+}
+
+#[test]
+fn a_worker_that_reaches_no_owner_has_the_fault_itself() {
+    let mut lead = Lead::new(4);
+    lead.look();
+    lead.misses(0, &[1, 2, 3]);
+    assert_eq!(lead.look(), 1024);
+    assert_eq!(lead.load(lead.workers[0]), 0);
+}
+
+#[test]
+fn no_slots_move_if_all_owners_have_a_fault() {
+    let mut lead = Lead::new(2);
+    lead.look();
+    lead.misses(0, &[1]);
+    lead.misses(1, &[0]);
+    assert_eq!(lead.look(), 0);
 }

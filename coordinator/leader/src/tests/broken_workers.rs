@@ -2,8 +2,10 @@
 
 use tresor_coordinator_state::command::Failure;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::WorkerFaultKind;
 
 use super::*;
+use crate::health::{EndedBackup, FAILURES_MS, PAUSE_MS, REPORT_MS, WorkerFault};
 use crate::placement::elsewhere::RETRY_ELSEWHERE_MS;
 
 impl World {
@@ -16,7 +18,12 @@ impl World {
             hint: String::new(),
         };
         let retry_at = Some(self.now);
-        self.done(Command::Fail { job, epoch, failure, retry_at });
+        self.done(Command::Fail {
+            job,
+            epoch,
+            failure,
+            retry_at,
+        });
     }
 
     /// A worker whose permits are all taken.
@@ -56,4 +63,92 @@ fn a_job_that_has_failed_everywhere_waits_for_no_busy_worker() {
     let job = world.backup(item, VAULT);
     workers.into_iter().for_each(|worker| world.fails_on(job, worker));
     assert_eq!(workers.map(|worker| world.choose(worker, 0)), [Some(job), None]);
+}
+
+fn backup_by(worker: WorkerId, started_ms: u64) -> EndedBackup {
+    EndedBackup {
+        worker,
+        life: LIFE,
+        vault: VAULT,
+        is_portable: true,
+        started_ms,
+    }
+}
+
+impl World {
+    fn fails_thrice(&mut self, worker: WorkerId, is_of_host: bool, now_ms: u64) {
+        for _ in 0..3 {
+            let backup = backup_by(worker, now_ms);
+            self.presence
+                .health
+                .note_failure(backup, is_of_host, "no such file", now_ms);
+        }
+    }
+
+    fn faults(&self, worker: WorkerId, now_ms: u64) -> Vec<WorkerFaultKind> {
+        self.presence.health.kinds(&self.state, worker, now_ms).collect()
+    }
+
+    fn hears(&mut self, workers: &[WorkerId], now_ms: u64) {
+        for worker in workers {
+            self.presence.hear(*worker, LIFE, 0, now_ms);
+        }
+    }
+}
+
+#[test]
+fn a_worker_that_fails_while_others_succeed_pauses_and_then_tries_again() {
+    let mut world = World::new();
+    let (busy, broken) = (world.busy_worker("busy"), world.ready_worker("broken"));
+    let item = world.item(10, VAULT, None);
+    let job = world.backup(item, VAULT);
+    world.fails_thrice(broken, true, 1000);
+    assert_eq!(world.choose(broken, 1000), Some(job), "all workers may fail");
+
+    world.presence.health.note_success(backup_by(busy, 0), 2000);
+    assert_eq!(world.faults(broken, 2000), [WorkerFaultKind::Source]);
+    assert_eq!(world.choose(broken, 2000), None);
+
+    let later = 1000 + PAUSE_MS;
+    world.hears(&[busy, broken], later);
+    assert_eq!(world.choose(broken, later), Some(job));
+    assert_eq!(world.faults(broken, 1000 + FAILURES_MS), []);
+    assert_eq!(world.faults(broken, later), [WorkerFaultKind::Source]);
+    world.presence.health.note_success(backup_by(broken, later), later);
+    assert_eq!(world.faults(broken, later), []);
+}
+
+#[test]
+fn the_outage_of_a_store_is_no_fault_of_a_worker_even_when_it_ends() {
+    let mut world = World::new();
+    let workers = [world.ready_worker("w1"), world.ready_worker("w2")];
+    world.presence.health.note_success(backup_by(workers[0], 0), 500);
+    workers
+        .into_iter()
+        .for_each(|worker| world.fails_thrice(worker, false, 1000));
+    world.presence.health.note_success(backup_by(workers[0], 2000), 3000);
+    assert!(workers.iter().all(|worker| world.faults(*worker, 3000).is_empty()));
+
+    world.fails_thrice(workers[1], false, 4000);
+    assert_eq!(world.faults(workers[1], 4000), [WorkerFaultKind::Store]);
+}
+
+#[test]
+fn a_faulty_worker_keeps_the_jobs_that_no_healthy_worker_can_run() {
+    let mut world = World::new();
+    let workers = [world.ready_worker("w1"), world.ready_worker("w2")];
+    let (anywhere, local) = (world.item(10, VAULT, None), world.item_at(11, VAULT, None, "w1"));
+    let (anywhere, local) = (world.backup(anywhere, VAULT), world.backup(local, VAULT));
+    let reports = |world: &mut World, worker| {
+        let (kind, why) = (WorkerFaultKind::Hypervisor, String::from("access denied"));
+        world
+            .presence
+            .health
+            .note_fault(&world.state, worker, WorkerFault { kind, why }, 0);
+    };
+    reports(&mut world, workers[0]);
+    assert_eq!(world.choose(workers[0], 0), Some(local));
+    reports(&mut world, workers[1]);
+    assert_eq!(world.choose(workers[0], 0), Some(anywhere), "all share the fault");
+    assert_eq!(world.faults(workers[0], REPORT_MS), []);
 }

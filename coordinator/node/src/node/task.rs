@@ -81,7 +81,7 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
         snapshot_ends,
         snapshots_ended,
         snapshots: SnapshotCounts::default(),
- stall: handle.stall.clone(),
+        stall: handle.stall.clone(),
     };
     let stopped = |error: &std::io::Error| CoreError::from(Stopped(error.to_string()));
     let (end, ended) = oneshot::channel();

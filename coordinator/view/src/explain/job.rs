@@ -122,6 +122,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
     let kind = |unfit: &Unfit| match unfit {
         Unfit::Busy => (0, String::from("are at their limit of concurrent jobs")),
         Unfit::Elsewhere => (1, String::from("let others try first, which may do it better")),
+        Unfit::Faulty => (1, String::from("have a fault, and leave the job to a healthy worker")),
         Unfit::Silent => (2, String::from("are offline")),
         Unfit::Limited { limit, max } => (0, format!("wait: {limit} is limited to {max} jobs at a time")),
         Unfit::Drained => (3, String::from("drain")),

@@ -388,7 +388,11 @@ fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
             continue;
         };
         let stands = convert::state_of_worker(state, presence, id, row, seen.now_ms);
-        ready += usize::from(stands == WorkerState::Ready);
+        // A faulty worker still runs the jobs that no healthy one can.
+        ready += usize::from(matches!(stands, WorkerState::Ready | WorkerState::Faulty));
+        for fault in convert::faults_of_worker(state, presence, id, seen.now_ms) {
+            said.push(format!("Worker {name} has a {} fault: {}", fault.kind, fault.why));
+        }
         if let Some(ends) = presence.certificate_ends(id) {
             let left = ends.saturating_mul(1000).saturating_sub(seen.now.0);
             if left < CERTIFICATE_MS {

@@ -2,6 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::policy::built_in;
+use tresor_coordinator_leader::health::WorkerFault;
 use tresor_coordinator_leader::presence::{JobProgress, ReportedLease, SILENT_MS};
 use tresor_coordinator_state::command::{
     Command, Failure, JobSpec, MachineTarget, Outcome, RestoreTarget, VaultClaim, VaultOrigin, VaultSpec, Work,
@@ -13,6 +14,7 @@ use tresor_coordinator_state::work::{BackupJob, InstantRestoreJob, VerifyJob};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, MemberId, PolicyId, VaultId};
+use tresor_vocabulary::values::WorkerFaultKind;
 
 const HOUR: i64 = 3_600_000;
 const DAILY: PolicyId = PolicyId([1; 16]);
@@ -65,6 +67,24 @@ fn a_cluster_that_is_well_needs_nobody() {
     );
     assert_eq!((report.vaults[0].points, report.vaults[0].items), (1, 1));
     assert_eq!(report.cluster_name, "test");
+}
+
+#[test]
+fn a_faulty_worker_is_named_with_the_cause() {
+    let mut story = story();
+    story.protect("web", Some(DAILY));
+    let mut presence = Presence::default();
+    presence.hear(story.worker, LIFE, 0, 5_000);
+    let (kind, why) = (WorkerFaultKind::Hypervisor, String::from("access denied"));
+    presence
+        .health
+        .note_fault(&story.state, story.worker, WorkerFault { kind, why }, 5_000);
+
+    let report = reported_with(&story, &presence, &[]);
+    attends(&report, "Worker w1 has a hypervisor fault: access denied");
+    assert!(!report.attention.iter().any(|said| said.contains("No worker is ready")));
+    assert_eq!(report.workers[0].state, "faulty");
+    assert_eq!(report.workers[0].faults[0].kind(), Some(kind));
 }
 
 #[test]

@@ -31,14 +31,14 @@ const IN_TRANSITION: [&str; 5] = ["migrating", "starting up", "post-copy", "post
 /// Cached names of the bitmaps in a running VM's images, with its domain id. In an untainted VM they change only with the next start.
 type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
 
-/// Reports for one incarnation of the worker, until that incarnation is fenced.
+/// Reports for one incarnation of the worker, until that incarnation is fenced. `scanned` gets the VMs' states, or a scan's error.
 pub async fn report(
     config: MachineConfig,
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     drill_memory: u64,
     changed: Arc<tokio::sync::Notify>,
-    count: impl Fn(Vec<&'static str>),
+    scanned: impl Fn(Result<Vec<&'static str>, &HypervisorError>),
 ) {
     let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
@@ -46,7 +46,7 @@ pub async fn report(
         let begun = Instant::now();
         match look(&config, &mut known, &mut in_images).await {
             Ok(()) => {
-                count(known.values().map(|seen| word(&seen.state)).collect());
+                scanned(Ok(known.values().map(|seen| word(&seen.state)).collect()));
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
                 match coordinator.report_machines(life, &machines, drill_memory).await {
                     Ok(useless) => {
@@ -66,8 +66,7 @@ pub async fn report(
                     Err(error) => tracing::debug!(%error, "could not report the VMs of this host"),
                 }
             }
-            // On most hosts there is no libvirt.
-            Err(error) => tracing::debug!(error = chain(&error), "this host shows no VMs"),
+            Err(error) => scanned(Err(&error)),
         }
         let _ = tokio::time::timeout(EVERY.max(begun.elapsed() * REST), changed.notified()).await;
     }

@@ -186,6 +186,21 @@ impl Slots {
         self.revoked.all()
     }
 
+    /// How long the peer that fell silent last has been silent. `None` if all peers answer.
+    pub fn shortest_silence(&self) -> Option<Duration> {
+        self.peers.shortest_silence()
+    }
+
+    /// Probes the owners that have failed to answer a call, and returns those that are still silent.
+    pub async fn probe_silent_peers(&self) -> Vec<tresor_proto::v1::SilentPeer> {
+        self.peers.probe_silent().await
+    }
+
+    /// Stops probing a silent peer, until another call to it fails.
+    pub fn stop_probing(&self, worker: WorkerId) {
+        self.peers.stop_probing(worker);
+    }
+
     /// This worker's answers as an owner, and its entries. None if it answers for no slots.
     pub fn numbers(&self) -> Option<Numbers> {
         self.serves.as_ref().map(|_| self.owner.numbers())

@@ -7,18 +7,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tresor_proto::tls::{Connector, PeerName, Role, SharedIdentity, Trust};
-use tresor_vocabulary::ids::WorkerId;
+use tresor_proto::v1;
+use tresor_storage::ids::ClusterId;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_worker_host::blocking::lock;
 
 use super::map::SlotOwner;
 use super::owner::Owner;
-use super::peer::SlotPeer;
+use super::peer::{PeerError, SlotPeer};
 use super::remote::Remote;
 use super::revoked::Revoked;
 
 /// Backoff after an owner did not answer; its ids count as new meanwhile. It doubles with each failure, up to the length of a lease.
 const SUSPENDED: Duration = Duration::from_secs(3);
 const SUSPENDED_MAX: Duration = Duration::from_secs(30);
+
+/// Timeout for a probe, which needs no disk.
+const PROBE: Duration = Duration::from_secs(2);
 
 /// Connects to other workers.
 pub trait Dial: Send + Sync + 'static {
@@ -68,11 +73,21 @@ struct CachedPeer {
     failures: u32,
 }
 
+/// A worker that has not answered since a call failed.
+#[derive(Clone)]
+struct SilentPeer {
+    serves: String,
+    peer: Arc<dyn SlotPeer>,
+    since: Instant,
+}
+
 pub struct Peers {
     me: WorkerId,
     own: Owner,
     dial: Box<dyn Dial>,
     known: Mutex<HashMap<WorkerId, CachedPeer>>,
+    /// These stay after they have lost their slots. Otherwise the leader would give the slots back to a worker that nobody reaches.
+    silent: Mutex<HashMap<WorkerId, SilentPeer>>,
 }
 
 impl Peers {
@@ -82,6 +97,7 @@ impl Peers {
             own,
             dial,
             known: Mutex::default(),
+            silent: Mutex::default(),
         }
     }
 
@@ -122,6 +138,11 @@ impl Peers {
                 let time = SUSPENDED * 1_u32.checked_shl(peer.failures.min(8)).unwrap_or(1);
                 peer.suspended = Some(now + time.min(SUSPENDED_MAX));
                 peer.failures = peer.failures.saturating_add(1);
+                lock(&self.silent).entry(worker).or_insert_with(|| SilentPeer {
+                    serves: peer.serves.clone(),
+                    peer: Arc::clone(&peer.peer),
+                    since: now,
+                });
                 true
             }
             None => false,
@@ -133,6 +154,40 @@ impl Peers {
             peer.suspended = None;
             peer.failures = 0;
         }
+        self.stop_probing(worker);
+    }
+
+    pub(crate) fn stop_probing(&self, worker: WorkerId) {
+        lock(&self.silent).remove(&worker);
+    }
+
+    /// How long the peer that fell silent last has been silent. `None` if all peers answer.
+    pub(crate) fn shortest_silence(&self) -> Option<Duration> {
+        lock(&self.silent).values().map(|silent| silent.since.elapsed()).min()
+    }
+
+    /// Probes the silent peers, and returns those that still do not answer.
+    pub(crate) async fn probe_silent(&self) -> Vec<v1::SilentPeer> {
+        let probes = lock(&self.silent)
+            .clone()
+            .into_iter()
+            .map(|(worker, silent)| async move {
+                // No vault has this id, so every version answers without work. A refusal is an answer, too.
+                let call = silent.peer.count(VaultId([0; 16]), ClusterId(0));
+                if !matches!(
+                    tokio::time::timeout(PROBE, call).await,
+                    Err(_) | Ok(Err(PeerError::Unreachable(_)))
+                ) {
+                    self.stop_probing(worker);
+                    return None;
+                }
+                Some(v1::SilentPeer {
+                    worker: worker.0,
+                    silent_ms: u64::try_from(silent.since.elapsed().as_millis()).unwrap_or(u64::MAX),
+                    serves: silent.serves,
+                })
+            });
+        futures::future::join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// Drops the channels to workers that no longer own slots.

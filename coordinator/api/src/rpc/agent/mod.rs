@@ -20,6 +20,7 @@
 mod conditions;
 mod contents;
 mod detached;
+mod health;
 pub mod lease;
 mod machines;
 mod observations;
@@ -198,4 +199,5 @@ calls! {
     gather(GatherRequest) -> v1::GatherResponse;
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
     report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
+    report_health(ReportHealthRequest) -> v1::ReportHealthResponse;
 }

@@ -130,6 +130,9 @@ impl AgentService {
         let placed = request.placed.as_ref().map(stores::placed).transpose()?;
         let (mut completion, harmed) = report_parsing::completion(request)?;
         let lease = (completion.job, completion.epoch);
+        // A group's job also completes if all of its VMs have failed.
+        let has_point = !matches!(&completion.outcome, Outcome::Machines(done) if done.made.is_empty());
+        let backup = self.running_backup(worker, lease).filter(|_| has_point);
         if let Some(report) = report.as_ref().filter(|report| !report.created_machine.is_empty()) {
             self.record_restored(worker, lease, &report.created_machine).await?;
         }
@@ -175,6 +178,9 @@ impl AgentService {
         }
         let key = report_key("complete", worker, lease, &content);
         self.end(worker, key, completion).await?;
+        if let Some(backup) = backup {
+            self.note_backup_done(backup);
+        }
         // Report these after the commit. Otherwise the log would refuse the commit, because the session has not seen these findings.
         let handle = &self.services.handle;
         let vault = handle.read(|state| state.jobs().get(&lease.0).map(|job| job.spec.vault));
@@ -249,6 +255,9 @@ impl AgentService {
         let of_machine = request.report.as_ref().is_some_and(|report| report.of_machine);
         if failure.kind == failure::Kind::Full && !of_machine {
             self.note_full(job);
+        }
+        if let Some(backup) = self.running_backup(worker, (job, epoch)) {
+            self.note_backup_failed(backup, &failure, of_machine);
         }
         // A deleted bucket or a revoked permission shows up as one of these errors in the middle of a job.
         let may_be_store = matches!(

@@ -28,6 +28,7 @@ use super::AgentService;
 
 mod damage;
 mod dates;
+mod health;
 mod host_probe;
 mod machines;
 mod observations;

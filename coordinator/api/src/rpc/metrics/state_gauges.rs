@@ -13,7 +13,7 @@ use tresor_coordinator_state::{
 };
 use tresor_coordinator_view::{convert, machine};
 use tresor_vocabulary::ids::{MemberId, VaultId, WorkerId};
-use tresor_vocabulary::values::{CoordinatorRole, MachineStanding};
+use tresor_vocabulary::values::{CoordinatorRole, MachineStanding, WorkerState};
 
 use super::page::{LeftOut, Page, fact, float, seconds};
 use super::stores::show_stores;
@@ -257,7 +257,7 @@ pub(super) fn show_members(page: &Page, state: &State, standing: &NodeStatus) {
 /// Leader-only metrics about workers.
 pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_ms: u64) {
     let slots = convert::SlotCounts::new(state);
-    let mut by_state: BTreeMap<&str, u64> = ["ready", "silent", "drained", "joined"].map(|word| (word, 0)).into();
+    let mut by_state: BTreeMap<&str, u64> = WorkerState::WORDS.map(|word| (word, 0)).into();
     let all = state.workers_by_name();
     let rows = all.filter_map(|(name, id)| Some((name, id, state.workers().get(&id)?)));
     let rows: Vec<_> = rows.collect();
@@ -267,7 +267,7 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
     }
     page.gauges(
         "tresor_coordinator_workers",
-        "Workers by state: ready; silent (offline: no report for 25 s); drained (gets no new jobs); joined (never started). Removed workers do not count.",
+        "Workers by state: ready; faulty (online, but a part of its host does not work); silent (offline: no report for 25 s); drained (gets no new jobs); joined (never started). Removed workers do not count.",
         ["state"],
         by_state.iter().map(|(state, count)| ([*state], float(*count))),
     );
@@ -281,6 +281,20 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
         "tresor_coordinator_worker_heard",
         "1 if the worker has reported in the last 25 s. Workers that were never started are missing.",
         &|id, row| row.life.map(|_| fact(presence.is_present(state, id, now_ms))),
+    );
+    let faults = rows.iter().take(WORKER_SERIES_MAX).flat_map(|(name, id, _)| {
+        let faults = convert::faults_of_worker(state, presence, *id, now_ms);
+        let none = faults.is_empty().then_some(([*name, ""], 0.0));
+        faults
+            .into_iter()
+            .map(|fault| ([*name, fault.kind.word()], 1.0))
+            .chain(none)
+    });
+    page.gauges(
+        "tresor_coordinator_worker_fault",
+        "1 for each fault of an online worker: disk, store, source, hypervisor or peers. Other workers show 0, with an empty kind.",
+        ["worker", "kind"],
+        faults,
     );
     each(
         "tresor_coordinator_worker_clock_offset_seconds",

@@ -91,6 +91,21 @@ async fn an_owner_that_is_cut_off_costs_duplicates_and_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_owner_is_probed_until_it_answers_even_without_slots() {
+    let fleet = Fleet::new(3).await;
+    let peers = Arc::clone(&fleet.members[&2].peers);
+    fleet.cut(3);
+    fleet.routed(2).damage().await.unwrap();
+    peers.keep(&[]);
+    let silent = peers.probe_silent().await;
+    assert_eq!(Vec::from_iter(silent.iter().map(|peer| peer.worker)), [3]);
+
+    fleet.mend(3);
+    assert_eq!(peers.probe_silent().await, []);
+    assert_eq!(peers.shortest_silence(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_is_away_is_no_proof_that_there_is_no_copy() {
     let fleet = Fleet::new(2).await;
     let disk = fleet.disk("a.img", 8, 1);

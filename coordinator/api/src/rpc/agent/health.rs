@@ -1,0 +1,87 @@
+//! Passes the evidence about workers' faults to the leader's memory: their own reports, and the results of their backups.
+
+use tresor_coordinator_leader::health::{self, EndedBackup, SilentPeer, WorkerFault};
+use tresor_coordinator_leader::placement::machine_of;
+use tresor_coordinator_state::command::Failure;
+use tresor_proto::v1;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{Epoch, JobId, WorkerId};
+
+use super::super::refused::Answer;
+use super::{AgentService, own_attempt, report_parsing};
+
+/// The most faults, and the most silent peers, that are taken from one report.
+const REPORTED_MAX: usize = 4096;
+
+impl AgentService {
+    pub(super) async fn report_health(
+        &self,
+        worker: WorkerId,
+        request: v1::ReportHealthRequest,
+    ) -> Answer<v1::ReportHealthResponse> {
+        let life = report_parsing::life(&request.life)?;
+        self.services.handle.barrier().await?;
+        self.check_life(worker, life)?;
+        // A later version may know more kinds.
+        let faults = request.faults.iter().take(REPORTED_MAX).filter_map(|fault| {
+            let why = report_parsing::cut(&fault.why);
+            fault.kind().map(|kind| WorkerFault { kind, why })
+        });
+        let peers = request.silent_peers.into_iter().take(REPORTED_MAX);
+        let peers: Vec<SilentPeer> = peers
+            .map(|peer| SilentPeer {
+                worker: WorkerId(peer.worker),
+                serves: peer.serves,
+                silent_ms: peer.silent_ms,
+            })
+            .collect();
+        let now_ms = self.services.clock.monotonic_ms();
+        let gone = self.services.handle.read(|state| {
+            let mut presence = self.services.known();
+            for fault in faults {
+                presence.health.note_fault(state, worker, fault, now_ms);
+            }
+            health::note_silent_peers(state, &mut presence, worker, &peers, now_ms)
+        });
+        Ok(v1::ReportHealthResponse {
+            gone: gone.into_iter().map(|worker| worker.0).collect(),
+        })
+    }
+
+    /// Describes a worker's running attempt, if it is a backup.
+    pub(super) fn running_backup(&self, worker: WorkerId, (job, epoch): (JobId, Epoch)) -> Option<EndedBackup> {
+        let now_ms = self.services.clock.monotonic_ms();
+        self.services.handle.read(|state| {
+            let (job, attempt) = own_attempt(state, worker, job, epoch).ok()?;
+            let item = *job.spec.work.items().first()?;
+            let has_host = job.spec.work.host().is_some() || !state.items().get(&item)?.spec.host.is_empty();
+            let ran_ms = u64::try_from(self.services.now(state).since(attempt.started)).unwrap_or(0);
+            Some(EndedBackup {
+                worker,
+                life: attempt.life,
+                vault: job.spec.vault,
+                is_portable: !has_host && machine_of(state, item).is_none(),
+                started_ms: now_ms.saturating_sub(ran_ms),
+            })
+        })
+    }
+
+    pub(super) fn note_backup_done(&self, backup: EndedBackup) {
+        let now_ms = self.services.clock.monotonic_ms();
+        self.services.known().health.note_success(backup, now_ms);
+    }
+
+    /// Counts a failure against its worker, if a broken host can cause that kind.
+    pub(super) fn note_backup_failed(&self, backup: EndedBackup, failure: &Failure, is_of_host: bool) {
+        match failure.kind {
+            Kind::Retry | Kind::Missing | Kind::Denied | Kind::Full | Kind::Unsupported | Kind::Bug => {
+                let now_ms = self.services.clock.monotonic_ms();
+                let mut presence = self.services.known();
+                presence
+                    .health
+                    .note_failure(backup, is_of_host, &failure.message, now_ms);
+            }
+            Kind::Lost | Kind::Cancelled | Kind::Invalid | Kind::Fenced | Kind::Corrupt => {}
+        }
+    }
+}
