@@ -381,7 +381,7 @@ impl Agent {
                     let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
                     let changed = Arc::clone(&self.processes.vms_changed);
                     let reporting =
-                        discover::report(hypervisor, coordinator, self.life, memory, changed, move |scan| {
+                        discover::report_scans(hypervisor, coordinator, self.life, memory, changed, move |scan| {
                             let scan = scan.map(|states| metrics.machines.seen.set(states.into_iter()));
                             // A home only guesses that its host has a libvirt. A cluster's worker was told so.
                             if is_in_cluster {

@@ -31,8 +31,25 @@ const IN_TRANSITION: [&str; 5] = ["migrating", "starting up", "post-copy", "post
 /// Cached names of the bitmaps in a running VM's images, with its domain id. In an untainted VM they change only with the next start.
 type ImageBitmapCache = Option<(Option<u32>, Vec<String>)>;
 
-/// Reports for one incarnation of the worker, until that incarnation is fenced. `scanned` gets the VMs' states, or a scan's error.
+/// Reports for one incarnation of the worker, until that incarnation is fenced. `count` gets the VMs' states after each scan.
 pub async fn report(
+    config: MachineConfig,
+    coordinator: Arc<dyn Coordinator>,
+    life: Life,
+    drill_memory: u64,
+    changed: Arc<tokio::sync::Notify>,
+    count: impl Fn(Vec<&'static str>),
+) {
+    let scanned = move |scan: Result<Vec<&'static str>, &HypervisorError>| match scan {
+        Ok(states) => count(states),
+        Err(error) => tracing::debug!(error = chain(error), "this host shows no VMs"),
+    };
+    report_scans(config, coordinator, life, drill_memory, changed, scanned).await;
+}
+
+/// Like [`report`], but `scanned` also gets the error of a scan that has failed.
+#[doc(hidden)]
+pub async fn report_scans(
     config: MachineConfig,
     coordinator: Arc<dyn Coordinator>,
     life: Life,
