@@ -241,7 +241,7 @@ impl Shared {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
             return Ok(Vec::new());
         };
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut read = ReadOptions::default();
         read.fill_cache(false);
         read.set_iterate_lower_bound(first.id.0);
@@ -263,7 +263,7 @@ impl Shared {
 
     /// Numbers all writers of a run durably. An ingested file must not refer to a number that a crash rolls back.
     fn number_all(&self, run: &[RebuiltEntry]) -> Result<HashMap<Writer, u32>, IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut state = self.lock();
         let mut batch = WriteBatch::default();
         let mut numbering = Numbering::new(&self.writers, state.next_number);
@@ -294,8 +294,9 @@ impl Shared {
     ) -> Result<TempSstFile, IndexError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let file = TempSstFile(self.opened.db.path().join(format!("{FILE_PREFIX}{number}")));
-        let options = options::chunks(&self.opened.cache);
+        let opened = self.database.get()?;
+        let file = TempSstFile(opened.db.path().join(format!("{FILE_PREFIX}{number}")));
+        let options = options::chunks(&opened.cache);
         let mut writer = SstFileWriter::create(&options);
         writer.open(&file.0).map_err(|e| trouble("begin a file", e))?;
         let mut without = without.iter().peekable();
@@ -315,7 +316,7 @@ impl Shared {
 
     /// Ingests an SST file, which is durable at once.
     fn take_file(&self, file: &TempSstFile, entries: usize) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         db.ingest_external_file_cf_opts(family(db, CHUNKS), &options, vec![&file.0])

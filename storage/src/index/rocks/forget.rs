@@ -75,7 +75,8 @@ impl Shared {
         // A session may have inserted another location meanwhile.
         let state = self.lock();
         let (mut batch, mut count) = (WriteBatch::default(), 0);
-        let table = family(&self.opened.db, CHUNKS);
+        let db = &self.database.get()?.db;
+        let table = family(db, CHUNKS);
         for (id, entry) in ids.iter().zip(self.entries(ids)?) {
             if entry.is_some_and(|entry| is_gone(entry.location.pack)) {
                 batch.delete_cf(table, id.0);
@@ -88,7 +89,8 @@ impl Shared {
 
     fn forget_damage(&self, is_gone: &dyn Fn(PackId) -> bool) -> Result<(), IndexError> {
         let mut batch = WriteBatch::default();
-        let table = family(&self.opened.db, DAMAGE);
+        let db = &self.database.get()?.db;
+        let table = family(db, DAMAGE);
         for (pack, frame_offset) in self.damage()? {
             if is_gone(pack) {
                 batch.delete_cf(table, damage_key(pack, frame_offset));
@@ -103,7 +105,7 @@ impl Shared {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(!state.logged);
-        let written = self.opened.db.write_opt(batch, &options);
+        let written = self.database.get()?.db.write_opt(batch, &options);
         written.map_err(|e| trouble("forget entries", e))
     }
 }

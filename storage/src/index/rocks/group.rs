@@ -49,7 +49,7 @@ impl Shared {
         entries_max: usize,
         to: &Sender<GroupMessage>,
     ) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         // Take the slot table and the snapshot together, so that no slot is begun, dropped or merged in between.
         let (snapshot, slots, generations) = {
             let _writing = self.lock();

@@ -63,6 +63,8 @@ impl RocksIndex {
         if ids.len() > IDS_MAX || shared.admit(session).is_err() {
             return None;
         }
+        // Opening a closed database waits for the disk.
+        let _open = shared.database.if_open()?;
         // Sort all of them, so that ids in one block are read together.
         let mut order: Vec<usize> = (0..ids.len()).collect();
         order.sort_unstable_by_key(|at| ids[*at]);

@@ -40,7 +40,7 @@ impl BulkLoad {
         let witness = witness.map(str::to_owned);
         self.index
             .run(move |shared| {
-                let db = &shared.opened.db;
+                let db = &shared.database.get()?.db;
                 let tables: Vec<_> = FAMILIES.iter().map(|name| family(db, name)).collect();
                 let mut flush = FlushOptions::default();
                 flush.set_wait(true);

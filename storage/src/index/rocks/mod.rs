@@ -12,6 +12,7 @@
 //!
 //! Calls run on tokio's blocking threads, and continue if their future is dropped. `inline_lookup` looks up a few ids without these threads.
 
+mod database;
 mod fill;
 mod forget;
 mod group;
@@ -33,6 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use async_trait::async_trait;
 use rocksdb::{IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions};
 
+use self::database::Database;
 use self::inline_lookup::CacheHitStreak;
 use self::open::{OpenDatabase, family, trouble};
 use self::options::{CHUNKS, DAMAGE, META};
@@ -95,7 +97,7 @@ pub struct Memory {
 }
 
 struct Shared {
-    opened: OpenDatabase,
+    database: Database,
     stamp: Stamp,
     writers: Writers,
     /// Held during each read-modify-write of entries.
@@ -180,7 +182,7 @@ impl RocksIndex {
         let next_number = Writers::next_number(&opened.db)?;
         let table = RwLock::new(Table::load(&opened.db)?);
         let shared = Shared {
-            opened,
+            database: Database::new(opened),
             stamp,
             writers: Writers::default(),
             // Opening has flushed the unsynced writes of an earlier process to a file.
@@ -223,7 +225,7 @@ impl RocksIndex {
     /// The name given to [`Self::set_witness`] last. When the vault has no such object, the vault is an older copy: rebuild.
     pub async fn witness(&self) -> Result<Option<String>, IndexError> {
         let row = self.run(|shared| {
-            let db = &shared.opened.db;
+            let db = &shared.database.get()?.db;
             db.get_cf(family(db, META), WITNESS_KEY)
                 .map_err(|e| trouble("read its witness", e))
         });
@@ -254,7 +256,10 @@ impl RocksIndex {
 
     /// Current memory use.
     pub fn memory(&self) -> Memory {
-        let OpenDatabase { db, cache, .. } = &self.shared.opened;
+        let Some(opened) = self.shared.database.if_open() else {
+            return Memory::default();
+        };
+        let OpenDatabase { db, cache, .. } = opened.as_ref();
         let sum = |property: &str| {
             let of = |name: &&str| db.property_int_value_cf(family(db, name), property).ok().flatten();
             options::FAMILIES.iter().filter_map(of).sum()
@@ -268,19 +273,30 @@ impl RocksIndex {
 
     /// Bytes of the SST files. Rows in the WAL and the memtables do not count.
     pub fn disk_bytes(&self) -> u64 {
-        let db = &self.shared.opened.db;
-        let of = |name: &&str| {
-            let bytes = db.property_int_value_cf(family(db, name), "rocksdb.total-sst-files-size");
-            bytes.ok().flatten()
-        };
-        options::FAMILIES.iter().filter_map(of).sum()
+        self.shared.database.size().disk
     }
 
     /// Entries of chunks, estimated without reading any.
     pub fn entries_estimate(&self) -> u64 {
-        let db = &self.shared.opened.db;
-        let keys = db.property_int_value_cf(family(db, CHUNKS), "rocksdb.estimate-num-keys");
-        keys.ok().flatten().unwrap_or(0)
+        self.shared.database.size().entries
+    }
+
+    /// Closes the database's files until the next call needs them. Returns false if a call is running. No rebuild of slots may be in progress.
+    #[doc(hidden)]
+    pub async fn close_until_needed(&self) -> Result<bool, IndexError> {
+        self.run(|shared| shared.database.close()).await
+    }
+
+    /// Whether the database's files are open.
+    #[doc(hidden)]
+    pub fn is_open(&self) -> bool {
+        self.shared.database.if_open().is_some()
+    }
+
+    /// A number that grows whenever a call needs the database's files.
+    #[doc(hidden)]
+    pub fn uses(&self) -> u64 {
+        self.shared.database.uses()
     }
 
     async fn run<T: Send + 'static>(
@@ -343,7 +359,7 @@ impl Shared {
 
     fn read_entries(&self, ids: &[ChunkId]) -> Result<Vec<Option<Entry>>, IndexError> {
         self.ids_read.fetch_add(ids.len() as u64, Ordering::Relaxed);
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let read = ReadOptions::default();
         let mut found = vec![None; ids.len()];
         // Sort all of them, so that ids in one block come in one batch.
@@ -398,7 +414,7 @@ impl Shared {
         if changed.is_empty() {
             return Ok(());
         }
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let table = family(db, CHUNKS);
         let mut batch = WriteBatch::with_capacity_bytes(changed.len() * 72);
         let mut numbering = Numbering::new(&self.writers, state.next_number);
@@ -421,18 +437,23 @@ impl Shared {
 
     /// Resizes the cache to the estimated number of entries.
     fn fit_cache(&self) {
-        let db = &self.opened.db;
+        let Some(opened) = self.database.if_open() else { return };
+        let db = &opened.db;
         let keys = db.property_int_value_cf(family(db, CHUNKS), "rocksdb.estimate-num-keys");
         // Without an estimate, the capacity stays the same.
         if let Ok(Some(entries)) = keys {
-            self.opened.cache.clone().set_capacity(options::cache_bytes(entries));
+            opened.cache.clone().set_capacity(options::cache_bytes(entries));
         }
     }
 
     /// Makes everything written under this lock, and before, durable.
     fn sync(&self, state: &mut WriteState) -> Result<(), IndexError> {
         if state.unsynced && state.logged {
-            self.opened.db.flush_wal(true).map_err(|e| trouble("sync its log", e))?;
+            self.database
+                .get()?
+                .db
+                .flush_wal(true)
+                .map_err(|e| trouble("sync its log", e))?;
             self.syncs.fetch_add(1, Ordering::Relaxed);
             state.unsynced = false;
         }
@@ -444,7 +465,7 @@ impl Shared {
     }
 
     fn put_synced(&self, table: &str, key: &[u8], value: &[u8]) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut state = self.lock();
         let mut options = WriteOptions::default();
         options.disable_wal(!state.logged);
@@ -511,7 +532,7 @@ impl Shared {
     }
 
     fn for_each(&self, each: &mut dyn FnMut(ChunkId, Entry) -> ControlFlow<()>) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut read = ReadOptions::default();
         read.fill_cache(false);
         read.set_readahead_size(1 << 20);
@@ -533,7 +554,7 @@ impl Shared {
     }
 
     fn damage(&self) -> Result<Vec<(PackId, Option<u32>)>, IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let rows = db.iterator_cf(family(db, DAMAGE), IteratorMode::Start);
         let read = |row: Result<_, rocksdb::Error>| {
             let (key, _): (Box<[u8]>, Box<[u8]>) = row.map_err(|e| trouble("read damage", e))?;
@@ -594,7 +615,7 @@ impl ChunkIndex for RocksIndex {
 
     async fn count(&self) -> Result<u64, IndexError> {
         self.run(|shared| {
-            let db = &shared.opened.db;
+            let db = &shared.database.get()?.db;
             let keys = db.property_int_value_cf(family(db, CHUNKS), "rocksdb.estimate-num-keys");
             Ok(keys.map_err(|e| trouble("count entries", e))?.unwrap_or(0))
         })

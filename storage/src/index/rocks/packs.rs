@@ -155,7 +155,7 @@ impl RocksIndex {
     pub async fn pack_count(&self, slots: &SlotSet) -> Result<u64, IndexError> {
         let slots = slots.intersection(&self.complete());
         self.run(move |shared| {
-            let db = &shared.opened.db;
+            let db = &shared.database.get()?.db;
             let generations = shared.generations_of(&slots);
             let rows = generations
                 .iter()
@@ -194,7 +194,7 @@ impl Shared {
         state: &mut WriteState,
         rows: impl IntoIterator<Item = (u32, PackId, u64)>,
     ) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let table = family(db, PACKS);
         // A pack may come twice in one call.
         let mut added: BTreeMap<(u32, PackId), u64> = BTreeMap::new();
@@ -250,7 +250,7 @@ impl Shared {
     }
 
     fn join(&self, into: u32, from: &BTreeMap<u32, u64>) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let rows = from
             .iter()
             .map(|(generation, groups)| (*groups, Rows::new(db, *generation)));

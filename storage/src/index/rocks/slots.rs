@@ -186,7 +186,7 @@ impl RocksIndex {
     /// The process incarnation last given to [`Self::set_life`].
     pub async fn life(&self) -> Result<Option<[u8; 16]>, IndexError> {
         let row = self.run(|shared| {
-            let db = &shared.opened.db;
+            let db = &shared.database.get()?.db;
             db.get_cf(family(db, META), LIFE_KEY)
                 .map_err(|e| trouble("read its life", e))
         });
@@ -221,7 +221,8 @@ impl Shared {
         options.disable_wal(!state.logged);
         // Do this after an error, too, because the log may contain the batch.
         state.unsynced = true;
-        self.opened
+        self.database
+            .get()?
             .db
             .write_opt(batch, &options)
             .map_err(|e| trouble("write slots", e))?;
@@ -229,7 +230,7 @@ impl Shared {
     }
 
     fn begin_slots(&self, slots: &SlotSet, begin: BeginMode) -> Result<(), IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut state = self.lock();
         let (batch, begun) = {
             let mut table = self.table_mut();
@@ -286,7 +287,7 @@ impl Shared {
 
     /// Marks the slots complete that still have the given generation, and returns them.
     pub(super) fn complete_slots(&self, generations: &BTreeMap<u16, u32>) -> Result<SlotSet, IndexError> {
-        let db = &self.opened.db;
+        let db = &self.database.get()?.db;
         let mut state = self.lock();
         let completed: BTreeMap<u16, SlotEntry> = {
             let (still, table) = (self.still(generations), self.table());

@@ -77,7 +77,7 @@ fn files(path: &Path, pattern: &str) -> Vec<PathBuf> {
 /// Writes what is in memory to files.
 async fn flush(index: &RocksIndex) {
     let flushed = index.run(|shared| {
-        let db = &shared.opened.db;
+        let db = &shared.database.get().unwrap().db;
         for name in options::FAMILIES {
             db.flush_cf(family(db, name)).map_err(|e| trouble("flush", e))?;
         }
@@ -140,7 +140,15 @@ async fn a_write_that_is_acknowledged_was_synced_once_and_a_lookup_never() {
     let mut options = options::database();
     options.enable_statistics();
     let index = RocksIndex::open_with(&path, STAMP, options).await.unwrap();
-    let synced = || index.shared.opened.options.get_ticker_count(Ticker::WalFileSynced);
+    let synced = || {
+        index
+            .shared
+            .database
+            .get()
+            .unwrap()
+            .options
+            .get_ticker_count(Ticker::WalFileSynced)
+    };
 
     let at_first = synced();
     insert(&index, 0..10_000).await;
@@ -215,7 +223,7 @@ async fn an_index_of_the_version_before_is_used_as_it_is() {
     index.mark_lost(&[(id(7), location(7 % 5, 7))]).await.unwrap();
     let before = entries(&index).await;
     let older = index.run(|shared| {
-        let db = &shared.opened.db;
+        let db = &shared.database.get().unwrap().db;
         let table = family(db, CHUNKS);
         let rows: Vec<_> = db
             .iterator_cf(table, IteratorMode::Start)
@@ -235,11 +243,8 @@ async fn an_index_of_the_version_before_is_used_as_it_is() {
     for _ in 0..2 {
         let index = RocksIndex::open(&path, STAMP).await.unwrap();
         assert_eq!(entries(&index).await, before);
-        let stamp = index
-            .shared
-            .opened
-            .db
-            .get_cf(family(&index.shared.opened.db, META), STAMP_KEY);
+        let opened = index.shared.database.get().unwrap();
+        let stamp = opened.db.get_cf(family(&opened.db, META), STAMP_KEY);
         assert_eq!(
             stamp.unwrap().unwrap(),
             STAMP.encode(),
@@ -497,7 +502,7 @@ async fn opening_reads_no_entries_however_many_there_are() {
         let mut options = options::database();
         options.enable_statistics();
         let index = RocksIndex::open_with(&path, STAMP, options).await.unwrap();
-        let ticked = |ticker| index.shared.opened.options.get_ticker_count(ticker);
+        let ticked = |ticker| index.shared.database.get().unwrap().options.get_ticker_count(ticker);
         let data = [
             ticked(Ticker::NumberKeysRead),
             ticked(Ticker::NumberMultigetKeysRead),
@@ -610,4 +615,48 @@ proptest! {
             assert_eq!(entries(&index).await, memory.entries());
         });
     }
+}
+
+/// The descriptors of this process that lead into a directory.
+fn descriptors_in(path: &Path) -> usize {
+    let descriptors = fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+    targets.filter(|target| target.starts_with(path)).count()
+}
+
+#[tokio::test]
+async fn a_closed_index_holds_no_descriptor_and_little_space_and_opens_on_demand() {
+    use std::os::unix::fs::MetadataExt as _;
+    let (dir, index) = fresh().await;
+    let path = dir.path().canonicalize().unwrap().join("index");
+    for round in 1..=3 {
+        insert(&index, 0..round * 100).await;
+        let before = entries(&index).await;
+        assert!(descriptors_in(&path) > 0);
+        assert!(index.close_until_needed().await.unwrap());
+
+        assert!(index.entries_estimate() >= round * 100 && index.memory() == Memory::default());
+        assert_eq!(index.lookup_at_once(session(1, 0), &[id(1)]), None);
+        assert_eq!(descriptors_in(&path), 0);
+        let files = fs::read_dir(&path).unwrap();
+        let allocated: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
+        assert!(allocated < 1_000_000, "{allocated}");
+        assert_eq!(entries(&index).await, before);
+    }
+}
+
+#[tokio::test]
+async fn an_index_that_was_rolled_back_while_it_was_closed_is_stale() {
+    let (dir, index) = fresh().await;
+    let (path, older) = (dir.path().join("index"), dir.path().join("older"));
+    insert(&index, 0..10).await;
+    assert!(index.close_until_needed().await.unwrap());
+    copy(&path, &older);
+    insert(&index, 10..20).await;
+    assert!(index.close_until_needed().await.unwrap());
+
+    fs::remove_dir_all(&path).unwrap();
+    fs::rename(&older, &path).unwrap();
+    let looked_up = index.lookup(session(1, 0), &[id(1)]).await;
+    assert!(matches!(looked_up, Err(IndexError::Stale(_))), "{looked_up:?}");
 }

@@ -288,11 +288,11 @@ async fn many_grants_are_joined_so_that_an_insert_stays_a_few_rows() {
     index.run(add).await.unwrap();
     drop(index);
     let index = RocksIndex::open(&path, STAMP).await.unwrap();
-    let stray_rows = move |shared: &Shared| Ok(Rows::new(&shared.opened.db, stray).count());
+    let stray_rows = move |shared: &Shared| Ok(Rows::new(&shared.database.get().unwrap().db, stray).count());
     assert_eq!(index.run(stray_rows).await.unwrap(), 0);
     let mut rows = Vec::new();
     for generation in index.shared.table().generations().into_keys() {
-        rows.push(Rows::new(&index.shared.opened.db, generation).count());
+        rows.push(Rows::new(&index.shared.database.get().unwrap().db, generation).count());
     }
     assert!(rows.iter().all(|rows| *rows == 1), "{rows:?}");
 }
