@@ -22,7 +22,7 @@
 //! The number of jobs that a worker reports decides only how much it wants. So a wrong number cannot make the sum larger.
 //!
 //! Leases rely on clocks with about the same rate, and `MARGIN_MS` covers the drift. A share moves within one heartbeat of each
-//! worker, and workers send one at once when the log's jobs change.
+//! worker. The holders send an early one when the rounded demand changes.
 
 use std::collections::BTreeMap;
 
@@ -100,7 +100,7 @@ impl Shares {
         let held = self.held.entry(subject.clone()).or_default();
         held.retain(|_, holding| holding.until > now && (holding.share > 0 || holding.uses > 0));
         let its = jobs.get(&holder.0).copied().unwrap_or(0).max(said.uses.into());
-        let all = its + working_elsewhere(held, jobs, holder.0);
+        let all = rounded_demand(its + working_elsewhere(held, jobs, holder.0));
         let wanted = match all {
             0 => 0,
             all => u32::try_from(u64::from(WHOLE) * its / all).unwrap_or(WHOLE),
@@ -142,6 +142,14 @@ impl Shares {
             held: BTreeMap::new(),
         }
     }
+}
+
+/// Rounds a number of tasks up to four significant bits, so numbers up to 16 stay exact.
+///
+/// In a busy cluster, most starts and ends of jobs then change no other worker's share. At most a ninth of a limit stays unused for that.
+pub fn rounded_demand(tasks: u64) -> u64 {
+    let step = 1 << tasks.checked_ilog2().unwrap_or(0).saturating_sub(3);
+    tasks.next_multiple_of(step)
 }
 
 /// The number of tasks under a limit on workers other than `this`.
@@ -318,6 +326,22 @@ mod tests {
         );
         assert_eq!(ask(&mut shares, one, WHOLE / 2, &jobs), (WHOLE / 2, false));
         assert_eq!(ask(&mut shares, two, 0, &jobs), (WHOLE / 2, false));
+    }
+
+    #[test]
+    fn one_more_job_in_a_busy_cluster_takes_nothing_from_other_workers() {
+        let mut shares = Shares::of_one_process();
+        let mut jobs: BTreeMap<WorkerId, u64> = (1..=61).map(|worker| (WorkerId(worker), 1)).collect();
+        for worker in 1..=61 {
+            assert_eq!(
+                ask(&mut shares, (WorkerId(worker), [0; 16]), 0, &jobs, 0).share,
+                WHOLE / 64
+            );
+        }
+        jobs.insert(WorkerId(62), 1);
+        let given = ask(&mut shares, (WorkerId(62), [0; 16]), 0, &jobs, 0);
+        assert_eq!((given.share, given.is_pending), (WHOLE / 64, false));
+        assert_eq!([0, 1, 16, 17, 64, 65].map(rounded_demand), [0, 1, 16, 18, 64, 72]);
     }
 
     #[test]

@@ -32,15 +32,20 @@ pub use crate::released::limits::*;
 
 /// A whole limit. Shares are in millionths.
 pub const WHOLE: u32 = 1_000_000;
-/// The heartbeat interval while this worker waits for a share that others still hold.
+/// The first pause between heartbeats while this worker waits for a share that others still hold.
 pub const PENDING_PAUSE: Duration = Duration::from_millis(250);
+/// That pause doubles this often.
+const PENDING_DOUBLINGS: u32 = 3;
+/// A holder of a whole limit would answer other workers' changes after this time. A holder of a tenth takes ten times as long.
+/// So all holders together send at most 16 early heartbeats a second, however many they are.
+const REBALANCE_PAUSE: Duration = Duration::from_micros(62_500);
 
 /// The current limits that apply to this worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LimitsUpdate {
     /// Keyed by scope: `store URL`, `host NAME`, `worker NUMBER` or `job NUMBER`. Store and host limits cover all workers together.
     pub rates: BTreeMap<String, Rates>,
-    /// Changes when the set of jobs under shared limits changes.
+    /// Changes when shared limits must be divided anew.
     pub jobs: u64,
     /// The newest lease of this worker that these limits reflect.
     pub lease: Epoch,
@@ -76,6 +81,12 @@ struct State {
     shares: BTreeMap<String, u32>,
     /// When the shares expire.
     until: Instant,
+    /// When the last answered heartbeat was sent.
+    asked: Instant,
+    /// The demand of other workers has changed since the last heartbeat began.
+    is_unbalanced: bool,
+    /// Consecutive answers that left this worker waiting for its share.
+    pending: u32,
     worker: Arc<Throttle>,
     disks: Arc<Throttle>,
     stores: BTreeMap<String, Weak<Throttle>>,
@@ -110,6 +121,9 @@ impl Limits {
                 told: LimitsUpdate::default(),
                 shares: BTreeMap::new(),
                 until: now,
+                asked: now,
+                is_unbalanced: false,
+                pending: 0,
                 worker: Arc::default(),
                 disks: Arc::default(),
                 stores: BTreeMap::new(),
@@ -128,7 +142,8 @@ impl Limits {
     /// Applies new limits.
     pub fn take(&self, told: LimitsUpdate) {
         let mut state = self.state();
-        let is_other = told.jobs != state.told.jobs || !told.rates.keys().eq(state.told.rates.keys());
+        let is_other = !told.rates.keys().eq(state.told.rates.keys());
+        state.is_unbalanced |= told.jobs != state.told.jobs;
         state.shares.retain(|of, _| told.rates.contains_key(of));
         state.begun.retain(|_, (lease, _)| *lease > told.lease);
         state.told = told;
@@ -151,12 +166,22 @@ impl Limits {
         state.apply();
     }
 
-    /// Waits until the users of shared limits change, here or on other workers. Then a heartbeat is due.
+    /// Waits until a heartbeat is due. The users of shared limits have changed here, or other workers may need a part of our shares.
     pub async fn beat_is_due(&self) {
+        let mut heard = self.heard.subscribe();
         loop {
-            self.uses.changed.notified().await;
-            if self.state().told.rates.keys().any(|of| is_shared(of)) {
-                return;
+            let rebalance = self.state().rebalance_at();
+            tokio::select! {
+                () = self.uses.changed.notified() => {
+                    if self.state().told.rates.keys().any(|of| is_shared(of)) {
+                        return;
+                    }
+                }
+                () = tokio::time::sleep_until(rebalance.unwrap_or_else(Instant::now)), if rebalance.is_some() => {
+                    self.state().is_unbalanced = false;
+                    return;
+                }
+                _ = heard.changed() => {}
             }
         }
     }
@@ -175,7 +200,8 @@ impl Limits {
     /// The share and the number of users of each limit, for the next heartbeat.
     pub fn shares(&self, now: Instant) -> BTreeMap<String, ShareReport> {
         self.expire(now);
-        let state = self.state();
+        let mut state = self.state();
+        state.is_unbalanced = false;
         let told = state.told.rates.keys().filter(|of| is_shared(of));
         let limits: BTreeSet<&String> = told.chain(state.shares.keys()).collect();
         let said = limits.into_iter().map(|of| {
@@ -191,16 +217,26 @@ impl Limits {
     /// Applies the shares of a heartbeat response. Returns the time of the next heartbeat, if the shares need an early one.
     pub fn answered(&self, given: ShareGrants, sent: Instant, lease: Duration, now: Instant) -> Option<Instant> {
         let mut state = self.state();
-        let is_other = state.shares != given.shares;
+        let has_shrunk = state
+            .shares
+            .iter()
+            .any(|(of, share)| given.shares.get(of).copied().unwrap_or(0) < *share);
+        let pause = PENDING_PAUSE * (1 << state.pending.min(PENDING_DOUBLINGS));
+        state.pending = if given.is_pending {
+            state.pending.saturating_add(1)
+        } else {
+            0
+        };
         state.shares = given.shares;
+        state.asked = sent;
         state.until = sent + lease;
         state.apply();
         drop(state);
         self.expire(now);
-        match (is_other, given.is_pending) {
+        match (has_shrunk, given.is_pending) {
             // Report at once, so that the coordinator can give a freed share to other workers.
             (true, _) => Some(now),
-            (false, true) => Some(now + PENDING_PAUSE),
+            (false, true) => Some(now + pause),
             (false, false) => None,
         }
     }
@@ -259,6 +295,11 @@ impl Limits {
 }
 
 impl State {
+    /// When to ask whether other workers need a part of our shares. A worker without a share has nothing to give.
+    fn rebalance_at(&self) -> Option<Instant> {
+        let largest = self.shares.values().copied().max().filter(|_| self.is_unbalanced)?;
+        Some(self.asked + REBALANCE_PAUSE * WHOLE.checked_div(largest)?)
+    }
     /// The throttles that all transfers of this worker to a store share.
     fn shared(&mut self, url: &str) -> Vec<Arc<Throttle>> {
         self.stores.retain(|_, throttle| throttle.strong_count() > 0);

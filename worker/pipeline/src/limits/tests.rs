@@ -42,7 +42,7 @@ async fn a_shared_limit_lets_nothing_through_before_its_share_and_after_its_end(
     assert_eq!(store(&limits, "s3://bucket"), upload(0));
     assert_eq!(store(&limits, URL), Rates::NONE, "only its own throttle has it");
     let next = limits.answered(given(&[("store s3://bucket", WHOLE / 3)]), now, LEASE, now);
-    assert_eq!(next, Some(now), "another share is confirmed at once");
+    assert_eq!(next, None, "a larger share frees nothing for others");
     assert_eq!(store(&limits, "s3://bucket"), upload(333));
     limits.take(told(&[("store s3://bucket", upload(3000))]));
     assert_eq!(store(&limits, "s3://bucket"), upload(999));
@@ -113,8 +113,32 @@ async fn other_jobs_under_a_shared_limit_make_a_beat_due() {
     limits.take(news.clone());
     limits.beat_is_due().await;
     news.jobs = 2;
-    limits.take(news);
-    limits.beat_is_due().await;
+    limits.take(news.clone());
+    let due = tokio::time::timeout(LEASE, limits.beat_is_due());
+    due.await.expect_err("a worker without a share has nothing to give");
+
+    for (holders, pause) in [(1, 62), (64, 4000)] {
+        let now = Instant::now();
+        limits.answered(given(&[("store s3://bucket", WHOLE / holders)]), now, LEASE, now);
+        news.jobs += 1;
+        limits.take(news.clone());
+        limits.beat_is_due().await;
+        assert!(now.elapsed().as_millis().abs_diff(pause) <= 2, "{:?}", now.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_smaller_share_is_confirmed_at_once_and_a_pending_one_is_asked_for_ever_less_often() {
+    let (now, of) = (Instant::now(), "store s3://bucket");
+    let limits = Limits::new(now);
+    limits.answered(given(&[(of, WHOLE)]), now, LEASE, now);
+    assert_eq!(limits.answered(given(&[(of, 5)]), now, LEASE, now), Some(now));
+    let pending = ShareGrants {
+        is_pending: true,
+        ..given(&[(of, 5)])
+    };
+    let pauses = [(); 5].map(|()| (limits.answered(pending.clone(), now, LEASE, now).unwrap() - now).as_millis());
+    assert_eq!(pauses, [250, 500, 1000, 2000, 2000]);
 }
 
 #[tokio::test(start_paused = true)]
