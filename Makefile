@@ -20,7 +20,7 @@ SHELL := bash
 PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 
-.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -106,6 +106,11 @@ bench-space: ## measure what it costs to free space (a year of backups, and 100 
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@release=$${CARGO_TARGET_DIR:-target}/release; \
 	"$$release/tresor-space" --tresor "$$release/tresor" --work "$(CACHE)/bench" --out benches/results
+
+bench-fleet: ## measure 4, 16 and 64 real workers under bandwidth limits (needs root, and ten minutes)
+	@scripts/install-deps.sh build
+	cargo build --release --locked -p tresor
+	@unshare --net sh -c 'ip link set lo up && exec /usr/bin/python3 -B benches/fleet/main.py "$$@"' - $(PROGRAM) "$(CACHE)/bench"
 
 bench-failover: ## measure replication, replicas and failback with two libvirt daemons (needs root, and ten minutes)
 	@scripts/install-deps.sh build machines
