@@ -193,6 +193,7 @@ def fleet():
             table("Conditions that are not true", "The value counts items. `tresor explain item NAME` gives the cure.", "short", f'max by (condition, state, reason) ({C}item_conditions{{state!="true"}}) > 0', width=24),
             series("Items by state", "Each item counts in one state.", "short", [(f"max by (state) ({C}items_by_state)", "{{state}}")], stack=True),
             bars("Age of the newest point, worst item of each policy", "Each bar shows the item of a policy whose newest point is the oldest.", "s", (f"time() - max by (policy) ({C}policy_point_timestamp_seconds)", "{{policy}}")),
+            table("Faults of workers", "A 1 marks a fault of that kind. `tresor worker show NAME` gives the cause.", "short", f"topk(20, max by (worker, kind) ({C}worker_fault))"),
             table("Items by policy and state", "`tresor status` shows the same numbers.", "short", f"max by (policy, state) ({C}policy_items) > 0"),
             table("Alerts that fire", "Each alert has a page in docs/runbooks that tells what to do.", "short", 'ALERTS{alertname=~"Tresor.*",alertstate="firing"}'),
             series("Visible points by consistency", "`crash` means that the disks are as after a power cut.", "short", [(f"max by (consistency) ({C}points_by_consistency)", "{{consistency}}")], stack=True),

@@ -11,6 +11,8 @@ use crate::screen::Screen;
 /// Handles SIGINT and SIGTERM until dropped. Before it exists, both end the process as usual: a waiting prompt leaves nothing to clean up.
 pub struct Signals {
     task: JoinHandle<()>,
+    /// Cancelled if the first signal is SIGTERM, before the listener's own token.
+    pub terminated: CancellationToken,
 }
 
 impl Drop for Signals {
@@ -55,16 +57,20 @@ impl Interrupts {
 pub fn listen(screen: &Screen, cancel: CancellationToken) -> Result<Signals, CliError> {
     let signals = Interrupts::listen()?;
     let screen = screen.clone();
+    let terminated = CancellationToken::new();
     Ok(Signals {
-        task: tokio::spawn(wait(signals, screen, cancel)),
+        task: tokio::spawn(wait(signals, screen, cancel, terminated.clone())),
+        terminated,
     })
 }
 
 /// Printed when a job in this process stops.
 pub const STOPPING: &str = "stopping; the next backup reuses what was stored (press Ctrl-C again to stop at once)";
 
-async fn wait(mut signals: Interrupts, screen: Screen, cancel: CancellationToken) {
-    signals.next().await;
+async fn wait(mut signals: Interrupts, screen: Screen, cancel: CancellationToken, terminated: CancellationToken) {
+    if signals.next().await == ReceivedSignal::Terminate {
+        terminated.cancel();
+    }
     screen.note("stopping (press Ctrl-C again to stop at once)");
     cancel.cancel();
     end_at_next(signals).await;

@@ -15,6 +15,9 @@ pub struct WorkerSpec {
     pub token: Option<TokenId>,
 }
 
+/// The worker label whose value `off` keeps maintenance away.
+const MAINTENANCE_LABEL: &str = "tresor.maintenance";
+
 /// The capabilities that a worker process registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerCapabilities {
@@ -31,6 +34,13 @@ pub struct WorkerCapabilities {
     pub jobs: bool,
     /// May be empty.
     pub region: String,
+}
+
+impl WorkerCapabilities {
+    /// Whether the worker's labels allow maintenance jobs.
+    pub fn allows_maintenance(&self) -> bool {
+        self.labels.get(MAINTENANCE_LABEL).is_none_or(|value| value != "off")
+    }
 }
 
 impl Default for WorkerCapabilities {

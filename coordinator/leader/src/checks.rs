@@ -2,12 +2,14 @@
 //!
 //! The leader keeps the last request times in memory. A failed check repeats after an hour, and a new leader asks early at most once.
 
+pub mod access;
+
 use std::collections::BTreeMap;
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, JobSpec, StoreTask, Work};
 use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::rows::VaultState;
+use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
@@ -33,6 +35,7 @@ pub struct Checks {
     verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
     /// The reading worker, and the monotonic request time.
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
+    suspects: BTreeMap<(VaultId, u16), access::Suspects>,
     /// The request time of a round, and the version of the store's locks at that time.
     pub(super) rounds: BTreeMap<(VaultId, u16), (Time, u64)>,
     /// The same for probes and proofs.
@@ -142,23 +145,22 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     })
 }
 
+/// Whether a worker may read claims for the whole cluster. One that fails where others succeed would call a healthy store lost.
+fn may_read(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> bool {
+    let mut faults = presence.health.kinds(state, id, now_ms);
+    worker.facts.jobs && !faults.any(|kind| kind == WorkerFaultKind::Store)
+}
+
 /// The stores whose claims a worker must read, for the response to its heartbeat.
 ///
 /// ◆ With several stores, claims are read at each heartbeat (10 s): another site may take over the vault in a store that no backup writes.
 /// Each store keeps one reader, so that workers with different views of it do not flood the log.
 pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, now_ms: u64) -> Vec<v1::ClaimCheck> {
-    let reader = state
-        .workers()
-        .get(&worker)
-        .filter(|row| row.facts.jobs && !presence.is_of_one_command());
+    let reader = state.workers().get(&worker).filter(|_| !presence.is_of_one_command());
     let Some(reader) = reader else { return Vec::new() };
-    // Other workers reach the store at which this one fails. Its report would call that store lost for the whole cluster.
-    let mut faults = presence.health.kinds(state, worker, now_ms);
-    if faults.any(|kind| kind == WorkerFaultKind::Store) {
-        return Vec::new();
-    }
-    drop(faults);
-    let beat_ms = presence.timing().beat_ms;
+    presence.checks.suspects.retain(|_, suspects| suspects.expire(now_ms));
+    let may_read = may_read(state, presence, worker, reader, now_ms);
+    let pause_ms = presence.timing().beat_ms / 2;
     let mut checks = Vec::new();
     for (id, vault) in state.vaults().iter() {
         let VaultState::Ready(claim) = vault.state else {
@@ -171,28 +173,62 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
             if row.is_some_and(|store| store.heard.is_none()) || !reaches_store(reader, url) {
                 continue;
             }
+            let key = (*id, number);
             let fault = state.condition(*id, number).and_then(|known| known.fault.as_ref());
-            let failed = presence.unanswered(*id);
-            let (last, at) = presence.checks.claims.entry((*id, number)).or_insert((worker, now_ms));
-            let is_quiet = is_alone && fault.is_none() && failed.is_none_or(|failed| failed <= *at);
-            let pause = if is_quiet { ONLY_STORE_MS } else { beat_ms / 2 };
-            let patience = if *last == worker { 0 } else { BEATS_MISSED * beat_ms };
-            if now_ms.saturating_sub(*at) < pause + patience {
+            let is_disputed = presence.checks.suspects.contains_key(&key);
+            let is_suspect = presence
+                .checks
+                .suspects
+                .get(&key)
+                .is_some_and(|suspects| suspects.has(worker));
+            // While the store itself has a fault, its suspects would only repeat that.
+            let is_retested = fault.is_none()
+                && presence
+                    .checks
+                    .suspects
+                    .get_mut(&key)
+                    .is_some_and(|suspects| suspects.ask(worker, pause_ms, now_ms));
+            let is_eligible = match is_suspect {
+                true => !access::has_other_reader(state, presence, key, worker, now_ms),
+                false => may_read,
+            };
+            let is_urgent = !is_alone || fault.is_some() || is_disputed;
+            let is_due = is_retested || is_eligible && takes_turn(presence, key, worker, is_urgent, now_ms);
+            if !is_due {
                 continue;
             }
-            (*last, *at) = (worker, now_ms);
+            let known = match fault {
+                // The worker reports only a result that differs from this one, and a dispute needs every result.
+                _ if is_disputed => "",
+                Some((fault, ..)) => fault.word(),
+                None => ClaimState::Ours.word(),
+            };
             checks.push(v1::ClaimCheck {
                 vault: id.0.to_vec().into(),
                 url: url.to_owned(),
                 number: claim.n,
                 cluster: claim.cluster,
-                known: fault
-                    .map_or(ClaimState::Ours.word(), |(fault, ..)| fault.word())
-                    .to_owned(),
+                known: known.to_owned(),
             });
         }
     }
     checks
+}
+
+/// Whether it is a worker's turn to read a store's claims. If so, it becomes the store's reader.
+fn takes_turn(presence: &mut Presence, key: (VaultId, u16), worker: WorkerId, is_urgent: bool, now_ms: u64) -> bool {
+    let (beat_ms, failed) = (presence.timing().beat_ms, presence.unanswered(key.0));
+    let Checks { claims, suspects, .. } = &mut presence.checks;
+    let (last, at) = claims.entry(key).or_insert((worker, now_ms));
+    let is_quiet = !is_urgent && failed.is_none_or(|failed| failed <= *at);
+    let pause = if is_quiet { ONLY_STORE_MS } else { beat_ms / 2 };
+    let is_vacant = *last == worker || suspects.get(&key).is_some_and(|suspects| suspects.has(*last));
+    let patience = if is_vacant { 0 } else { BEATS_MISSED * beat_ms };
+    let is_due = now_ms.saturating_sub(*at) >= pause + patience;
+    if is_due {
+        (*last, *at) = (worker, now_ms);
+    }
+    is_due
 }
 
 #[cfg(test)]

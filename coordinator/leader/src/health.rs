@@ -18,7 +18,9 @@ use super::presence::Presence;
 pub(crate) const REPORT_MS: u64 = 30_000;
 /// How long a peer must be silent before that counts, in milliseconds. A loaded owner may miss one lookup.
 pub(crate) const PEER_SILENT_MS: u64 = 4000;
-/// A silent peer must have reached the leader this long after its silence began. Otherwise it may be dead, or restarting.
+/// The same for a peer that the leader does not hear either. A restart that is quicker keeps the slots and their data.
+pub(crate) const PEER_UNHEARD_MS: u64 = 5000;
+/// A silent peer counts as alive if it has reached the leader this long after its silence began.
 const PEER_ALIVE_MS: u64 = 2000;
 /// Consecutive failed backups that make a fault.
 const FAILURES_MIN: u32 = 3;
@@ -100,6 +102,13 @@ impl WorkerHealth {
                 at: now_ms,
             };
             self.reported.entry(worker).or_default().insert(fault.kind, reported);
+        }
+    }
+
+    /// Ends a reported fault before it expires.
+    pub(crate) fn end_fault(&mut self, worker: WorkerId, kind: WorkerFaultKind) {
+        if let Some(reports) = self.reported.get_mut(&worker) {
+            reports.remove(&kind);
         }
     }
 
@@ -225,11 +234,18 @@ pub fn note_silent_peers(
         row.is_some_and(|row| !row.removed && row.facts.serves == peer.serves)
             && presence.is_present(state, peer.worker, now_ms)
     };
-    let (mut silent, gone): (Vec<&SilentPeer>, Vec<&SilentPeer>) = peers.iter().partition(is_there);
-    silent.retain(|peer| {
+    let (silent, gone): (Vec<&SilentPeer>, Vec<&SilentPeer>) = peers.iter().partition(is_there);
+    let is_alive = |peer: &SilentPeer| {
         let alive_from = now_ms.saturating_sub(peer.silent_ms).saturating_add(PEER_ALIVE_MS);
-        peer.silent_ms >= PEER_SILENT_MS && presence.heard(peer.worker).is_some_and(|heard| heard.at >= alive_from)
-    });
+        presence.heard(peer.worker).is_some_and(|heard| heard.at >= alive_from)
+    };
+    // If most owners are silent but unheard, they may be dead, or the reporter may be cut off. Their next heartbeats decide that.
+    let reaches_most = !misses_most_owners(state, reporter, &silent);
+    let counts = |peer: &&SilentPeer| match is_alive(peer) {
+        true => peer.silent_ms >= PEER_SILENT_MS,
+        false => reaches_most && peer.silent_ms >= PEER_UNHEARD_MS,
+    };
+    let silent: Vec<&SilentPeer> = silent.into_iter().filter(counts).collect();
     let fault = |why: String| WorkerFault {
         kind: WorkerFaultKind::Peers,
         why,
@@ -237,7 +253,7 @@ pub fn note_silent_peers(
     if misses_most_owners(state, reporter, &silent) {
         let why = format!("it does not reach {}", human::many(silent.len(), "other worker"));
         presence.health.note_fault(state, reporter, fault(why), now_ms);
-    } else {
+    } else if reaches_most {
         let name = state.workers().get(&reporter).map_or("", |row| &row.name);
         for peer in silent {
             let why = format!("worker {name} does not reach it at {}", peer.serves);

@@ -45,6 +45,7 @@ pub mod capacity;
 pub mod certificates;
 pub mod checks;
 pub mod copies;
+pub mod departures;
 pub mod detached;
 pub mod drills;
 pub mod group_barrier;

@@ -5,9 +5,10 @@
 //! Backups wait some seconds if the index slots are about to get owners (`index_warmup`).
 
 pub(crate) mod elsewhere;
+mod helpers;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+
 use std::fmt;
 
 use tresor_coordinator_schedule::CompiledCalendar;
@@ -27,14 +28,13 @@ use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
 use elsewhere::{should_go_elsewhere, yields_to_healthy};
 
+pub use helpers::{can_help, helpers};
+
 #[doc(hidden)]
 pub use crate::released::placement::*;
 
 /// Maximum concurrent jobs in one vault, unless its stores have concurrency limits. It protects a store of unknown capacity.
 pub const VAULT_JOBS_MAX: u64 = 256;
-
-/// Maximum extra workers that read for one backup. With more, the store is the bottleneck.
-pub(crate) const HELPERS_MAX: usize = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
@@ -75,6 +75,10 @@ pub enum Unfit {
     OtherCopy(SourceProblem),
     #[error("has a fault, and leaves the job to a healthy worker")]
     Faulty,
+    #[error("has the label tresor.maintenance=off")]
+    NoMaintenance,
+    #[error("is ephemeral, so it hosts no VM")]
+    Ephemeral,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -306,6 +310,12 @@ pub fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Option<Unfi
 
 /// Why a worker is not eligible for a job, regardless of load. None if it is.
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
+    if job.spec.work.is_maintenance() && !worker.facts.allows_maintenance() {
+        return Some(Unfit::NoMaintenance);
+    }
+    if state.is_too_ephemeral(id, &job.spec.work) {
+        return Some(Unfit::Ephemeral);
+    }
     if matches!(
         job.spec.work,
         Work::Store(StoreJob {
@@ -341,12 +351,30 @@ fn serves_rest_of_group(state: &State, presence: &Presence, id: WorkerId, job: &
 fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
     match () {
         () if !presence.is_present(state, id, now_ms) => Some(Unfit::Silent),
-        () if worker.drained => Some(Unfit::Drained),
+        () if worker.drained || presence.is_leaving(id, worker) => Some(Unfit::Drained),
         () if !worker.facts.jobs => Some(Unfit::NoJobs),
         () if !presence.is_skilled(state, id) => Some(Unfit::Old),
-        () if state.running_on(id).permits >= u64::from(worker.facts.permits) => Some(Unfit::Busy),
+        // The worker of a home runs one job at a time, whatever its kind.
+        () if state.permits_taken(id, presence.is_of_home()) >= u64::from(worker.facts.permits) => Some(Unfit::Busy),
         () => None,
     }
+}
+
+fn has_room_for_maintenance(state: &State, id: WorkerId, worker: &Worker) -> bool {
+    state.permits_taken(id, true) < u64::from(worker.facts.permits)
+}
+
+/// As [`unfit_now`], for one job. Maintenance also waits for other maintenance.
+fn unfit_now_for(
+    state: &State,
+    presence: &Presence,
+    id: WorkerId,
+    worker: &Worker,
+    job: &Job,
+    now_ms: u64,
+) -> Option<Unfit> {
+    let is_busy = || job.spec.work.is_maintenance() && !has_room_for_maintenance(state, id, worker);
+    unfit_now(state, presence, id, worker, now_ms).or_else(|| is_busy().then_some(Unfit::Busy))
 }
 
 /// The least busy worker that can restore from a vault through a provider. Healthy workers go first.
@@ -484,12 +512,14 @@ pub fn choose(
                 || is_turning(state, kind.vault)
                 || state.is_short(kind.vault, &[]))
     };
+    let takes_maintenance = has_room_for_maintenance(state, id, worker);
     let mut best: Option<Rank> = None;
     for place in &places {
         for (kind, line) in state.waiting_at(place) {
             let in_vault = state.running_in(kind.vault);
             let urgency = (kind.urgency, in_vault, state.running_under(kind.policy));
             if kind.is_detached
+                || kind.is_maintenance && !takes_maintenance
                 || is_held(kind)
                 || is_vault_busy(state, plans, kind.vault, now)
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
@@ -504,6 +534,9 @@ pub fn choose(
                 let Some(job) = state.jobs().get(&job_id) else { break };
                 if best.is_some_and(|best| rank >= best) {
                     break;
+                }
+                if state.is_too_ephemeral(id, &job.spec.work) {
+                    continue;
                 }
                 // These checks give the same result for all jobs of a kind, so only the first is checked.
                 if is_first
@@ -526,36 +559,6 @@ pub fn choose(
         }
     }
     best.map(|(.., job)| job)
-}
-
-/// Whether a worker could read disks for another worker's job, regardless of load. Only the worker that began a VM's backup reads it.
-pub fn can_help(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> bool {
-    !worker.removed && !reads_machines(state, job) && unfit_for_work(state, presence, id, worker, job).is_none()
-}
-
-fn reads_machines(state: &State, job: &Job) -> bool {
-    job.spec.work.items().iter().any(|item| state.machines().contains(item))
-}
-
-/// Other workers that could read a job's disks, the least busy first. They reach the disks and the store, and have a free permit.
-/// They also own index slots, and therefore have the vault's key.
-pub fn helpers(state: &State, presence: &Presence, of: WorkerId, job: JobId, now_ms: u64) -> Vec<WorkerId> {
-    let Some(job) = state.jobs().get(&job).filter(|job| !reads_machines(state, job)) else {
-        return Vec::new();
-    };
-    let answer: BTreeSet<WorkerId> = state.slots().values().map(|slot| slot.worker).collect();
-    let mut fit: Vec<(usize, WorkerId)> = answer
-        .iter()
-        .filter(|id| **id != of && !presence.health.is_faulty(state, **id, now_ms))
-        .filter_map(|id| Some((id, state.workers().get(id)?)))
-        .filter(|(id, worker)| {
-            unfit_now(state, presence, **id, worker, now_ms).is_none() && can_help(state, presence, **id, worker, job)
-        })
-        .map(|(id, _)| (state.leases_of(*id).count(), *id))
-        .collect();
-    fit.sort_unstable();
-    fit.truncate(HELPERS_MAX);
-    fit.into_iter().map(|(_, id)| id).collect()
 }
 
 /// Why a queued job waits; none if it does not wait.
@@ -616,7 +619,7 @@ pub fn explain(
                 return unfit_apart(state, presence, *worker_id, worker, now_ms);
             }
             let goes_elsewhere = || should_go_elsewhere(state, presence, *worker_id, id, job, now, now_ms);
-            unfit_now(state, presence, *worker_id, worker, now_ms)
+            unfit_now_for(state, presence, *worker_id, worker, job, now_ms)
                 .or_else(|| limited(state, plans, *worker_id, job, now))
                 .or_else(|| yields_to_healthy(state, presence, *worker_id, job, now_ms).then_some(Unfit::Faulty))
                 .or_else(|| goes_elsewhere().then_some(Unfit::Elsewhere))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::limits::LimitSubject;
-use tresor_coordinator_state::rows::{Vault, VaultState};
+use tresor_coordinator_state::rows::{Vault, VaultState, Worker};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, MachineId, MemberId, PointId, VaultId, WorkerId};
 
@@ -142,6 +142,8 @@ pub struct Presence {
     /// When a job in each vault last failed on an unreachable endpoint, by the monotonic clock.
     unanswered: BTreeMap<VaultId, u64>,
     pub(crate) refused: super::registration::RefusedHosts,
+    /// The incarnations that have announced their exit.
+    leaving: BTreeMap<WorkerId, [u8; 16]>,
     /// When this coordinator became leader.
     began: u64,
 }
@@ -545,6 +547,15 @@ impl Presence {
                 progress: held.progress.clone(),
             });
         running.or_else(|| self.ended.get(&epoch).cloned())
+    }
+
+    /// Records that an incarnation of a worker is about to exit.
+    pub fn note_leaving(&mut self, worker: WorkerId, life: [u8; 16]) {
+        self.leaving.insert(worker, life);
+    }
+
+    pub(crate) fn is_leaving(&self, id: WorkerId, worker: &Worker) -> bool {
+        self.leaving.get(&id).is_some_and(|life| worker.life == Some(*life))
     }
 
     /// A worker's last heartbeat.

@@ -1,7 +1,8 @@
 //! Assigns index slots to workers. [`plan`] is pure, and [`SlotBalancer`] is the leader's memory between two plans.
 //!
-//! Unowned slots are granted at once. A restarted worker gets its slots back with all their data. Slots of a dead, removed or missing
-//! worker go to the workers with the fewest. Slots of a live owner move only to rebalance, after a worker joins or drains.
+//! `owners` chooses the workers that share the slots.
+//! Unowned slots are granted at once. A restarted worker gets its slots back with all their data. Slots of a dead, removed or leaving
+//! worker go to the owners with the fewest. Slots of a live owner move only to rebalance, after a worker joins or drains.
 //! Such a move costs a rebuild, and sessions that rely on the slot must repeat their lookups. So these moves come in batches
 //! (`BATCH_SLOTS`, `BATCH_MS`). They wait up to `WAIT_MS` if a session was refused twice because of moved slots.
 //!
@@ -13,6 +14,8 @@
 //! can lack that support, and the slots of the former incarnation answer no lookups.
 //!
 //! Two leaders may make the same plan. Each grant names the newest grant that its leader knew, and the log accepts only one of them.
+
+mod owners;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +66,7 @@ pub enum Liveness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Server {
     pub stand: Liveness,
-    /// The worker should own no slots: it drains, or reaches fewer stores than others.
+    /// The worker should own no slots: it drains, reaches fewer stores than others, or is not needed.
     pub drained: bool,
 }
 
@@ -264,11 +267,21 @@ impl SlotBalancer {
         }
         spare_who_reaches_less(state, &mut servers);
         spare_faulty(state, presence, &mut servers, now_ms);
+        spare_leaving(state, presence, &mut servers);
+        owners::spare_surplus(state, &mut servers);
         let lives: BTreeMap<WorkerId, Option<[u8; 16]>> = servers
             .keys()
             .map(|id| (*id, state.workers().get(id).and_then(|row| row.life)))
             .collect();
-        let mends = self.mended_at.is_none_or(|at| now_ms.saturating_sub(at) >= LACKS_MS);
+        // A worker that reaches no owner leaves new gaps with each backup. Rebuilding for it would cost all other workers their deduplication.
+        let is_cut_off = |id: &WorkerId| {
+            presence
+                .health
+                .kinds(state, *id, now_ms)
+                .any(|kind| kind == WorkerFaultKind::Peers)
+        };
+        let mends = self.mended_at.is_none_or(|at| now_ms.saturating_sub(at) >= LACKS_MS)
+            && !state.workers().iter().any(|(id, _)| is_cut_off(id));
         let rows = state.slots().iter().map(|(slot, row)| {
             let owned = SlotOwnership {
                 worker: row.worker,
@@ -398,6 +411,24 @@ fn spare_faulty(state: &State, presence: &Presence, servers: &mut BTreeMap<Worke
         .any(|server| server.stand == Liveness::Here && !server.drained)
     {
         *servers = judged;
+    }
+}
+
+/// Takes the slots from stopping workers at once, unless no other worker could take them.
+fn spare_leaving(state: &State, presence: &Presence, servers: &mut BTreeMap<WorkerId, Server>) {
+    let leaving = state
+        .workers()
+        .iter()
+        .filter(|(id, row)| presence.is_leaving(**id, row));
+    let leaving: BTreeSet<WorkerId> = leaving.map(|(id, _)| *id).collect();
+    let takes =
+        |(id, server): (&WorkerId, &Server)| server.stand == Liveness::Here && !server.drained && !leaving.contains(id);
+    let has_taker = servers.iter().any(takes);
+    for (_, server) in servers.iter_mut().filter(|(id, _)| leaving.contains(*id)) {
+        server.drained = true;
+        if has_taker {
+            server.stand = Liveness::Dead;
+        }
     }
 }
 

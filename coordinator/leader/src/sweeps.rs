@@ -268,7 +268,7 @@ pub fn spec(
     let url = state.vaults().get(&vault).map_or("", |row| row.spec.url.as_str());
     let workers = state.workers().iter().filter(|(id, row)| {
         let works = row.facts.jobs && !row.removed && !row.drained && presence.is_skilled(state, **id);
-        works && reaches_store(row, url) && presence.is_present(state, **id, now_ms)
+        works && row.facts.allows_maintenance() && reaches_store(row, url) && presence.is_present(state, **id, now_ms)
     });
     let workers = u32::try_from(workers.count()).unwrap_or(u32::MAX);
     let nothing = Sweep::default();

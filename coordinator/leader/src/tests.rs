@@ -22,6 +22,7 @@ mod broken_workers;
 mod hosts;
 mod intruder;
 mod machines;
+mod maintenance;
 
 const VAULT: VaultId = VaultId([1; 16]);
 const OTHER_VAULT: VaultId = VaultId([2; 16]);

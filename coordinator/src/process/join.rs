@@ -42,6 +42,7 @@ pub async fn join(folder: &Folder, joining: Joining) -> Result<MemberId, MakeErr
         name: joining.name,
         address: joining.address,
         idempotency_key: random_bytes::<16>().to_vec().into(),
+        ephemeral: false,
     };
     let answer = tokio::time::timeout(PATIENCE, async {
         loop {

@@ -63,6 +63,7 @@ impl AuditDescription {
             // Changes to a vault's stores are audited even if the cluster made them.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
             Command::DoubtStore { .. } | Command::Access(_) => true,
+            Command::RemoveWorker { worker } => state.is_ephemeral(*worker),
             Command::Keys { change, .. } => matches!(change, super::key_slots::KeyChange::Lock(_)),
             Command::NoteStore { finding, .. } => matches!(finding, StoreFinding::Access(_) | StoreFinding::Evicted(_)),
             _ => false,
@@ -220,6 +221,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
         Command::Cancel { job } => (AuditAction::CancelJob, job.to_string()),
         Command::Retry { job } => (AuditAction::RetryJob, job.to_string()),
         Command::AddWorker(spec) => (AuditAction::AddWorker, spec.name.clone()),
+        Command::AddEphemeralWorker(spec) => (AuditAction::AddWorker, format!("{} (ephemeral)", spec.name)),
         Command::Register { worker, .. } => (AuditAction::RegisterWorker, worker.to_string()),
         Command::Drain { worker, drained } => {
             let action = if *drained {

@@ -500,6 +500,7 @@ pub enum Command {
         item: ItemId,
         worker: String,
     },
+    AddEphemeralWorker(WorkerSpec),
 }
 
 impl Command {

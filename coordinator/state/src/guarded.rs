@@ -300,6 +300,7 @@ impl State {
             }
             C::AddMember(_)
             | C::AddWorker(_)
+            | C::AddEphemeralWorker(_)
             | C::Register { .. }
             | C::GrantSlots { .. }
             | C::NoteCertificates { .. } => None,

@@ -88,6 +88,8 @@ pub struct WorkerLoad {
     pub permits: u64,
     /// Detached jobs ([`Work::is_detached`]).
     pub apart: u64,
+    /// Those of `permits` that are maintenance.
+    pub maintenance: u64,
 }
 
 impl SecondaryIndexes {
@@ -487,6 +489,7 @@ impl State {
                 true => running.apart += 1,
                 false => running.permits += 1,
             }
+            running.maintenance += u64::from(job.spec.work.is_maintenance());
             running
         })
     }

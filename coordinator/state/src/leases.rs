@@ -13,6 +13,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::command::{CommittedPoint, Completion, Failure, Outcome, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
+use super::observations::OBSERVATIONS_FORM;
 use super::rows::{Attempt, Job, JobFailure, JobState, Point, Session};
 use super::slots::check_bits;
 use super::stores::Stores;
@@ -40,10 +41,13 @@ impl State {
         if !row.facts.jobs {
             return Err(Refusal::held(format!("worker {} runs no jobs", row.name)));
         }
-        let running = self.running_on(worker);
+        self.check_lasting_host(worker, &job.spec.work)?;
         let (taken, max) = match job.spec.work.is_detached() {
-            true => (running.apart, DETACHED_MAX),
-            false => (running.permits, u64::from(row.facts.permits)),
+            true => (self.running_on(worker).apart, DETACHED_MAX),
+            false => (
+                self.permits_taken(worker, job.spec.work.is_maintenance()),
+                u64::from(row.facts.permits),
+            ),
         };
         // Memory bounds the VMs of a plan.
         if taken >= max
@@ -108,6 +112,16 @@ impl State {
             self.try_left_out_again(vault, store);
         }
         Ok(Reply::Leased { epoch, session })
+    }
+
+    /// How many of a worker's permits are closed to a new job. Running maintenance closes them only to other maintenance.
+    pub fn permits_taken(&self, worker: WorkerId, for_maintenance: bool) -> u64 {
+        let running = self.running_on(worker);
+        // ◆ All members must grant the same leases, and those of earlier log versions count every job.
+        match for_maintenance || self.clock.form < OBSERVATIONS_FORM {
+            true => running.permits,
+            false => running.permits - running.maintenance,
+        }
     }
 
     /// The points that a session of this work pins: a backup's parents, or the point that a reader reads.

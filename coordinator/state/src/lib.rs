@@ -25,7 +25,7 @@
 //! | 13 | drills |
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
-//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections |
+//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -62,6 +62,7 @@ mod dates;
 mod deleted;
 mod differences;
 pub mod drills;
+mod ephemeral;
 mod extract;
 pub mod groups;
 mod guarded;
@@ -276,6 +277,8 @@ pub struct State {
     protections: Table<VaultId, protections::VaultProtections>,
     /// When items that had points got other disks or another VM.
     source_changes: Table<ItemId, entry::Time>,
+    /// Ephemeral workers, and when they were removed.
+    ephemeral: Table<WorkerId, Option<entry::Time>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -285,7 +288,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 60;
+const TABLES: u8 = 61;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -300,7 +303,8 @@ macro_rules! with_tables {
             (37, policy_drills) (38, item_drills) (39, sites) (40, tags) (41, routine) (42, vault_keys)
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
             (48, token_access) (49, provider) (50, grants) (51, quotas)
-            (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes))
+            (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes)
+            (60, ephemeral))
     };
 }
 
@@ -422,6 +426,7 @@ impl State {
             Command::Cancel { job } => self.cancel(*job),
             Command::Retry { job } => self.retry(*job),
             Command::AddWorker(spec) => self.add_worker(index, spec),
+            Command::AddEphemeralWorker(spec) => self.add_ephemeral_worker(index, spec),
             Command::Register {
                 worker,
                 life,

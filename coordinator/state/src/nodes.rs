@@ -170,6 +170,7 @@ impl State {
         self.certificates.remove(&id);
         self.worker_hosts.remove(&id);
         self.detached_reads.remove(&id);
+        self.note_ephemeral_removed(id);
         self.limits.remove(&LimitSubject::Worker(id));
         self.clock.removals = index;
         Ok(Reply::Done)

@@ -49,6 +49,7 @@ pub struct JobClass {
     pub reach: StoreRequirement,
     /// A key job can run in a locked vault.
     pub is_key_job: bool,
+    pub is_maintenance: bool,
 }
 
 /// Jobs of one kind, ordered by earliest start time.
@@ -91,6 +92,7 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         is_detached: job.spec.work.is_detached(),
         reach: job.spec.work.reach(),
         is_key_job: matches!(job.spec.work, Work::Keys(_)),
+        is_maintenance: job.spec.work.is_maintenance(),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.

@@ -287,6 +287,7 @@ impl State {
         self.members.change_all(|member| member.removed = true);
         self.certificates.clear();
         self.worker_hosts.clear();
+        self.ephemeral.clear();
         self.detached_reads.clear();
         // Index slots belonged to incarnations of those workers.
         self.slots.clear();

@@ -72,7 +72,9 @@ impl Subject {
                 _ => Self::Other,
             },
             Command::Cancel { job } | Command::Retry { job } => Self::Job(*job),
-            Command::AddWorker(_) => made.map_or(Self::Other, |made| Self::Worker(WorkerId(made))),
+            Command::AddWorker(_) | Command::AddEphemeralWorker(_) => {
+                made.map_or(Self::Other, |made| Self::Worker(WorkerId(made)))
+            }
             Command::Register { worker, .. } | Command::Drain { worker, .. } | Command::RemoveWorker { worker } => {
                 Self::Worker(*worker)
             }

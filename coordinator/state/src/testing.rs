@@ -265,6 +265,11 @@ pub trait Acts {
 
     /// Has a worker back an item up; the point's id is made of the job's number.
     fn makes_point(&mut self, item: ItemId, vault: VaultId, worker: WorkerId) -> PointId {
+        self.uploads(item, vault, worker, 3)
+    }
+
+    /// As [`Self::makes_point`], with so many bytes stored.
+    fn uploads(&mut self, item: ItemId, vault: VaultId, worker: WorkerId, bytes_stored: u64) -> PointId {
         let job = self.queues(item, vault);
         let hash = blake3::hash(&job.0.to_le_bytes());
         let point = PointId(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
@@ -280,7 +285,7 @@ pub trait Acts {
             counts: Counts {
                 bytes_read: 10,
                 bytes_new: 5,
-                bytes_stored: 3,
+                bytes_stored,
                 bytes_logical: 100,
                 took_ms: 1000,
                 ..Counts::default()

@@ -566,6 +566,7 @@ pub fn worker(
         serves: worker.facts.serves.clone(),
         region: worker.facts.region.clone(),
         no_jobs: !worker.facts.jobs,
+        ephemeral: state.is_ephemeral(id),
         items: None,
         takers: None,
         faults: faults_of_worker(state, presence, id, now_ms)

@@ -408,6 +408,13 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_health(message))
     }
 
+    async fn leave(&self, life: Life) -> Result<bool, CallError> {
+        let message = v1::LeaveRequest {
+            life: life.0.to_vec().into(),
+        };
+        one_try!(self, CALL, leave(message)).map(|answer| answer.may_exit)
+    }
+
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError> {
         let message = v1::WatchRequest {
             life: life.0.to_vec().into(),
@@ -425,20 +432,22 @@ impl<C: Channels> Coordinator for Client<C> {
     }
 
     async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<PeerLease, CallError> {
-        let message = v1::LeaseOfRequest {
-            life: life.0.to_vec().into(),
-            lease: wire::some_id(lease),
-            worker: holder.0,
-            lists: true,
-            copies: true,
-            key_loans: true,
-        };
+        let message = wire::lease_of(life, lease, holder);
         wire::others_lease(one_try!(self, CALL, lease_of(message))?)
     }
 
     async fn index_vaults(&self, life: Life) -> Result<IndexVaults, CallError> {
         let message = v1::IndexVaultsRequest {
             life: life.0.to_vec().into(),
+            helps_with: None,
+        };
+        wire::index_vaults(one_try!(self, CALL, index_vaults(message))?)
+    }
+
+    async fn helper_vaults(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<IndexVaults, CallError> {
+        let message = v1::IndexVaultsRequest {
+            life: life.0.to_vec().into(),
+            helps_with: Some(wire::lease_of(life, lease, holder)),
         };
         wire::index_vaults(one_try!(self, CALL, index_vaults(message))?)
     }

@@ -603,6 +603,11 @@ pub trait Coordinator: Send + Sync + 'static {
         Ok(v1::ReportHealthResponse::default())
     }
 
+    /// Asks that other workers get this one's index slots. Returns whether it may exit; by default it may.
+    async fn leave(&self, _life: Life) -> Result<bool, CallError> {
+        Ok(true)
+    }
+
     /// Subscribes to cluster changes that affect all jobs of the worker.
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError>;
 
@@ -611,6 +616,11 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// All claimed vaults with their keys, for a worker that owns index slots.
     async fn index_vaults(&self, life: Life) -> Result<IndexVaults, CallError>;
+
+    /// The vault of a backup that this worker helps with, perhaps among others. By default only a slot owner gets it.
+    async fn helper_vaults(&self, life: Life, _lease: LeaseId, _holder: WorkerId) -> Result<IndexVaults, CallError> {
+        self.index_vaults(life).await
+    }
 
     /// Requests a new grant of all slots that `life` owns in the map `version`, to rebuild them: data that it answered for is gone.
     /// A new slot map signals completion.

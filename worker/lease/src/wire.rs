@@ -15,7 +15,7 @@ use tresor_storage::catalogue::{HELD_MAX, HIDDEN_MAX, STATE_MAX, SoftDeletion};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Key, ManagedSecret, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
-use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::lock::LockPolicy;
 use tresor_worker_pipeline::control::POINTS_MAX;
 use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
@@ -97,6 +97,17 @@ pub fn index_vaults(message: v1::IndexVaultsResponse) -> Result<IndexVaults, Cal
         vaults: vaults.map_err(unreadable)?,
         beyond: beyond.collect::<Result<_, _>>().map_err(unreadable)?,
     })
+}
+
+pub(crate) fn lease_of(life: Life, lease: LeaseId, holder: WorkerId) -> v1::LeaseOfRequest {
+    v1::LeaseOfRequest {
+        life: life.0.to_vec().into(),
+        lease: some_id(lease),
+        worker: holder.0,
+        lists: true,
+        copies: true,
+        key_loans: true,
+    }
 }
 
 pub(crate) fn others_lease(message: v1::LeaseOfResponse) -> Result<PeerLease, CallError> {
@@ -520,6 +531,7 @@ pub fn fail(id: LeaseId, failure: &Failure) -> v1::FailRequest {
         hint: failure.hint.clone(),
         report: Some(v1::Report {
             of_machine: failure.of_machine,
+            misses_store: failure.misses_store,
             counts: Some(v1::Counts::from(Counts {
                 requests: failure.requests,
                 ..Counts::default()
@@ -662,6 +674,7 @@ mod tests {
                 ..Default::default()
             }),
             findings: 0,
+
             limit: Some(v1::Limit {
                 of: String::from("job 3"),
                 upload: Some(5000),

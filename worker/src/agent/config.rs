@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
 use tresor_worker_drill::DrillConfig;
 use tresor_worker_hypervisor::live::LiveConfig;
 use tresor_worker_lease::detached::DetachedLauncher;
@@ -51,6 +52,12 @@ pub struct AgentConfig {
     pub apart: Option<DetachedLauncher>,
     /// Settings for drills. With `None` the worker runs none.
     pub drills: Option<DrillConfig>,
+    /// The most jobs that fit into memory. Backups and restores run beside maintenance, so the permits alone allow up to twice their number.
+    pub jobs_max: u32,
+    /// If this is cancelled before the shutdown, the worker hands its index slots over. Otherwise it keeps them for a restart.
+    pub hand_over: CancellationToken,
+    /// Whether the worker has joined with [`Membership::join_ephemeral`](super::Membership::join_ephemeral).
+    pub is_ephemeral: bool,
 }
 
 impl AgentConfig {
@@ -72,6 +79,9 @@ impl AgentConfig {
             machines: None,
             apart: None,
             drills: None,
+            jobs_max: u32::MAX,
+            hand_over: CancellationToken::new(),
+            is_ephemeral: false,
         }
     }
 

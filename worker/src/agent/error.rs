@@ -1,4 +1,4 @@
-//! Errors that keep an agent from starting.
+//! Errors that keep an agent from starting, or end an ephemeral one.
 
 use std::path::PathBuf;
 
@@ -27,6 +27,11 @@ pub enum AgentError {
     /// The server for other workers cannot start.
     #[error("could not answer other workers")]
     Slots(#[source] tresor_worker_peers::slots::ServeError),
+    /// An ephemeral worker has not reached the cluster for so long that it was removed.
+    #[error(
+        "the cluster has not answered this ephemeral worker for ten minutes; start it again, so that it joins anew"
+    )]
+    Forgotten,
 }
 
 impl AgentError {
@@ -35,6 +40,7 @@ impl AgentError {
         match self {
             Self::Folder { source, .. } => source.kind(),
             Self::Permits { .. } | Self::Slots(_) => Kind::Invalid,
+            Self::Forgotten => Kind::Retry,
         }
     }
 }

@@ -23,6 +23,8 @@ const TICK: Duration = Duration::from_secs(2);
 const NEW_SILENCE: Duration = Duration::from_secs(30);
 /// A disk that needs longer for one block counts as hung. A busy hypervisor's disk can take seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same while other workers' backups wait for the index on that disk.
+const AWAITED_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The present faults of this host, with their reasons. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -55,26 +57,41 @@ impl HostFaults {
 }
 
 /// Probes the disk with the worker's data for ever. Only one probe runs at a time, so a hung disk blocks one thread.
-pub(super) async fn watch_disk(folder: PathBuf, faults: HostFaults) {
+pub(super) async fn watch_disk(folder: PathBuf, faults: HostFaults, slots: Arc<Slots>) {
+    let mut due = Instant::now() + INTERVAL;
     loop {
-        sleep(INTERVAL).await;
+        sleep(TICK).await;
+        if Instant::now() < due && !slots.has_running_calls() {
+            continue;
+        }
+        due = Instant::now() + INTERVAL;
         let probed = folder.clone();
         let probe = async { alone(move || write_block(&probed)).await? };
-        judge_disk(&folder, probe, &faults).await;
+        judge_disk(&folder, probe, &faults, || slots.has_running_calls()).await;
     }
 }
 
-async fn judge_disk(folder: &Path, probe: impl Future<Output = io::Result<()>>, faults: &HostFaults) {
+async fn judge_disk(
+    folder: &Path,
+    probe: impl Future<Output = io::Result<()>>,
+    faults: &HostFaults,
+    is_awaited: impl Fn() -> bool,
+) {
     let (mut probe, folder) = (std::pin::pin!(probe), folder.display());
-    let result = match timeout(DISK_TIMEOUT, &mut probe).await {
-        Ok(result) => result,
-        Err(_) => {
-            let why = format!(
-                "a write in {folder} has hung for more than {} s",
-                DISK_TIMEOUT.as_secs()
-            );
+    let began = Instant::now();
+    let result = loop {
+        if let Ok(result) = timeout(Duration::from_secs(1), &mut probe).await {
+            break result;
+        }
+        let limit = if is_awaited() {
+            AWAITED_DISK_TIMEOUT
+        } else {
+            DISK_TIMEOUT
+        };
+        if began.elapsed() >= limit {
+            let why = format!("a write in {folder} has hung for more than {} s", limit.as_secs());
             faults.set(WorkerFaultKind::Disk, Err(why));
-            probe.await
+            break probe.await;
         }
     };
     let result = result.map_err(|error| format!("could not write in {folder}: {error}"));
@@ -90,12 +107,14 @@ fn write_block(folder: &Path) -> io::Result<()> {
 
 /// Reports for one incarnation of the worker, until the task is aborted.
 pub(super) async fn report(coordinator: Arc<dyn Coordinator>, life: Life, faults: HostFaults, slots: Arc<Slots>) {
-    let mut due = Instant::now();
+    let (mut due, mut reported) = (Instant::now(), 0);
     loop {
         sleep(TICK).await;
-        let (faults, silence) = (faults.messages(), slots.shortest_silence());
-        let is_urgent = silence.is_some_and(|silence| silence < NEW_SILENCE);
-        if faults.is_empty() && silence.is_none() || !is_urgent && Instant::now() < due {
+        let (faults, silence, unopened) = (faults.messages(), slots.shortest_silence(), slots.unopened_vaults());
+        let has_new_fault = std::mem::replace(&mut reported, faults.len()) < faults.len();
+        let is_urgent = has_new_fault || silence.is_some_and(|silence| silence < NEW_SILENCE);
+        let is_healthy = faults.is_empty() && silence.is_none() && unopened.is_empty();
+        if is_healthy || !is_urgent && Instant::now() < due {
             continue;
         }
         due = Instant::now() + INTERVAL;
@@ -103,6 +122,7 @@ pub(super) async fn report(coordinator: Arc<dyn Coordinator>, life: Life, faults
             life: life.0.to_vec().into(),
             faults,
             silent_peers: slots.probe_silent_peers().await,
+            unopened_vaults: unopened.iter().map(|vault| vault.0.to_vec().into()).collect(),
         };
         match coordinator.report_health(&report).await {
             Ok(answer) => answer
@@ -121,27 +141,30 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_has_a_fault_while_a_write_hangs() {
-        let faults = HostFaults::default();
-        let hanging = async {
-            sleep(DISK_TIMEOUT / 2).await;
+        for (is_awaited, limit) in [(false, DISK_TIMEOUT), (true, AWAITED_DISK_TIMEOUT)] {
+            let faults = HostFaults::default();
+            let hanging = async {
+                sleep(limit / 2).await;
+                assert_eq!(faults.messages(), []);
+                sleep(limit).await;
+                let why = format!("a write in /data has hung for more than {} s", limit.as_secs());
+                assert_eq!(faults.messages()[0].why, why);
+                Ok(())
+            };
+            judge_disk(Path::new("/data"), hanging, &faults, || is_awaited).await;
             assert_eq!(faults.messages(), []);
-            sleep(DISK_TIMEOUT).await;
-            assert_eq!(faults.messages()[0].why, "a write in /data has hung for more than 15 s");
-            Ok(())
-        };
-        judge_disk(Path::new("/data"), hanging, &faults).await;
-        assert_eq!(faults.messages(), []);
+        }
     }
 
     #[tokio::test]
     async fn a_disk_has_a_fault_until_a_write_succeeds_and_the_probe_leaves_no_file() {
         let (faults, parent) = (HostFaults::default(), tempfile::tempdir().unwrap());
         let folder = parent.path().join("data");
-        judge_disk(&folder, async { write_block(&folder) }, &faults).await;
+        judge_disk(&folder, async { write_block(&folder) }, &faults, || false).await;
         assert_eq!(faults.messages()[0].kind(), Some(WorkerFaultKind::Disk));
 
         std::fs::create_dir(&folder).unwrap();
-        judge_disk(&folder, async { write_block(&folder) }, &faults).await;
+        judge_disk(&folder, async { write_block(&folder) }, &faults, || false).await;
         assert_eq!(faults.messages(), []);
         assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
     }

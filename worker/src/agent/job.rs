@@ -20,6 +20,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::values::ClaimState;
 use tresor_worker_host::progress::Stage as Times;
 use tresor_worker_hypervisor::live::LiveConfig;
 use tresor_worker_hypervisor::processes::Processes;
@@ -41,7 +42,7 @@ use super::log::ASKED;
 use super::port::store::{StoreTask, StoreWork};
 use super::port::{CallError, Completion, Coordinator, Lease, Life, Work};
 use super::progress::{Activity, Stage, Stop, StopCause};
-use super::store_reports::StoreReports;
+use super::store_reports::{StoreReports, read_claim};
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
 use super::work::{self, AttemptSuccess};
@@ -452,7 +453,11 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
                 _ => tracing::warn!(target: ASKED, ?kind, error = chain, interrupted, "attempt failed"),
             }
             let vault = &job.lease.vault;
-            failure_of(error, (&vault.name, &vault.url), job.lease.work.item())
+            let failure = failure_of(error, (&vault.name, &vault.url), job.lease.work.item());
+            Failure {
+                misses_store: misses_store(job, &failure).await,
+                ..failure
+            }
         }
     };
     let failure = job.processes.keep_open(job.lease.id.job, failure);
@@ -462,6 +467,22 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
         Some(StopCause::Expired) => LOST,
         _ => failure.kind.word(),
     }
+}
+
+/// Whether an attempt has failed because the whole store is out of this worker's sight. That is no evidence of lost objects.
+async fn misses_store(job: &Job, failure: &Failure) -> bool {
+    let vault = &job.lease.vault;
+    let may_be_host = matches!(failure.kind, Kind::Missing | Kind::Denied | Kind::Invalid) && !failure.of_machine;
+    let is_unopened = job.opened.get().is_none() && vault.stores.is_empty();
+    // A home has no second worker that could see more.
+    let Some(claim) = vault
+        .claim
+        .filter(|_| may_be_host && is_unopened && job.slots.is_some())
+    else {
+        return false;
+    };
+    let (state, _) = read_claim(&job.vaults, vault.id, &vault.url, claim).await;
+    matches!(state, ClaimState::Lost | ClaimState::Away)
 }
 
 /// Reports a failure, and retries until the coordinator answers.

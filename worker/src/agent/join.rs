@@ -5,11 +5,12 @@
 //! cluster.json   the cluster's name and where its coordinators are
 //! joining        while it joins: the private key and the number of the attempt (0600)
 //! another/       while it joins another cluster: the same files, which then take the place of those above
+//! ephemeral/     the same files of an ephemeral worker, which joins anew at each start
 //! ```
 //! The process saves its key and number before the first request. So an interrupted join can be repeated, and creates only one node.
 //! The process sends the token only to servers with a certificate from the CA whose fingerprint is in the token.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ use super::port::CallError;
 pub(super) const IDENTITY: &str = "identity";
 const JOINING: &str = "joining";
 const ANOTHER: &str = "another";
+const EPHEMERAL: &str = "ephemeral";
 const VERSION: u32 = 1;
 /// Request timeout. A request waits for a log entry to commit.
 const CALL: Duration = Duration::from_secs(20);
@@ -202,12 +204,45 @@ impl Membership {
     ///
     /// Fails with [`JoinError::Joined`] if the directory has a membership. A failed join can be repeated with the same token.
     pub async fn join(folder: &Path, addresses: Vec<String>, token: &JoinToken, name: &str) -> Result<Self, JoinError> {
-        if let Some(there) = Self::load(folder)? {
-            return Err(JoinError::Joined {
+        Self::join_as(folder, addresses, token, name, false).await
+    }
+
+    /// Joins as a new ephemeral worker, which the cluster forgets after it has left. Also returns the directory with its membership.
+    ///
+    /// Fails with [`JoinError::Joined`] if `folder` belongs to a worker that is not ephemeral.
+    pub async fn join_ephemeral(
+        folder: &Path,
+        addresses: Vec<String>,
+        token: &JoinToken,
+        name: &str,
+    ) -> Result<(Self, PathBuf), JoinError> {
+        files::make_folder(folder)?;
+        let _lock = Lock::take(&folder.join("lock"), &Holder::this("worker start"), Duration::ZERO)?;
+        Self::check_vacant(folder)?;
+        let own = folder.join(EPHEMERAL);
+        if own.exists() {
+            remove_folder(&own)?;
+        }
+        Ok((Self::join_as(&own, addresses, token, name, true).await?, own))
+    }
+
+    fn check_vacant(folder: &Path) -> Result<(), JoinError> {
+        Self::load(folder)?.map_or(Ok(()), |there| {
+            Err(JoinError::Joined {
                 who: there.identity.current().name().short(),
                 cluster: there.cluster_name,
-            });
-        }
+            })
+        })
+    }
+
+    async fn join_as(
+        folder: &Path,
+        addresses: Vec<String>,
+        token: &JoinToken,
+        name: &str,
+        ephemeral: bool,
+    ) -> Result<Self, JoinError> {
+        Self::check_vacant(folder)?;
         files::make_folder(folder)?;
         let joining = JoinProgress::begin(&folder.join(JOINING), token)?;
         let contact = first_contact(&addresses, token.ca).await?;
@@ -218,11 +253,17 @@ impl Membership {
             name: name.to_owned(),
             address: String::new(),
             idempotency_key: joining.number.to_vec().into(),
+            ephemeral,
         };
         let answer = call(&connector, "join the cluster", || async {
             join_client(&connector).join(timed(request.clone())).await
         })
         .await?;
+        if ephemeral && !answer.ephemeral {
+            return Err(JoinError::Answer(format!(
+                "it knows no ephemeral workers; run `tresor worker remove {name}`, and upgrade all coordinators"
+            )));
+        }
         let identity = identity_of(&joining.key, &answer, &contact.ca, contact.server.name.cluster)?;
         let coordinators = if answer.coordinators.is_empty() {
             addresses

@@ -2,7 +2,8 @@
 //!
 //! It guarantees the following:
 //! 1. A lease is renewed from its arrival until its attempt was reported. The first renewal goes out at once.
-//! 2. Attempts that need a permit, and their reports, never exceed the permits. No job has two attempts.
+//! 2. Attempts that need a permit, and their reports, never exceed the permits. Maintenance does not count, but starts only on a free permit.
+//!    No job has two attempts.
 //! 3. An attempt that needs its lease stops when the lease expires by our own clock. Every attempt stops if the coordinator says that its
 //!    lease has ended or its job is cancelled.
 //! 4. If a coordinator is unreachable, refuses calls or sends invalid replies, only new work has to wait. The loop ends only on shutdown.
@@ -21,24 +22,23 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 use tresor_proto::trace;
 use tresor_proto::v1::lease::Work as Message;
-use tresor_vocabulary::causes::chain;
+
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
-use tresor_vocabulary::values::WorkerFaultKind;
+
 use tresor_worker_drill::Drills;
-use tresor_worker_hypervisor::live::discover;
+
 use tresor_worker_hypervisor::processes::{JobsToStop, Processes};
 use tresor_worker_mount::guest_files;
 use tresor_worker_peers::helpers::PermitPool;
 use tresor_worker_peers::slots::Slots;
 use tresor_worker_peers::slots::watch::follow;
 use tresor_worker_pipeline::limits::{Limits, PENDING_PAUSE};
-use tresor_worker_provider::discovery::Discovery;
 
 use super::calls::{self, PAUSES};
 use super::config::AgentConfig;
+use super::error::AgentError;
 use super::failure::Failure;
-use super::health::{self, HostFaults};
 use super::host_prober::HostProber;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
@@ -46,6 +46,7 @@ use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, 
 use super::progress::StopCause;
 use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
+use super::{leave, reporters};
 
 /// Maximum duration of a long poll for work. It is also capped at a third of a lease, because the lease counts from the request.
 const POLL: Duration = Duration::from_secs(20);
@@ -61,6 +62,9 @@ const LOGS_MAX: usize = 64;
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
 /// How long a shutdown waits for the attempts' final reports. A new leader is elected within seconds.
 const LEAVING: Duration = Duration::from_secs(15);
+
+/// How long an ephemeral worker runs without an answered heartbeat. The cluster has forgotten it by then, so only a new join helps.
+const FORGOTTEN: Duration = Duration::from_secs(600);
 
 enum Event {
     Registered(Result<Registered, CallError>),
@@ -123,6 +127,7 @@ pub(super) struct Agent {
     /// The shares of limits have changed since the last heartbeat began.
     is_nudged: bool,
     beaten_at: Option<Instant>,
+    answered_at: Instant,
     is_beating: bool,
     due: Timetable,
     registering: Backoff,
@@ -168,6 +173,7 @@ impl Agent {
             is_beating: false,
             is_nudged: false,
             beaten_at: None,
+            answered_at: now,
             due: Timetable {
                 register: now,
                 poll: now,
@@ -181,7 +187,7 @@ impl Agent {
         }
     }
 
-    pub(super) async fn run(mut self, shutdown: CancellationToken) {
+    pub(super) async fn run(mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
         let limits = Arc::clone(&self.limits);
         loop {
             self.config.metrics.turn();
@@ -208,6 +214,9 @@ impl Agent {
             self.apply(life, event, now);
             self.desk.set_jobs(self.running_count());
             self.upkeep(now);
+            if self.config.is_ephemeral && self.leaving.is_none() && now >= self.answered_at + FORGOTTEN {
+                self.begin_leaving(now);
+            }
             if let Some(leaving) = &self.leaving
                 && (self.running.is_empty() || now >= leaving.leave)
             {
@@ -227,7 +236,14 @@ impl Agent {
         self.jobs.shutdown().await;
         let logs = async { while self.logs.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(LOGS_LEAVING, logs).await;
+        if !shutdown.is_cancelled() {
+            return Err(AgentError::Forgotten);
+        }
+        if self.terms.is_some() && (self.config.is_ephemeral || self.config.hand_over.is_cancelled()) {
+            leave::hand_over(self.coordinator.as_ref(), self.life).await;
+        }
         tracing::info!("the worker has stopped");
+        Ok(())
     }
 
     fn start_calls(&mut self, now: Instant) {
@@ -302,7 +318,16 @@ impl Agent {
             return 0;
         }
         let running = self.running_count().saturating_add(self.desk.ranges());
-        self.config.permits.saturating_sub(running)
+        // The worker of a home runs one job at a time, whatever its kind.
+        let maintenance = self
+            .running
+            .values()
+            .filter(|running| running.is_maintenance && self.slots.is_some());
+        let permits = self
+            .config
+            .permits
+            .saturating_add(u32::try_from(maintenance.count()).unwrap_or(0));
+        permits.min(self.config.jobs_max).saturating_sub(running)
     }
 
     /// The next deadline at which the loop must wake without an event.
@@ -334,7 +359,13 @@ impl Agent {
             Event::Time => {}
             Event::Stop => self.begin_leaving(now),
             Event::Shares => self.nudge(now),
-            Event::Ended => self.running.retain(|_, running| !running.ended.is_cancelled()),
+            Event::Ended => {
+                self.running.retain(|_, running| !running.ended.is_cancelled());
+                // The job's part of a shared limit is free only after a heartbeat.
+                if self.limits.until().is_some() {
+                    self.nudge(now);
+                }
+            }
             // Ignore replies to calls of an earlier incarnation.
             event if life != self.life => drop(event),
             Event::Registered(answer) => {
@@ -364,40 +395,13 @@ impl Agent {
                 self.due.beat = now;
                 self.due.poll = now;
                 self.terms = Some(terms);
-                self.seeing.clear();
-                let faults = HostFaults::default();
-                // A standalone node has no slots, and no other worker that could take its work.
-                if let Some(slots) = self.slots.clone() {
-                    let probing = health::watch_disk(self.config.folder.clone(), faults.clone());
-                    let reporting = health::report(Arc::clone(&self.coordinator), self.life, faults.clone(), slots);
-                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(probing)));
-                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(reporting)));
-                }
-                let is_in_cluster = self.slots.is_some();
-                let machines = self.config.machines.as_ref().filter(|_| self.config.jobs);
-                if let Some(hypervisor) = machines.and_then(|machines| machines.clone().libvirt().ok()) {
-                    let coordinator = Arc::clone(&self.coordinator);
-                    let metrics = Arc::clone(&self.config.metrics);
-                    let memory = self.config.drills.as_ref().map_or(0, |drills| drills.memory);
-                    let changed = Arc::clone(&self.processes.vms_changed);
-                    let reporting =
-                        discover::report_scans(hypervisor, coordinator, self.life, memory, changed, move |scan| {
-                            let scan = scan.map(|states| metrics.machines.seen.set(states.into_iter()));
-                            // A home only guesses that its host has a libvirt. A cluster's worker was told so.
-                            if is_in_cluster {
-                                faults.set(WorkerFaultKind::Hypervisor, scan.map_err(|error| chain(error)));
-                            }
-                        });
-                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(reporting)));
-                }
-                if let Some(host) = machines.cloned() {
-                    let discovery = Discovery {
-                        host,
-                        coordinator: Arc::clone(&self.coordinator),
-                        life: self.life,
-                    };
-                    self.seeing.push(AbortOnDropHandle::new(tokio::spawn(discovery.run())));
-                }
+                self.seeing = reporters::start(
+                    &self.config,
+                    &self.coordinator,
+                    self.life,
+                    self.slots.as_ref(),
+                    &self.processes,
+                );
                 match &self.slots {
                     Some(slots) => slots.begin(self.life),
                     None => {
@@ -497,6 +501,7 @@ impl Agent {
             before.get_or_insert_with(|| running.ended.clone());
         }
         let mut running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
+
         // A job that needs no key gets zeros. A key job may use a recovery kit, and ends with its lease.
         let is_key_job = matches!(lease.work, Work::Plain(Message::Keys(_)));
         running.vault = (!is_key_job && *lease.vault.key.expose() != [0; 32]).then_some(lease.vault.id);
@@ -608,6 +613,7 @@ impl Agent {
         }
         self.vaults.loans.renew(&answer.key_loans, now);
         self.config.metrics.note_beat(answer.drained);
+        self.answered_at = now;
         self.beating.reset();
         self.registering.reset();
         self.due.beat = self.due.beat.max(sent + beat);

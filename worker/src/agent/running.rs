@@ -20,6 +20,8 @@ pub(super) struct RunningAttempt {
     pub(super) needs_lease: bool,
     /// Whether the attempt needs no permit.
     pub(super) is_detached: bool,
+    /// Whether a backup or a restore may start on the attempt's permit.
+    pub(super) is_maintenance: bool,
     pub(super) outlives_worker: bool,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
@@ -58,6 +60,15 @@ impl RunningAttempt {
             vault: None,
             needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
             is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
+            is_maintenance: matches!(
+                work,
+                Some(
+                    Work::Verify(_)
+                        | Work::Sweep(_)
+                        | Work::Store(_)
+                        | Work::Plain(Message::Delete(_) | Message::Locks(_))
+                )
+            ),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

@@ -27,7 +27,7 @@ use super::vaults::Vaults;
 use crate::metrics::{Metrics, Sources};
 
 /// Works for a cluster until `shutdown`. Then it starts no new job, and stops the running ones after [`AgentConfig::finish_time`].
-/// It reports them, so that other workers get them at once. It fails only at startup; no behaviour of a coordinator ends it.
+/// It reports them, so that other workers get them at once. It fails only at startup, or if the cluster has forgotten an ephemeral worker.
 pub async fn run(
     config: AgentConfig,
     coordinator: impl Coordinator,
@@ -109,11 +109,11 @@ pub async fn run(
         (desk, open_points, drills),
         processes,
     );
-    Box::pin(agent.run(shutdown)).await;
+    let result = Box::pin(agent.run(shutdown)).await;
     // Detach the metrics from the vaults and slots, which they would keep open.
     drop(attached);
     // Serve other workers until the last job has ended. Then close the databases, and release the lock last.
     stop.cancel();
     while beside.join_next().await.is_some() {}
-    Ok(())
+    result
 }

@@ -129,6 +129,23 @@ fn lifecycle(seen: Lifecycle, is_complete: bool) -> Finding {
     })
 }
 
+/// The state of our claim in a store, and the reason unless it is ours.
+pub(super) async fn read_claim(vaults: &Vaults, vault: VaultId, url: &str, ours: ListedClaim) -> (ClaimState, String) {
+    let reading = async {
+        let store = vaults.opened_for_claims(vault, url).await?;
+        Ok::<_, JobError>(check_standing(store.backend.as_ref(), vault, ours).await?)
+    };
+    let read = timeout(CLAIMS_MAX, reading).await;
+    match read.unwrap_or_else(|_| Err(JobError::Slow(url.to_owned()))) {
+        Ok(()) => (ClaimState::Ours, String::new()),
+        Err(error) => match vault_error(&error) {
+            Some(VaultError::TakenOver(..)) => (ClaimState::TakenOver, chain(&error)),
+            Some(VaultError::ClaimGone(..)) => (ClaimState::Lost, chain(&error)),
+            _ => (ClaimState::Away, chain(&error)),
+        },
+    }
+}
+
 /// Reads the claims of a store for the leader, and reports the result if it has changed.
 pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<Vaults>, check: v1::ClaimCheck) {
     let Ok(vault) = VaultId::from_slice(&check.vault) else {
@@ -138,19 +155,7 @@ pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<V
         number: check.number,
         cluster: ClusterId(check.cluster),
     };
-    let reading = async {
-        let store = vaults.opened_for_claims(vault, &check.url).await?;
-        Ok::<_, JobError>(check_standing(store.backend.as_ref(), vault, ours).await?)
-    };
-    let read = timeout(CLAIMS_MAX, reading).await;
-    let (state, why) = match read.unwrap_or_else(|_| Err(JobError::Slow(check.url.clone()))) {
-        Ok(()) => (ClaimState::Ours, String::new()),
-        Err(error) => match vault_error(&error) {
-            Some(VaultError::TakenOver(..)) => (ClaimState::TakenOver, chain(&error)),
-            Some(VaultError::ClaimGone(..)) => (ClaimState::Lost, chain(&error)),
-            _ => (ClaimState::Away, chain(&error)),
-        },
-    };
+    let (state, why) = read_claim(&vaults, vault, &check.url, ours).await;
     if ClaimState::of(&check.known) == Some(state) {
         return;
     }

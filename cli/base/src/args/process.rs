@@ -94,6 +94,11 @@ pub struct WorkerStartArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
+    /// Join anew at each start, and let the cluster forget this worker after it stops. It hosts no VM. Its default name
+    /// gets a random suffix
+    #[arg(long, requires = "join")]
+    pub ephemeral: bool,
+
     /// The address at which other workers reach this one; it listens on that port: HOST:PORT [default: this host's
     /// address and 7422, or a free port]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "no_slots")]
@@ -120,15 +125,17 @@ pub struct WorkerStartArgs {
     #[arg(long, value_name = "NAME", default_value = "")]
     pub region: String,
 
-    /// A label; may be repeated
+    /// A label; may be repeated. `tresor.maintenance=off` keeps verify, replication and garbage collection away
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
 
-    /// The maximum number of concurrent jobs on this worker
+    /// The maximum number of concurrent jobs on this worker. Backups and restores do not wait for a permit that
+    /// maintenance holds
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub permits: u32,
 
-    /// Memory for jobs: the worker runs only as many as fit, with about 680 MB for each, and never more than --permits
+    /// Memory for jobs: the worker runs only as many as fit, with about 680 MB for each. Allow one more than --permits, or
+    /// restores wait for maintenance
     #[arg(long, value_name = "SIZE", value_parser = super::limit::parse_memory)]
     pub memory: Option<u64>,
 

@@ -12,7 +12,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListMachinesRequest};
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::provider::machine_id;
-use tresor_vocabulary::values::MachineStanding;
+use tresor_vocabulary::values::{MachineStanding, WorkerFaultKind};
 use tresor_worker::live::hypervisor::Hypervisor as _;
 
 use crate::output::some;
@@ -92,6 +92,9 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
             .rows
             .extend(provided.filter(|row| args.standing.as_ref().is_none_or(|wanted| *wanted == row.standing)));
     }
+    if let Some(cluster) = cluster.as_ref().filter(|cluster| !cluster.is_of_home()) {
+        warn_of_hypervisors(app, cluster).await;
+    }
     let shown = Machines {
         machines: listed.rows.into_iter().map(MachineOutput::from).collect(),
     };
@@ -99,6 +102,24 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
         false => table(&shown.machines),
         true => String::from("no such VMs; workers see those of libvirt if `uri` in [machines] of config.toml is set"),
     }))
+}
+
+/// Names the workers whose VMs are missing from the list. A caller who may not list workers still gets the list.
+async fn warn_of_hypervisors(app: &App, cluster: &Cluster) {
+    let Ok(workers) = cluster.workers(Default::default(), None).await else {
+        return;
+    };
+    for worker in workers.rows {
+        for fault in worker
+            .faults
+            .iter()
+            .filter(|fault| fault.kind() == Some(WorkerFaultKind::Hypervisor))
+        {
+            let why = human::plain(&fault.why);
+            app.screen
+                .say(&format!("warning: worker {} cannot list its VMs: {why}", worker.name));
+        }
+    }
 }
 
 /// The machines of this host's providers. A node that runs for one command does not list them.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -15,6 +16,7 @@ use tresor_cli_base::config::{StoreTables, servers};
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Answer;
 use tresor_coordinator::rpc::http::{self, Monitored};
+use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::home::host_name;
 use tresor_worker::limits::permits_within;
@@ -69,6 +71,9 @@ async fn watched(listener: Option<TcpListener>, metrics: Arc<Metrics>, stop: Can
 
 fn labels(pairs: &[String]) -> Result<BTreeMap<String, String>, CliError> {
     let pair = |text: &String| match text.split_once('=') {
+        Some(("tresor.maintenance", value)) if !matches!(value, "on" | "off") => {
+            Err(CliError::usage(format!("--label {text}: the value must be on or off")))
+        }
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(CliError::usage(format!("--label {text}: must be KEY=VALUE"))),
     };
@@ -96,14 +101,10 @@ fn listen(address: Option<&str>, membership: &Membership) -> Result<Listen, CliE
     })
 }
 
-pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliError> {
-    let joining = "tresor worker start --join HOST:PORT --token-file FILE";
-    check_joining(&args.join, &args.for_joining(), joining)?;
-    let data = args.data.unwrap_or_else(|| app.settings.home.value.join("worker"));
-    let labels = labels(&args.labels)?;
-    let (_signals, cancel) = app.signals()?;
+/// Loads the worker's membership, or joins with the token.
+async fn load_or_join(args: &WorkerStartArgs, data: &Path) -> Result<Membership, CliError> {
     let unusable = |error| failed("could not open the worker", error);
-    let membership = match (Membership::load(&data).map_err(unusable)?, &args.token_file) {
+    Ok(match (Membership::load(data).map_err(unusable)?, &args.token_file) {
         (Some(membership), token) => {
             // Repeating the first start's options, even without the token, does not join again. But a token from another CA means a new cluster.
             let token = token.as_ref().and_then(|path| read_token(path).ok());
@@ -111,7 +112,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
                 None => membership,
                 Some(token) => {
                     let name = args.name.clone().unwrap_or_else(host_name);
-                    let joining = Membership::join_another(&data, args.join.clone(), &token, &name);
+                    let joining = Membership::join_another(data, args.join.clone(), &token, &name);
                     Box::pin(joining)
                         .await
                         .map_err(|error| failed("could not join the other cluster", error))?
@@ -121,7 +122,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         (None, Some(token)) => {
             let name = args.name.clone().unwrap_or_else(host_name);
             let token = read_token(token)?;
-            let joining = Membership::join(&data, args.join.clone(), &token, &name);
+            let joining = Membership::join(data, args.join.clone(), &token, &name);
             Box::pin(joining)
                 .await
                 .map_err(|error| failed("could not join the cluster", error))?
@@ -132,9 +133,33 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
                 "tresor worker start --join HOST:PORT --token-file FILE",
             ));
         }
+    })
+}
+
+async fn join_ephemeral(args: &WorkerStartArgs, data: &Path, token: &Path) -> Result<(Membership, PathBuf), CliError> {
+    // After a crash, the cluster still knows the earlier worker of this host for some minutes.
+    let unique = || format!("{}-{}", host_name(), hex(&random_bytes::<3>()));
+    let (name, token) = (args.name.clone().unwrap_or_else(unique), read_token(token)?);
+    Box::pin(Membership::join_ephemeral(data, args.join.clone(), &token, &name))
+        .await
+        .map_err(|error| failed("could not join the cluster", error))
+}
+
+pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliError> {
+    let joining = "tresor worker start --join HOST:PORT --token-file FILE";
+    check_joining(&args.join, &args.for_joining(), joining)?;
+    let data = args
+        .data
+        .clone()
+        .unwrap_or_else(|| app.settings.home.value.join("worker"));
+    let labels = labels(&args.labels)?;
+    let (signals, cancel) = app.signals()?;
+    let (membership, membership_folder) = match &args.token_file {
+        Some(token) if args.ephemeral => join_ephemeral(&args, &data, token).await?,
+        _ => (load_or_join(&args, &data).await?, data.clone()),
     };
     let client = membership
-        .client(&data, args.coordinators)
+        .client(&membership_folder, args.coordinators)
         .map_err(|error| failed("could not use the addresses of the coordinators", error))?;
     let name = membership.identity.current().name();
     app.screen.note(&format!(
@@ -153,6 +178,9 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         true => None,
         false => Some(listen(args.serve_address.as_deref(), &membership)?),
     };
+    let jobs_max = args.memory.map_or(u32::MAX, |memory| {
+        permits_within(memory, u32::MAX, app.settings.cores.value)
+    });
     let config = AgentConfig {
         jobs: !args.no_jobs,
         region: args.region,
@@ -161,9 +189,10 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
             listen,
         }),
         labels,
-        permits: args.memory.map_or(args.permits, |memory| {
-            permits_within(memory, args.permits, app.settings.cores.value)
-        }),
+        permits: args.permits.min(jobs_max),
+        jobs_max,
+        hand_over: signals.terminated.clone(),
+        is_ephemeral: args.ephemeral,
         reaches: args.reaches,
         effort: app.settings.effort(),
         metrics: Arc::clone(&metrics),
@@ -174,7 +203,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
     };
     let stores = StoreTables::new(app.settings.stores.clone(), &app.settings.home.value);
     let running = agent::run(config, client, Arc::new(stores), cancel.clone());
-    let renewing = membership.keep_renewed(&data, cancel.clone());
+    let renewing = membership.keep_renewed(&membership_folder, cancel.clone());
     let (result, (), ()) = tokio::join!(
         async {
             let result = Box::pin(running).await;

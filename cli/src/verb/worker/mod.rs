@@ -43,6 +43,8 @@ pub(crate) struct WorkerOutput {
     takers: Option<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     faults: Vec<FaultOutput>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ephemeral: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,6 +79,7 @@ impl From<v1::Worker> for WorkerOutput {
             region: some(worker.region),
             items: worker.items,
             takers: worker.takers,
+            ephemeral: worker.ephemeral,
             faults: worker
                 .faults
                 .into_iter()
@@ -207,6 +210,7 @@ fn details(worker: &WorkerOutput) -> String {
         ("region", worker.region.clone().unwrap_or_default()),
         ("state", worker.state.clone()),
         ("faults", faults(worker)),
+        ("ephemeral", String::from(if worker.ephemeral { "yes" } else { "" })),
         ("last seen", heard(worker)),
         ("clock", clock(worker.clock_ms)),
         ("version", worker.version.clone()),

@@ -212,10 +212,16 @@ impl JoinService {
         // Use this coordinator's name, because it has checked the token, and the caller has no name yet.
         let actor = Actor::Member(handle.me());
         let command = match role {
-            Role::Worker => Command::AddWorker(WorkerSpec {
-                name: request.name.clone(),
-                token: Some(token.id),
-            }),
+            Role::Worker => {
+                let spec = WorkerSpec {
+                    name: request.name.clone(),
+                    token: Some(token.id),
+                };
+                match request.ephemeral {
+                    true => Command::AddEphemeralWorker(spec),
+                    false => Command::AddWorker(spec),
+                }
+            }
             Role::Coordinator => {
                 check_address(&request.address)?;
                 Command::AddMember(MemberSpec {
@@ -259,6 +265,7 @@ impl JoinService {
             ca_certificate: authority.certificate().der().to_vec().into(),
             coordinators,
             members,
+            ephemeral: handle.read(|state| role == Role::Worker && state.is_ephemeral(WorkerId(id))),
             cluster_key: match role {
                 Role::Coordinator => self.key.expose().to_vec().into(),
                 Role::Worker => bytes::Bytes::new(),

@@ -31,6 +31,7 @@ pub mod key_loans;
 mod lent_keys;
 mod login_throttle;
 pub mod metrics;
+mod own_disk;
 mod page;
 pub mod peer;
 mod permissions;

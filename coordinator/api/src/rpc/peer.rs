@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::{Request, Response, Status, Streaming};
 use tresor_coordinator_node::node::Handle;
+use tresor_coordinator_node::node::disk_space::DiskSpace;
 use tresor_coordinator_node::node::driver::SenderInfo;
 use tresor_coordinator_node::node::inbox::{Inbox, SnapshotStep};
 use tresor_coordinator_node::node::log_versions::FORM_UNSAID;
@@ -94,6 +95,8 @@ impl Peer for PeerService {
                 return Err(Status::permission_denied("this coordinator was removed"));
             }
             let clock_ms = message.wall_ms.saturating_sub(jiff::Timestamp::now().as_millisecond());
+            let (free, size) = (message.disk_free, message.disk_size);
+            self.handle.disks().note(from, DiskSpace { free, size });
             let form = u16::try_from(message.form).unwrap_or(u16::MAX).max(FORM_UNSAID);
             self.inbox.message(from, message.message, SenderInfo { clock_ms, form });
         }

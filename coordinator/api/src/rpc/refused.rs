@@ -123,6 +123,10 @@ impl Refused {
             Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "job" => {
                 format!("`tresor job watch {name}` waits for it")
             }
+            Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "worker" => format!(
+                "if this host replaces that worker, or has lost its data, first run `tresor worker remove {name}`; \
+                 otherwise join with another --name"
+            ),
             Self::Node(NodeError::Refused(Refusal::NotApprover(_))) => {
                 String::from("`tresor approval list` shows the rule and the requests")
             }

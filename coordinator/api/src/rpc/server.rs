@@ -132,8 +132,17 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
         key,
         keys_here,
         peer,
+        folder,
         ..
     } = served;
+    // The commands of a home report a full disk themselves.
+    if let Some(folder) = folder.filter(|_| keys_here.is_none()) {
+        tokio::spawn(super::own_disk::watch(
+            folder,
+            services.handle.clone(),
+            stopping.clone(),
+        ));
+    }
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(report_health(reporter, services.handle.clone(), stopping.clone()));
     let mut agent = AgentService::new(services.clone(), key.clone(), stopping.clone());

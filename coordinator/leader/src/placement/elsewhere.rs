@@ -9,7 +9,7 @@ use tresor_coordinator_state::rows::{Job, JobState, Worker};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, WorkerId};
 
-use super::{Unfit, distance, unfit_for_work, unfit_now};
+use super::{Unfit, distance, unfit_for_work, unfit_now_for};
 use crate::presence::Presence;
 
 /// How long a job waits for a free worker that is nearer to its store, or that has not lost it. Milliseconds.
@@ -77,7 +77,7 @@ fn other_workers<'s>(
         .iter()
         .filter(move |(id, row)| **id != except && !row.removed);
     others.filter_map(move |(id, row)| {
-        let is_busy = match unfit_now(state, presence, *id, row, now_ms) {
+        let is_busy = match unfit_now_for(state, presence, *id, row, job, now_ms) {
             None => false,
             Some(Unfit::Busy) => true,
             Some(_) => return None,

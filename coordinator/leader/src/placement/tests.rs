@@ -1,6 +1,7 @@
 //! The choice is the one of a look at all jobs, and looks at few of them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use tresor_coordinator_state::command::{
     Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerCapabilities,
@@ -36,6 +37,7 @@ fn choose_among_all(story: &Story, presence: &Presence, plans: &Plans, id: Worke
     };
     let may_have = |job_id: JobId, job: &Job| {
         unfit_for_work(state, presence, id, worker, job).is_none()
+            && unfit_now_for(state, presence, id, worker, job, 0).is_none()
             && window_is_open(state, plans, job, now)
             && !should_go_elsewhere(state, presence, id, job_id, job, now, 0)
     };
@@ -389,7 +391,7 @@ fn backups_wait_for_the_owners_of_the_index_and_other_jobs_do_not() {
 }
 
 #[test]
-fn who_has_no_slots_has_no_key_and_is_asked_to_read_nothing() {
+fn a_worker_that_serves_peers_is_asked_to_read_with_or_without_slots() {
     let mut story = Story::new();
     let (a, b) = (serves(&mut story, "a"), serves(&mut story, "b"));
     let mut presence = Presence::default();
@@ -400,12 +402,12 @@ fn who_has_no_slots_has_no_key_and_is_asked_to_read_nothing() {
     let job = story.queues(item, MAIN);
     story.leases(job, story.worker);
     let asked = |story: &Story| helpers(&story.state, &presence, story.worker, job, 0);
-    assert_eq!(asked(&story), []);
+    assert_eq!(asked(&story), [a, b]);
     story.does(Command::GrantSlots {
         seen: 0,
         grants: vec![(7, b)],
     });
-    assert_eq!(asked(&story), [b]);
+    assert_eq!(asked(&story), [a, b]);
 }
 
 #[test]

@@ -178,6 +178,7 @@ impl<'s> SiteView<'s> {
         !worker.removed
             && !worker.drained
             && worker.facts.jobs
+            && !self.state.is_ephemeral(id)
             && self.presence.is_present(self.state, id, self.now_ms)
             && !self.presence.without_checks.contains(&id)
             && unreached_store(self.state, worker, self.vault).is_none()

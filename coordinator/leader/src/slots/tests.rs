@@ -6,7 +6,8 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::*;
 use crate::capabilities::Capabilities;
-use crate::health::{PEER_SILENT_MS, REPORT_MS, SilentPeer, note_silent_peers};
+use crate::departures;
+use crate::health::{PEER_SILENT_MS, PEER_UNHEARD_MS, REPORT_MS, SilentPeer, note_silent_peers};
 use crate::presence::LEASE_MS;
 use tresor_testkit::random::{Random, for_seeds};
 
@@ -648,11 +649,15 @@ fn a_slot_that_lacks_entries_goes_back_to_its_owner_to_begin_afresh() {
 impl Lead {
     /// One worker reports that others have not answered it for long enough. Returns those that need no more probes.
     fn misses(&mut self, reporter: usize, silent: &[usize]) -> Vec<WorkerId> {
+        self.misses_for(reporter, silent, PEER_SILENT_MS)
+    }
+
+    fn misses_for(&mut self, reporter: usize, silent: &[usize], silent_ms: u64) -> Vec<WorkerId> {
         let state = &self.story.state;
         let peer = |place: &usize| SilentPeer {
             worker: self.workers[*place],
             serves: state.workers().get(&self.workers[*place]).unwrap().facts.serves.clone(),
-            silent_ms: PEER_SILENT_MS,
+            silent_ms,
         };
         let peers: Vec<SilentPeer> = silent.iter().map(peer).collect();
         note_silent_peers(state, &mut self.presence, self.workers[reporter], &peers, self.now_ms)
@@ -705,4 +710,107 @@ fn no_slots_move_if_all_owners_have_a_fault() {
     lead.misses(0, &[1]);
     lead.misses(1, &[0]);
     assert_eq!(lead.look(), 0);
+}
+
+#[test]
+fn an_owner_that_neither_its_peers_nor_the_leader_hear_loses_its_slots_within_seconds() {
+    let mut lead = Lead::new(4);
+    lead.look();
+    lead.pass(PEER_UNHEARD_MS);
+    lead.misses_for(0, &[1, 2, 3], PEER_UNHEARD_MS);
+    assert_eq!(lead.look(), 0, "the reporter may be the one that is cut off");
+    lead.misses_for(0, &[3], PEER_UNHEARD_MS);
+    assert_eq!(lead.look(), 1024);
+    assert_eq!(lead.load(lead.workers[3]), 0);
+}
+
+impl Lead {
+    fn owners(&self) -> Vec<usize> {
+        let places = 0..self.workers.len();
+        places.filter(|place| self.load(self.workers[*place]) > 0).collect()
+    }
+}
+
+#[test]
+fn a_large_fleet_has_few_owners_and_a_lost_one_is_replaced_for_good() {
+    let mut lead = Lead::new(64);
+    lead.look();
+    assert_eq!(lead.owners(), [0, 1, 2, 3]);
+
+    lead.pass(LEASE_MS);
+    for place in 1..64 {
+        lead.hear(lead.workers[place]);
+    }
+    assert_eq!(lead.look(), 1024);
+    lead.settled();
+    assert_eq!(
+        lead.owners(),
+        [1, 2, 3, 4],
+        "the worker that has returned is not needed"
+    );
+}
+
+#[test]
+fn the_owners_grow_with_the_index_and_the_fleet() {
+    use super::owners::{BYTES_PER_OWNER, owners_needed};
+    let needed =
+        [(0, 1), (0, 10_000), (50 * BYTES_PER_OWNER, 64)].map(|(bytes, workers)| owners_needed(bytes, workers));
+    assert_eq!(needed, [4, 100, 50]);
+
+    let mut lead = Lead::new(16);
+    lead.look();
+    let item = lead.story.protect("large", None);
+    lead.story
+        .uploads(item, MAIN, lead.story.worker, 6 * BYTES_PER_OWNER - (1 << 30));
+    lead.settled();
+    assert_eq!(lead.owners(), [0, 1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn an_upgraded_cluster_in_which_all_own_slots_shrinks_to_twice_the_need() {
+    let mut lead = Lead::new(32);
+    let grants = (0..SLOTS)
+        .map(|slot| (slot, lead.workers[usize::from(slot) / 128]))
+        .collect();
+    lead.story.makes(Command::GrantSlots { seen: 0, grants });
+    assert_eq!(lead.look(), BATCH_SLOTS);
+    assert_eq!(
+        lead.settled()
+            .into_iter()
+            .filter(|slots| *slots > 0)
+            .collect::<Vec<_>>(),
+        [512; 8]
+    );
+}
+
+#[test]
+fn a_worker_without_jobs_is_always_an_owner() {
+    let mut lead = Lead::new(8);
+    let worker = lead.workers[7];
+    let facts = lead.story.state.workers().get(&worker).unwrap().facts.clone();
+    lead.story.does(Command::Register {
+        worker,
+        life: LIFE,
+        facts: WorkerCapabilities { jobs: false, ..facts },
+        kept_life: None,
+    });
+    lead.look();
+    assert_eq!(lead.owners(), [0, 1, 2, 7]);
+}
+
+#[test]
+fn a_leaving_worker_hands_all_its_slots_over_at_once_unless_it_is_the_last() {
+    let mut lead = Lead::new(2);
+    lead.look();
+    let may_exit = |lead: &Lead, place: usize| {
+        departures::may_exit(&lead.story.state, &lead.presence, lead.workers[place], lead.now_ms)
+    };
+    lead.presence.note_leaving(lead.workers[0], LIFE);
+    assert!(!may_exit(&lead, 0));
+    assert_eq!(lead.look(), 2048);
+    assert!(may_exit(&lead, 0));
+
+    lead.presence.note_leaving(lead.workers[1], LIFE);
+    assert!(may_exit(&lead, 1));
+    assert_eq!(lead.settled(), [0, 4096]);
 }

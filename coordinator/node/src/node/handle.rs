@@ -10,6 +10,7 @@ use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
 use tresor_coordinator_state::reply::Reply;
 use tresor_vocabulary::ids::MemberId;
 
+use super::disk_space::DiskSpaces;
 use super::driver::{DriverRequest, DriverResponse};
 use super::error::NodeError;
 use super::stall::StallDetector;
@@ -108,6 +109,7 @@ pub struct Handle {
     applied: watch::Receiver<u64>,
     logged: u64,
     pub(super) stall: StallDetector,
+    disks: DiskSpaces,
 }
 
 impl Handle {
@@ -127,11 +129,16 @@ impl Handle {
             applied,
             logged,
             stall: StallDetector::default(),
+            disks: DiskSpaces::default(),
         }
     }
 
     pub fn me(&self) -> MemberId {
         self.me
+    }
+
+    pub fn disks(&self) -> &DiskSpaces {
+        &self.disks
     }
 
     /// How long the node's thread has been stuck in one step, if that is longer than any caller waits. A hung disk does that.

@@ -3,6 +3,7 @@
 //! [`driver`] has everything except sockets and threads, and [`task`] runs it. Read `handle` for the requests, and `clock` for entry timestamps.
 
 pub mod clock;
+pub mod disk_space;
 pub mod driver;
 pub mod error;
 pub mod handle;

@@ -65,7 +65,11 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
         applies,
         driver.logged(),
     );
-    let mut peers = Peers::new(dial, tokio::runtime::Handle::current());
+    let mut peers = Peers::new(
+        dial,
+        tokio::runtime::Handle::current(),
+        (handle.me(), handle.disks().clone()),
+    );
     set_members(&mut peers, driver.me(), &driver.members());
     let (snapshot_ends, snapshots_ended) = mpsc::channel(STEPS_MAX);
     let task = Task {

@@ -15,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tresor_vocabulary::ids::MemberId;
 
+use crate::node::disk_space::DiskSpaces;
+
 pub use snapshots::send as send_snapshot;
 
 /// Most messages queued for one member: more than a leader has in flight.
@@ -33,15 +35,19 @@ pub(crate) struct Peers {
     dial: Dial,
     runtime: tokio::runtime::Handle,
     peers: BTreeMap<MemberId, Peer>,
+    me: MemberId,
+    disks: DiskSpaces,
 }
 
 impl Peers {
     /// Starts without streams. They will run on `runtime`.
-    pub(crate) fn new(dial: Dial, runtime: tokio::runtime::Handle) -> Self {
+    pub(crate) fn new(dial: Dial, runtime: tokio::runtime::Handle, (me, disks): (MemberId, DiskSpaces)) -> Self {
         Self {
             dial,
             runtime,
             peers: BTreeMap::new(),
+            me,
+            disks,
         }
     }
 
@@ -63,8 +69,13 @@ impl Peers {
             let stop = CancellationToken::new();
             let dial = Arc::clone(&self.dial);
             let to = address.to_owned();
-            self.runtime
-                .spawn(outgoing::run(move || dial(id, &to), waiting, stop.clone()));
+            let (me, disks) = (self.me, self.disks.clone());
+            self.runtime.spawn(outgoing::run(
+                move || dial(id, &to),
+                move || disks.of(me),
+                waiting,
+                stop.clone(),
+            ));
             let peer = Peer {
                 address: address.to_owned(),
                 queue,

@@ -12,6 +12,8 @@ use tresor_proto::v1::RaftMessage;
 use tresor_proto::v1::peer_client::PeerClient;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 
+use crate::node::disk_space::DiskSpace;
+
 /// Messages handed to the connection and not yet sent.
 const IN_FLIGHT_MAX: usize = 256;
 /// Backoff after a broken stream. The first pause is below an election timeout. The longest bounds the delay until a returning member is reached.
@@ -25,6 +27,7 @@ const GOOD: Duration = Duration::from_secs(5);
 /// Sends the messages from `waiting` until `stop`. Messages that arrive while no stream is open are dropped.
 pub(super) async fn run(
     dial: impl Fn() -> Option<Channel> + Send,
+    own_disk: impl Fn() -> DiskSpace + Send,
     mut waiting: mpsc::Receiver<Bytes>,
     stop: CancellationToken,
 ) {
@@ -47,7 +50,8 @@ pub(super) async fn run(
                     message = waiting.recv() => {
                         let Some(message) = message else { return };
                         let wall_ms = jiff::Timestamp::now().as_millisecond();
-                        let message = RaftMessage { message, wall_ms, form: u32::from(LOG_VERSION) };
+                        let DiskSpace { free: disk_free, size: disk_size } = own_disk();
+                        let message = RaftMessage { message, wall_ms, form: u32::from(LOG_VERSION), disk_free, disk_size };
                         // The queue is full, because the other side is slower. Raft sends the message again.
                         let _ = stream.try_send(message);
                     }

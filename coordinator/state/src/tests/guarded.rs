@@ -14,7 +14,8 @@ const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock Creat
 const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueue Hold Keys Protect ProtectMachine QueueForSite \
     RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
 
-const HARMLESS: &str = "AddChannel AddMember AddStandby AddVault AddWorker AdoptPoints AdoptTagged BelieveClock Cancel \
+const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVault AddWorker AdoptPoints \
+    AdoptTagged BelieveClock Cancel \
     Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine DoubtStore Drain \
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \

@@ -459,10 +459,11 @@ impl Player {
         match self.dice.below(12) {
             0 => {
                 let name = String::from(self.dice.pick(&["w1", "w2", "w3"]).unwrap());
-                (
-                    Actor::Member(MemberId(1)),
-                    Command::AddWorker(WorkerSpec { name, token }),
-                )
+                let add = match name == "w3" {
+                    true => Command::AddEphemeralWorker,
+                    false => Command::AddWorker,
+                };
+                (Actor::Member(MemberId(1)), add(WorkerSpec { name, token }))
             }
             1..6 => {
                 let register = Command::Register {

@@ -97,7 +97,7 @@ fn random_commands_are_taken_often_and_of_every_kind() {
         kinds.filter(|kind| !taken.contains_key(kind)).collect()
     };
     // Some are rare: a vault goes only when nothing is left in it. Other games are played for those.
-    for seed in 8..16 {
+    for seed in 8..32 {
         if missing(&taken).is_empty() {
             break;
         }

@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 92;
+pub(super) const KINDS: u8 = 93;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -673,6 +673,10 @@ impl Dice {
                 item: ItemId(self.bytes()),
                 worker: self.text(),
             },
+            92 => Command::AddEphemeralWorker(WorkerSpec {
+                name: self.text(),
+                token: None,
+            }),
             _ => panic!("there are {KINDS} kinds"),
         }
     }

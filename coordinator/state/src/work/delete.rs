@@ -21,7 +21,7 @@ impl JobKind for DeleteJob {
         JobProfile {
             word: values::JobKind::Delete.word(),
             log_version: 4,
-            mode: Mode::Background,
+            mode: Mode::Maintenance,
             host: None,
             reach: StoreRequirement::Main,
             point: None,

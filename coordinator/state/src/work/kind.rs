@@ -71,6 +71,8 @@ pub enum Mode {
     Detached,
     /// As `Detached`. In standalone mode the command does the work, and the job only pins the point.
     Export,
+    /// The job starts only on a free permit, and never keeps a backup or a restore from that permit.
+    Maintenance,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -38,7 +38,7 @@ impl JobKind for LocksJob {
         JobProfile {
             word: values::JobKind::Locks.word(),
             log_version: LOCKS_FORM,
-            mode: Mode::Background,
+            mode: Mode::Maintenance,
             host: None,
             reach: StoreRequirement::Versions(self.store),
             point: if let LockTask::Lock(point, _) | LockTask::Prove(Some(point)) = self.task {

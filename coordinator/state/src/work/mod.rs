@@ -157,7 +157,12 @@ impl Work {
 
     /// Whether a user waits for the data. After the loss of a host, hundreds of backups may be queued, and none is as urgent as one restore.
     pub fn is_awaited(&self) -> bool {
-        self.profile().mode != Mode::Background
+        !matches!(self.profile().mode, Mode::Background | Mode::Maintenance)
+    }
+
+    /// See [`Mode::Maintenance`].
+    pub fn is_maintenance(&self) -> bool {
+        self.profile().mode == Mode::Maintenance
     }
 
     /// Whether the requesting command does the work itself in standalone mode. See [`Mode::Export`].

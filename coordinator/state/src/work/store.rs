@@ -33,7 +33,7 @@ impl JobKind for StoreJob {
         JobProfile {
             word: kind.word(),
             log_version,
-            mode: Mode::Background,
+            mode: Mode::Maintenance,
             host: None,
             reach: StoreRequirement::One(self.store, self.task),
             point: None,

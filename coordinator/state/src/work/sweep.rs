@@ -28,7 +28,7 @@ impl JobKind for SweepJob {
         JobProfile {
             word: values::JobKind::Sweep.word(),
             log_version: 6,
-            mode: Mode::Background,
+            mode: Mode::Maintenance,
             host: None,
             reach: StoreRequirement::Main,
             point: None,

@@ -32,7 +32,7 @@ impl JobKind for VerifyJob {
         JobProfile {
             word: values::JobKind::Verify.word(),
             log_version: 1,
-            mode: Mode::Background,
+            mode: Mode::Maintenance,
             host: None,
             reach: StoreRequirement::Any,
             point: self.point,

@@ -9,9 +9,9 @@ use tresor_coordinator_state::rows::{JobState, VaultState};
 use tresor_coordinator_state::work::InstantRestoreJob;
 use tresor_coordinator_state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX};
 use tresor_proto::v1;
-use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
 use tresor_vocabulary::values::{CoordinatorRole, WorkerState};
+use tresor_vocabulary::{failure, human};
 
 use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
@@ -370,6 +370,19 @@ fn coordinators(seen: ClusterView<'_>, said: &mut Vec<String>) {
     {
         said.push(clock_is_off("coordinator", &node.name, node.clock_ms));
     }
+    for node in seen.coordinators.iter().filter(|node| is_filling(node)) {
+        said.push(format!(
+            "The disk of coordinator {} has only {} free. Free some space, because a coordinator stops when its disk is full",
+            node.name,
+            human::size(node.disk_free)
+        ));
+    }
+}
+
+/// Whether a coordinator's disk is nine tenths full. On a large disk the last tenth is still plenty.
+fn is_filling(node: &v1::Coordinator) -> bool {
+    const PLENTY: u64 = 2 << 30;
+    node.disk_free < (node.disk_size / 10).min(PLENTY)
 }
 
 fn clock_is_off(what: &str, name: &str, clock_ms: i64) -> String {
@@ -406,6 +419,16 @@ fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
         if clock_ms.saturating_abs() > CLOCK_MS {
             said.push(clock_is_off("worker", name, clock_ms));
         }
+    }
+    let mut running_jobs = state
+        .workers()
+        .values()
+        .filter(|row| !row.removed && row.facts.jobs)
+        .peekable();
+    if running_jobs.peek().is_some() && !running_jobs.any(|row| row.facts.allows_maintenance()) {
+        said.push(String::from(
+            "All workers have the label tresor.maintenance=off, so replication, verify, garbage collection and lock renewal wait",
+        ));
     }
     if ready == 0 && (items.protected > 0 || state.open_jobs_count() > 0) {
         said.push(String::from(

@@ -369,6 +369,32 @@ fn clocks_are_told() {
 }
 
 #[test]
+fn a_coordinators_filling_disk_is_named() {
+    let member = |name: &str, disk_free, disk_size| v1::Coordinator {
+        name: name.to_owned(),
+        reachable: true,
+        disk_free,
+        disk_size,
+        ..v1::Coordinator::default()
+    };
+    let members = [
+        member("filling", 900_000_000, 10_000_000_000),
+        member("large", 50_000_000_000, 1_000_000_000_000),
+        member("older", 0, 0),
+    ];
+    let report = reported_with(&story(), &Presence::default(), &members);
+    attends(&report, "The disk of coordinator filling has only");
+    assert_eq!(
+        report
+            .attention
+            .iter()
+            .filter(|line| line.contains("The disk of"))
+            .count(),
+        1
+    );
+}
+
+#[test]
 fn a_cluster_that_was_off_says_when_points_expire_again() {
     let mut story = story();
     story.does(Command::StopExpiry { step: 30 * 24 * HOUR });

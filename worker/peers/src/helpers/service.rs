@@ -146,13 +146,9 @@ async fn read(
         session: told.session,
         start_epoch: told.start_epoch,
     };
-    let listed = works
-        .coordinator
-        .index_vaults(life)
-        .await
-        .map_err(|error| failed(&error))?;
-    let lease = listed
-        .vaults
+    let listed = works.coordinator.helper_vaults(life, id, caller).await;
+    let vaults = listed.map_err(|error| failed(&error))?.vaults;
+    let lease = vaults
         .into_iter()
         .find(|vault| vault.id == told.vault && vault.claim == Some(told.claim));
     let Some(lease) = lease else {

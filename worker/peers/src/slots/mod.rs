@@ -201,6 +201,16 @@ impl Slots {
         self.peers.stop_probing(worker);
     }
 
+    /// The vaults that this worker could not open for its slots.
+    pub fn unopened_vaults(&self) -> Vec<VaultId> {
+        self.owner.unopened()
+    }
+
+    /// Whether backups wait for this worker's index databases now.
+    pub fn has_running_calls(&self) -> bool {
+        self.owner.has_running_calls()
+    }
+
     /// This worker's answers as an owner, and its entries. None if it answers for no slots.
     pub fn numbers(&self) -> Option<Numbers> {
         self.serves.as_ref().map(|_| self.owner.numbers())

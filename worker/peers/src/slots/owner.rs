@@ -133,6 +133,8 @@ pub struct Owner {
     vaults: Arc<SyncRwLock<HashMap<VaultId, Arc<OwnedVault>>>>,
     /// Vaults that cannot store entries, and whether that gap is recorded.
     unkept: Arc<SyncRwLock<BTreeMap<VaultId, bool>>>,
+    /// Vaults that could not be opened, although this worker should reach them.
+    unopened: Arc<SyncRwLock<Vec<VaultId>>>,
     lists: Arc<super::lists::Lists>,
     calls: Arc<Semaphore>,
     damage: Arc<Notify>,
@@ -145,6 +147,7 @@ impl Owner {
             held: Arc::new(RwLock::new(SlotMap::empty())),
             vaults: Arc::default(),
             unkept: Arc::default(),
+            unopened: Arc::default(),
             lists,
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             damage: Arc::default(),
@@ -219,6 +222,18 @@ impl Owner {
     /// Sets the vaults that cannot store entries now, each with whether its gap was recorded.
     pub(crate) fn set_unkept(&self, vaults: BTreeMap<VaultId, bool>) {
         *self.unkept.write().unwrap_or_else(PoisonError::into_inner) = vaults;
+    }
+
+    pub(crate) fn set_unopened(&self, vaults: Vec<VaultId>) {
+        *self.unopened.write().unwrap_or_else(PoisonError::into_inner) = vaults;
+    }
+
+    pub(crate) fn unopened(&self) -> Vec<VaultId> {
+        self.unopened.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn has_running_calls(&self) -> bool {
+        self.calls.available_permits() < CALLS_MAX
     }
 
     /// The answer to an insert into a vault that cannot store entries. None for all other vaults.

@@ -126,8 +126,8 @@ impl Peers {
         Some(peer)
     }
 
-    /// Suspends an owner that did not answer. Returns false if it is unknown or already suspended.
-    pub(crate) fn suspend(&self, worker: WorkerId) -> bool {
+    /// Suspends an owner that did not answer a call, which began at `called`. Returns false if it is unknown or already suspended.
+    pub(crate) fn suspend(&self, worker: WorkerId, called: Instant) -> bool {
         let now = Instant::now();
         match lock(&self.known).get_mut(&worker) {
             Some(peer) => {
@@ -141,7 +141,7 @@ impl Peers {
                 lock(&self.silent).entry(worker).or_insert_with(|| SilentPeer {
                     serves: peer.serves.clone(),
                     peer: Arc::clone(&peer.peer),
-                    since: now,
+                    since: called,
                 });
                 true
             }

@@ -202,6 +202,7 @@ impl Shared {
         let Some(peer) = self.peers.of(owner) else {
             return vec![None; count];
         };
+        let called = Instant::now();
         match within(LOOKUP, peer.lookup(self.vault, session, asked.clone(), self.holder)).await {
             Ok(answers) => {
                 self.peers.resume(owner.worker);
@@ -214,15 +215,15 @@ impl Shared {
                 answers
             }
             Err(error) => {
-                self.note_failure(owner, &error);
+                self.note_failure(owner, &error, called);
                 vec![None; count]
             }
         }
     }
 
-    fn note_failure(&self, owner: &SlotOwner, error: &PeerError) {
+    fn note_failure(&self, owner: &SlotOwner, error: &PeerError, called: Instant) {
         let is_news = match error {
-            PeerError::Unreachable(_) => self.peers.suspend(owner.worker),
+            PeerError::Unreachable(_) => self.peers.suspend(owner.worker, called),
             _ => true,
         };
         if is_news {
@@ -297,16 +298,23 @@ impl Shared {
             for batch in batches {
                 sends.push(async move {
                     let done = match self.peers.of(owner) {
-                        Some(peer) => within(CHANGE, peer.insert(self.vault, session, batch.clone(), whole_at)).await,
-                        None => Err(PeerError::Unreachable(String::from("it did not answer a moment ago"))),
+                        Some(peer) => tokio::select! {
+                            biased;
+                            done = within(CHANGE, peer.insert(self.vault, session, batch.clone(), whole_at)) => Some(done),
+                            () = self.has_lost_all(owner, map) => None,
+                        },
+                        // It is suspended, and its failure is known already.
+                        None => None,
                     };
                     (owner, batch, done)
                 });
             }
         }
+        let called = Instant::now();
         for (owner, batch, done) in futures::future::join_all(sends).await {
             match done {
-                Ok(changed) => {
+                None => left.extend(batch.into_iter().map(|(asked, at)| (asked.id, at))),
+                Some(Ok(changed)) => {
                     self.peers.resume(owner.worker);
                     let mut used = lock(&self.used);
                     for ((asked, at), changed) in batch.into_iter().zip(changed) {
@@ -321,13 +329,26 @@ impl Shared {
                         }
                     }
                 }
-                Err(error) => {
-                    self.note_failure(owner, &error);
+                Some(Err(error)) => {
+                    self.note_failure(owner, &error, called);
                     left.extend(batch.into_iter().map(|(asked, at)| (asked.id, at)));
                 }
             }
         }
         left
+    }
+
+    /// Waits for a newer map in which an owner has no slots. Its answer would then count for nothing, so nobody waits for it.
+    async fn has_lost_all(&self, owner: &SlotOwner, map: &SlotMap) {
+        let (mut views, mut version) = (self.views.clone(), map.version);
+        loop {
+            views.newer_than(version).await;
+            let newer = views.map();
+            if !newer.owners.contains(owner) {
+                return;
+            }
+            version = newer.version;
+        }
     }
 
     async fn at_all<T, F, R>(&self, what: &'static str, call: F) -> Vec<T>
@@ -340,12 +361,12 @@ impl Shared {
             let call = call(self.peers.of(owner)?);
             Some(async move { (owner, within(CHANGE, call).await) })
         });
-        let mut all = Vec::new();
+        let (mut all, called) = (Vec::new(), Instant::now());
         for (owner, done) in futures::future::join_all(calls).await {
             match done {
                 Ok(done) => all.push(done),
                 Err(error) => {
-                    self.note_failure(owner, &error);
+                    self.note_failure(owner, &error, called);
                     tracing::warn!(worker = owner.name, vault = %self.vault, %error, what, "an owner of slots did not do it");
                 }
             }
@@ -427,13 +448,14 @@ impl Routed {
             let Some(peer) = shared.peers.of(owner) else { continue };
             for batch in batches(group, INDEX_BATCH) {
                 let asked = batch.iter().map(|(asked, _)| *asked).collect();
+                let called = Instant::now();
                 match within(LOOKUP, peer.locate(shared.vault, shared.cluster, asked)).await {
                     Ok(answers) => {
                         for ((_, at), answer) in batch.into_iter().zip(answers) {
                             found[at] = answer;
                         }
                     }
-                    Err(error) => shared.note_failure(owner, &error),
+                    Err(error) => shared.note_failure(owner, &error, called),
                 }
             }
         }

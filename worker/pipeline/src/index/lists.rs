@@ -59,17 +59,29 @@ impl LocalIndex {
         self
     }
 
+    /// Whether [`Self::follow`] would read this list from the store.
+    #[doc(hidden)]
+    pub fn lacks_list(&self, newest: Option<KnownList>) -> bool {
+        newest.is_some_and(|newest| replaces(newest.id, newest.number, self.list().as_deref()))
+    }
+
     /// Switches to the log's newest list, unless it is in use already. On error the older list stays.
     pub async fn follow(&self, vault: &Vault, newest: Option<KnownList>) -> Result<()> {
         let Some(newest) = newest else { return Ok(()) };
         if replaces(newest.id, newest.number, self.list().as_deref()) {
             self.go_by(newest.read(vault).await?);
         }
+        self.forget_if_counted(newest);
+        Ok(())
+    }
+
+    /// The part of [`Self::follow`] that needs no store.
+    #[doc(hidden)]
+    pub fn forget_if_counted(&self, newest: KnownList) {
         // ◆ The index may use a newer list that never took effect. Packs that this list would delete stay, and may hold the only copy of a chunk.
         if newest.counted != 0 && self.list().is_some_and(|by| by.number == newest.number) {
             self.forget_gone(newest.number);
         }
-        Ok(())
     }
 
     /// Purges the entries of deletable packs in the background, once per list. Otherwise the index would grow without bound.

@@ -101,7 +101,11 @@ pub(super) static HOME: Layout = Layout {
 };
 
 pub(super) static NODE: Layout = Layout {
-    markers: &[&["identity/node.crt"], &["raft/CURRENT", "cluster.key"]],
+    markers: &[
+        &["identity/node.crt"],
+        &["ephemeral/identity/node.crt"],
+        &["raft/CURRENT", "cluster.key"],
+    ],
     owned: &[(
         Owner::Node,
         &[
@@ -109,6 +113,7 @@ pub(super) static NODE: Layout = Layout {
             "apart",
             "cluster.json",
             "cluster.key",
+            "ephemeral",
             "grains.cache",
             "identity",
             "index",

@@ -122,6 +122,7 @@ impl Services {
             .map(|(id, member)| {
                 let known = standing.members.iter().find(|known| known.member == *id);
                 let is_me = *id == self.handle.me();
+                let disk = self.handle.disks().of(*id);
                 v1::Coordinator {
                     id: id.0,
                     name: member.name.clone(),
@@ -137,6 +138,8 @@ impl Services {
                     matched: known.map_or(0, |known| known.matched),
                     reachable: is_me || known.is_some_and(|known| known.reachable),
                     clock_ms: known.map_or(0, |known| known.clock_ms),
+                    disk_free: disk.free,
+                    disk_size: disk.size,
                 }
             })
             .collect()

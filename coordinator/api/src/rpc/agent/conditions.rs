@@ -1,5 +1,6 @@
 //! Handles workers' reports about store conditions. Only changes are written to the log.
 
+use tresor_coordinator_leader::checks::access;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
 use tresor_coordinator_state::entry::Actor;
@@ -8,11 +9,11 @@ use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_coordinator_view::resolve;
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::values::ClaimState;
 
 use super::super::refused::{Answer, Refused};
-use super::{AgentService, report_parsing};
+use super::{AgentService, own_attempt, report_parsing};
 
 impl AgentService {
     pub(super) async fn report_store(
@@ -26,6 +27,11 @@ impl AgentService {
             .ok_or_else(|| Refused::invalid("finding", "is not known"))?;
         let command = self.services.look(|state| {
             let store = resolve::store(state, vault, &request.url)?;
+            if let Finding::Access(report) = &finding
+                && !self.is_about_store(state, worker, (vault, store), report)
+            {
+                return Ok(None);
+            }
             let finding = news(state, vault, store, finding)?;
             Ok(finding.map(|finding| Command::NoteStore { vault, store, finding }))
         });
@@ -36,6 +42,26 @@ impl AgentService {
                 .await?;
         }
         Ok(v1::ReportStoreResponse {})
+    }
+
+    /// Whether a worker's reading of a store's claims says something about that store, and not only about the worker.
+    fn is_about_store(&self, state: &State, worker: WorkerId, store: (VaultId, u16), report: &v1::StoreAccess) -> bool {
+        let now_ms = self.services.clock.monotonic_ms();
+        let mut presence = self.services.known();
+        match report.state().and_then(Fault::of) {
+            None => {
+                access::note_reached(&mut presence, store, worker, now_ms);
+                true
+            }
+            // ◆ A foreign claim is proof, whoever reads it.
+            Some(Fault::TakenOver) => true,
+            // The log ignores a missing claim in a store that awaits its resync.
+            Some(Fault::Lost) if !had_claim(state, store) => true,
+            Some(Fault::Lost | Fault::Away) => {
+                let why = report_parsing::cut(&report.why);
+                access::note_unreached(state, &mut presence, store, worker, &why, now_ms)
+            }
+        }
     }
 
     /// ◆ A backup that began before an eviction may rely on evicted packs. If it was killed after writing its manifest, no commit has rejected it.
@@ -61,6 +87,22 @@ impl AgentService {
         Ok(())
     }
 
+    /// Whether the failure of a running attempt may say something about its store. A worker without its mount must not make all items unsafe.
+    pub(super) fn is_evidence_against_store(
+        &self,
+        worker: WorkerId,
+        (job, epoch): (JobId, Epoch),
+        misses_store: bool,
+    ) -> bool {
+        let now_ms = self.services.clock.monotonic_ms();
+        self.services.handle.read(|state| {
+            own_attempt(state, worker, job, epoch).is_ok_and(|(job, _)| {
+                !misses_store
+                    || !access::awaits_second_opinion(state, &mut self.services.known(), job.spec.vault, worker, now_ms)
+            })
+        })
+    }
+
     /// Records a failure that makes a store's contents suspect. The suspicion lasts until a verify has checked the store.
     pub(super) async fn suspect_store(&self, job: JobId, failure: &Failure) {
         let handle = &self.services.handle;
@@ -73,17 +115,21 @@ impl AgentService {
     }
 }
 
+/// A store that awaits a resync gets our claim from its copy job.
+fn had_claim(state: &State, (vault, store): (VaultId, u16)) -> bool {
+    let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
+    row.is_none_or(Store::counts)
+}
+
 /// The part of a report that the log does not have yet.
 fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<Option<StoreFinding>> {
     let known = state.condition(vault, store);
     Ok(match finding {
         Finding::Access(access) => {
             let claim = state.vaults().get(&vault).and_then(|row| row.state.claim());
-            // A store that awaits a resync gets our claim from its copy job.
-            let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
-            let had_claim = row.is_none_or(Store::counts);
+
             let fault = access.state().and_then(Fault::of);
-            let fault = fault.filter(|fault| *fault != Fault::Lost || had_claim);
+            let fault = fault.filter(|fault| *fault != Fault::Lost || had_claim(state, (vault, store)));
             let before = known.and_then(|known| known.fault.as_ref()).map(|(fault, ..)| *fault);
             let stays_fenced = before == Some(Fault::TakenOver) && access.state() != Some(ClaimState::Ours);
             let is_news =

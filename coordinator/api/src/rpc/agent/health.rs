@@ -1,11 +1,12 @@
 //! Passes the evidence about workers' faults to the leader's memory: their own reports, and the results of their backups.
 
+use tresor_coordinator_leader::checks::access;
 use tresor_coordinator_leader::health::{self, EndedBackup, SilentPeer, WorkerFault};
 use tresor_coordinator_leader::placement::machine_of;
 use tresor_coordinator_state::command::Failure;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{Epoch, JobId, WorkerId};
+use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 
 use super::super::refused::Answer;
 use super::{AgentService, own_attempt, report_parsing};
@@ -40,6 +41,14 @@ impl AgentService {
             let mut presence = self.services.known();
             for fault in faults {
                 presence.health.note_fault(state, worker, fault, now_ms);
+            }
+            for vault in request
+                .unopened_vaults
+                .iter()
+                .take(REPORTED_MAX)
+                .filter_map(|id| VaultId::from_slice(id).ok())
+            {
+                access::suspect_worker(state, &mut presence, vault, worker, now_ms);
             }
             health::note_silent_peers(state, &mut presence, worker, &peers, now_ms)
         });
@@ -76,10 +85,15 @@ impl AgentService {
         match failure.kind {
             Kind::Retry | Kind::Missing | Kind::Denied | Kind::Full | Kind::Unsupported | Kind::Bug => {
                 let now_ms = self.services.clock.monotonic_ms();
-                let mut presence = self.services.known();
-                presence
-                    .health
-                    .note_failure(backup, is_of_host, &failure.message, now_ms);
+                self.services.handle.read(|state| {
+                    let mut presence = self.services.known();
+                    presence
+                        .health
+                        .note_failure(backup, is_of_host, &failure.message, now_ms);
+                    if !is_of_host {
+                        access::suspect_worker(state, &mut presence, backup.vault, backup.worker, now_ms);
+                    }
+                });
             }
             Kind::Lost | Kind::Cancelled | Kind::Invalid | Kind::Fenced | Kind::Corrupt => {}
         }

@@ -91,6 +91,10 @@ impl AgentService {
         // ◆ A stale state would declare bitmaps obsolete that the current state needs.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
+        // ◆ The cluster may forget an ephemeral worker while its VMs still run, so none of them counts.
+        if self.services.handle.read(|state| state.is_ephemeral(worker)) {
+            return Ok(v1::ReportMachinesResponse::default());
+        }
         self.services.known().drills.memory.insert(worker, drill_memory);
         // Lock the state before the presence table, as the node's task does.
         let forget = self.services.handle.read(|state| {

@@ -22,6 +22,7 @@ mod contents;
 mod detached;
 mod health;
 pub mod lease;
+mod leave;
 mod machines;
 mod observations;
 mod providers;
@@ -200,4 +201,5 @@ calls! {
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
     report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
     report_health(ReportHealthRequest) -> v1::ReportHealthResponse;
+    leave(LeaveRequest) -> v1::LeaveResponse;
 }

@@ -267,7 +267,8 @@ impl AgentService {
         if may_be_store && !of_machine {
             self.note_unanswered(job);
         }
-        if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
+        let misses_store = request.report.as_ref().is_some_and(|report| report.misses_store);
+        if !of_machine && self.is_evidence_against_store(worker, (job, epoch), misses_store) {
             self.suspect_store(job, &failure).await;
         }
         // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.

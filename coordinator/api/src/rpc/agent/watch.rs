@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tresor_coordinator_leader::limits::{LimitPlans, is_host_of, running};
 use tresor_coordinator_leader::placement::reaches_store;
+use tresor_coordinator_leader::shares::rounded_demand;
 use tresor_coordinator_node::node::{Leadership, NodeError};
 use tresor_coordinator_state::command::Command;
 use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
@@ -151,7 +152,7 @@ fn limit_message(subject: &LimitSubject, rates: LimitRates) -> v1::Limit {
     }
 }
 
-/// A hash of the running job counts under the limits that workers share.
+/// A hash of the demand under each limit that workers share. It changes only when the shares of uninvolved workers change.
 fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for (subject, rates) in limits {
@@ -159,10 +160,7 @@ fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
             continue;
         }
         hasher.update(subject.to_string().as_bytes());
-        for (worker, jobs) in running(state, subject) {
-            hasher.update(&worker.0.to_le_bytes());
-            hasher.update(&jobs.to_le_bytes());
-        }
+        hasher.update(&rounded_demand(running(state, subject).values().sum()).to_le_bytes());
     }
     let hash = hasher.finalize();
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
@@ -218,7 +216,7 @@ impl AgentService {
         Ok(stream::unfold(Some(watching), step).boxed())
     }
 
-    /// The claimed vaults and their keys, for workers with index slots. Audited once per incarnation, as each change refetches the same keys.
+    /// The claimed vaults and their keys, for slot owners and helpers. Audited once per incarnation, as each change refetches the same keys.
     pub(super) async fn index_vaults(
         &self,
         worker: WorkerId,
@@ -235,19 +233,25 @@ impl AgentService {
         if !handle.read(is_server) {
             return Err(denied(format!("worker {worker} answers for no slots of the index")));
         }
+        let helped = match request.helps_with {
+            Some(lease) => Some(self.lease_of(worker, lease).await?).filter(|lease| lease.work.is_some()),
+            None => None,
+        };
         let note = Command::audit_note(AuditAction::IndexKeys, format!("given to worker {worker}"));
         handle
             .change(Actor::Worker(worker), Some(note_key(worker, life)), note)
             .await?;
         let (mut rows, beyond): (Vec<_>, Vec<_>) = handle.read(|state| {
-            // A worker without slots needs no vault. A worker that reaches none of a vault's stores does not need its key.
+            // A worker without slots needs only the vault that it helps with.
+            // A worker that reaches none of a vault's stores does not need its key.
             let has_slots = state.slots().values().any(|slot| slot.worker == worker);
+            let is_needed = |id: &VaultId| helped.as_ref().map_or(has_slots, |lease| lease.vault == id.0[..]);
             let reaches = |url: &str| {
                 let row = state.workers().get(&worker);
                 row.is_none_or(|row| reaches_store(row, url))
             };
             let ready = |(id, row): (&VaultId, &Vault)| match row.state {
-                VaultState::Ready(_) if has_slots => {
+                VaultState::Ready(_) if is_needed(id) => {
                     let told = index_vault(state, *id, row);
                     Some((*id, row.spec.key.clone(), told, state.known_damage(*id)))
                 }

@@ -99,7 +99,10 @@ impl AgentService {
         // A new leader may not have applied the registration yet.
         self.services.handle.barrier().await?;
         let mut applied = self.services.handle.applied();
-        let workers = self.services.handle.read(|state| state.workers().len());
+        let (workers, is_ephemeral) = self
+            .services
+            .handle
+            .read(|state| (state.workers().len(), state.is_ephemeral(worker)));
         let rest_max = REST_A_WORKER.mul_f64(workers as f64).clamp(REST, TICK);
         let mut rest = REST_FIRST;
         loop {
@@ -117,7 +120,7 @@ impl AgentService {
             let can = ProbeCapabilities {
                 look: request.looks,
                 plan: request.plans,
-                files: request.files,
+                files: request.files && !is_ephemeral,
             };
             if let Some(look) = self.services.looks.take(worker, can) {
                 return Ok(v1::NextLeaseResponse {
@@ -246,6 +249,7 @@ impl AgentService {
             }
             let of_home = presence.is_of_home();
             drop(presence);
+
             if let (Some(v1::lease::Work::Claim(work)), Some(row)) = (&mut message.work, state.jobs().get(&job)) {
                 let vault = row.spec.vault;
                 let has_key = state.vaults().get(&vault).is_some_and(Vault::has_key);

@@ -68,6 +68,7 @@ fn request(token: &JoinToken, key: &PrivateKey, name: &str, drawn: u8) -> v1::Jo
         name: name.to_owned(),
         address: String::new(),
         idempotency_key: vec![drawn; 16].into(),
+        ephemeral: false,
     }
 }
 

@@ -10,6 +10,18 @@ use crate::protections::Carried;
 const FLEET: VaultId = VaultId([21; 16]);
 const VM: ItemId = ItemId([75; 16]);
 
+/// An ephemeral worker joins, and is removed.
+fn ephemeral_worker(bench: &mut Bench) {
+    let worker = WorkerId(bench.made(
+        Actor::Cluster,
+        Command::AddEphemeralWorker(WorkerSpec {
+            name: String::from("spot-1"),
+            token: None,
+        }),
+    ));
+    bench.by(Actor::Cluster, Command::RemoveWorker { worker });
+}
+
 fn ran_on(worker: &str) -> Observation {
     let after = VmLocation {
         storage: Some(StorageId([3; 16])),
@@ -116,6 +128,7 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
         Actor::Cluster,
         Command::Observe(Observation::LockProof(FLEET, 0, Some("packs/1".into()))),
     );
+    ephemeral_worker(&mut bench);
     let item = ItemId([79; 16]);
     let mut spec = item_spec("moved-disk", FLEET);
     bench.does(Command::Protect {

@@ -73,14 +73,15 @@ impl Keeper {
                 open.damage = Arc::clone(&lease.damage);
             }
         }
-        if let Err(error) = self.follow_keys(&claimed).await {
+        if let Err(error) = self.reopen_stores(&claimed).await {
             failed = Some(error);
         }
         if let Err(error) = self.follow_lists(&claimed).await {
             failed = Some(error);
         }
+        let mut unopened = Vec::new();
         for (lease, claim, vault) in self.open_stores(claimed).await {
-            let opened = match vault {
+            let opened = match vault.inspect_err(|_| unopened.push(lease.id)) {
                 Ok(vault) => self.open_vault(&lease, claim, vault, version).await,
                 Err(error) => Err(error),
             };
@@ -96,31 +97,48 @@ impl Keeper {
         } else {
             AGAIN
         };
+        self.context.owner.set_unopened(unopened);
         self.unkept = unkept;
         self.tell_unkept().await;
         Ok(failed.map_or(Ok(()), Err))
     }
 
-    /// Opens vaults again that have a new key generation. Otherwise the index could not read new segments, and would write with the old keys.
-    async fn follow_keys(&mut self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
-        for (id, open) in &mut self.open {
-            if let Some(lease) = claimed
-                .get(id)
-                .filter(|lease| lease.keys.generation > open.vault.vault.keyring.newest().0)
-            {
-                let opened = tokio::time::timeout(OPENING, self.context.vaults.open(lease)).await;
-                let opened = opened.unwrap_or_else(|_| Err(JobError::Slow(lease.url.clone())));
-                open.vault = opened.map_err(|source| KeeperError::Open { vault: *id, source })?;
+    /// Opens the stores of idle vaults that are needed again.
+    /// Also reopens vaults with a new key generation. Otherwise the index could not read new segments, and would write with the old keys.
+    async fn reopen_stores(&mut self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
+        let wanted = self.open.iter().filter_map(|(id, open)| {
+            let lease = claimed.get(id)?;
+            let is_wanted = match &open.vault {
+                Some(vault) => lease.keys.generation > vault.vault.keyring.newest().0,
+                None => open.lacks_store() || open.owned.index().lacks_list(lease.lists.newest),
+            };
+            is_wanted.then(|| lease.clone())
+        });
+        let mut done = Ok(());
+        for (lease, opened) in self.open_all(wanted.collect()).await {
+            match (opened, self.open.get_mut(&lease.id)) {
+                (Ok(vault), Some(open)) => open.vault = Some(vault),
+                (Ok(_), None) => {}
+                (Err(source), _) => {
+                    done = Err(KeeperError::Open {
+                        vault: lease.id,
+                        source,
+                    });
+                }
             }
         }
-        Ok(())
+        done
     }
 
     /// Updates open databases to the newest pack lists. A database whose list cannot be read keeps the previous one.
     async fn follow_lists(&self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
         let following = self.open.iter().filter_map(|(id, open)| {
             let lease = claimed.get(id)?;
-            let (owned, vault) = (Arc::clone(&open.owned), Arc::clone(&open.vault.vault));
+            let Some(SlotVault { vault, .. }) = &open.vault else {
+                open.owned.index().forget_if_counted(lease.lists.newest?);
+                return None;
+            };
+            let (owned, vault) = (Arc::clone(&open.owned), Arc::clone(vault));
             let (id, newest, url) = (*id, lease.lists.newest, lease.url.clone());
             Some(async move {
                 let followed = tokio::time::timeout(OPENING, owned.index().follow(&vault, newest)).await;
@@ -139,15 +157,23 @@ impl Keeper {
 
     /// Opens the stores of claimed vaults whose databases are not open.
     async fn open_stores(&self, claimed: BTreeMap<VaultId, LeaseVault>) -> Vec<OpenedStore> {
-        let wanted = claimed.into_iter().filter(|(id, _)| !self.open.contains_key(id));
-        let opening = wanted.filter_map(|(_, lease)| {
-            let (claim, vaults) = (lease.claim?, Arc::clone(&self.context.vaults));
-            Some(async move {
+        let wanted = claimed
+            .into_values()
+            .filter(|lease| lease.claim.is_some() && !self.open.contains_key(&lease.id));
+        let opened = self.open_all(wanted.collect()).await.into_iter();
+        opened
+            .filter_map(|(lease, opened)| lease.claim.map(|claim| (lease, claim, opened)))
+            .collect()
+    }
+
+    async fn open_all(&self, leases: Vec<LeaseVault>) -> Vec<(LeaseVault, Result<SlotVault, JobError>)> {
+        let opening = leases.into_iter().map(|lease| {
+            let vaults = Arc::clone(&self.context.vaults);
+            async move {
                 let opened = tokio::time::timeout(OPENING, vaults.open(&lease)).await;
-                let slow = || JobError::Slow(lease.url.clone());
-                let opened = opened.unwrap_or_else(|_| Err(slow()));
-                (lease, claim, opened)
-            })
+                let opened = opened.unwrap_or_else(|_| Err(JobError::Slow(lease.url.clone())));
+                (lease, opened)
+            }
         });
         let opening: Vec<_> = opening.collect();
         stream::iter(opening).buffered(OPENING_AT_ONCE).collect().await
@@ -223,7 +249,7 @@ impl Keeper {
             id,
             OpenSlotDatabase {
                 owned,
-                vault,
+                vault: Some(vault),
                 damage: Arc::clone(&lease.damage),
                 stamp,
                 lists_alone,
@@ -232,6 +258,8 @@ impl Keeper {
                 rebuild: None,
                 checkpoints: Arc::new(tokio::sync::Mutex::new(Checkpoints::new(claim.cluster))),
                 writing: None,
+                rows_at_checkpoint: 0,
+                uses_seen: 0,
             },
         );
         Ok(())

@@ -16,6 +16,7 @@
 //! The worker reads each new pack list as soon as the log has it. Until then its databases answer `new` to sessions that know the list.
 
 mod databases;
+mod idle;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +93,8 @@ pub(crate) enum KeeperError {
 /// A vault with an open database.
 struct OpenSlotDatabase {
     owned: Arc<OwnedVault>,
-    vault: SlotVault,
+    /// None while the vault is idle.
+    vault: Option<SlotVault>,
     /// The damage that verify jobs found, as of the last query to the log. The worker queries again when the log knows more.
     damage: Arc<Damage>,
     stamp: Stamp,
@@ -106,6 +108,10 @@ struct OpenSlotDatabase {
     /// Locked by the task that writes checkpoints, while one runs.
     checkpoints: Arc<tokio::sync::Mutex<Checkpoints>>,
     writing: Option<AbortOnDropHandle<()>>,
+    /// The database's written rows when checkpoints were last considered.
+    rows_at_checkpoint: u64,
+    /// The database's uses at the last upkeep.
+    uses_seen: u64,
 }
 
 struct Rebuild {
@@ -205,10 +211,16 @@ impl Keeper {
                         "could not drop slots that belong to other workers yet"
                     );
                 }
+                self.close_idle(&view).await;
             }
             if now >= checkpoints {
                 checkpoints = now + checkpoints::EVERY;
-                self.write_checkpoints(&view);
+                self.write_checkpoints(&view, |_| true);
+            }
+            // After a failure, the next try has its time already.
+            let may_reopen = view.life.is_some() && again.is_none() && self.reopen.is_none();
+            if may_reopen && self.open.values().any(OpenSlotDatabase::lacks_store) {
+                self.reopen = Some(now);
             }
         }
         self.context.owner.release_all().await;
@@ -232,6 +244,7 @@ impl Keeper {
         if mine.is_empty() && self.open.is_empty() {
             // A worker without slots is told of no vaults. It asks for them again with its first slot.
             self.vaults_seen = None;
+            self.context.owner.set_unopened(Vec::new());
             self.context.owner.install(&view.map, &mine).await;
             return Ok(());
         }
@@ -355,12 +368,13 @@ impl Keeper {
                 }
                 open.rebuild.take().expect("there is one").end().await;
             }
-            if incomplete.is_empty() {
+            // Beginning the slots has reopened an idle database. Its store follows in the next round.
+            let Some(vault) = open.vault.clone().filter(|_| !incomplete.is_empty()) else {
                 continue;
-            }
+            };
             let work = SlotRebuildTask {
                 vault_id: *id,
-                vault: open.vault.clone(),
+                vault,
                 owned: Arc::clone(&open.owned),
                 damage: Arc::clone(&open.damage),
                 filling: open.owned.index().rocks().filling(&incomplete),
@@ -387,8 +401,8 @@ impl Keeper {
         }
     }
 
-    /// Starts writing the due checkpoints in the background.
-    fn write_checkpoints(&mut self, view: &SlotMapView) {
+    /// Starts writing the due checkpoints of the chosen vaults in the background.
+    fn write_checkpoints(&mut self, view: &SlotMapView, is_chosen: impl Fn(VaultId) -> bool) {
         let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
             return;
         };
@@ -399,7 +413,11 @@ impl Keeper {
             if open.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
                 continue;
             }
-            let (id, vault, owned) = (*id, open.vault.clone(), Arc::clone(&open.owned));
+            let Some(vault) = open.vault.clone().filter(|_| is_chosen(*id)) else {
+                continue;
+            };
+            let (id, owned) = (*id, Arc::clone(&open.owned));
+            open.rows_at_checkpoint = owned.index().rocks().counters().rows_written;
             let (checkpoints, slots) = (Arc::clone(&open.checkpoints), slots.clone());
             open.writing = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 let mut checkpoints = checkpoints.lock().await;

@@ -624,3 +624,22 @@ async fn with_nobody_to_ask_nothing_moved() {
     let index_use = routed.index_use().unwrap();
     assert!(index_use.slots.is_empty() && index_use.missing.is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_vault_is_closed_and_still_deduplicates_and_takes_new_slots() {
+    let fleet = Fleet::new(2).await;
+    let disk = fleet.disk("a.img", 8, 1);
+    fleet.back_up(1, &disk, None).await.unwrap();
+    let is_open = |worker: u64| {
+        let owned = fleet.members[&worker].owner.vault(fleet.vault.id).unwrap();
+        owned.index().rocks().is_open()
+    };
+    let wait = Wait::within(MINUTE);
+    while is_open(1) || is_open(2) {
+        wait.tick("both owners close the vault").await;
+    }
+    fleet.deal(&[1, 1, 1, 2]);
+    fleet.publish();
+    fleet.whole().await;
+    assert_eq!(fleet.back_up(2, &disk, None).await.unwrap().counts.chunks_new, 0);
+}

@@ -26,7 +26,7 @@ async fn a_worker_that_reports_a_fault_leaves_a_job_to_a_healthy_one() {
     let report = v1::ReportHealthRequest {
         life: LIFE.to_vec().into(),
         faults: vec![fault("disk"), fault("a kind of a later version")],
-        silent_peers: Vec::new(),
+        ..Default::default()
     };
     let reported = Agent::report_health(&story.service, story.by(story.w1, report));
     reported.await.unwrap();
@@ -53,4 +53,30 @@ async fn failed_backups_are_a_fault_once_another_worker_has_succeeded_meanwhile(
     story.complete(story.w2, made(&healthy, 1)).await.unwrap();
     assert_eq!(story.faults(story.w1), [WorkerFaultKind::Store]);
     assert_eq!(story.faults(story.w2), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_without_its_mount_makes_no_store_suspect_but_a_missing_object_does() {
+    for (misses_store, is_suspect) in [(true, false), (false, true)] {
+        let mut story = Story::with_vault().await;
+        story.beat(story.w2, &[]).await.unwrap();
+        story.service.services.known().without_checks.clear();
+        let request = v1::FailRequest {
+            id: story.backup("web").await.id,
+            kind: String::from("missing"),
+            message: String::from("it is not there"),
+            report: Some(v1::Report {
+                misses_store,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        Agent::fail(&story.service, story.by(story.w1, request)).await.unwrap();
+        let has_suspicion = |state: &State| {
+            state
+                .condition(MAIN, 0)
+                .is_some_and(|known| !known.suspicions.is_empty())
+        };
+        assert_eq!(story.node.read(has_suspicion), is_suspect);
+    }
 }

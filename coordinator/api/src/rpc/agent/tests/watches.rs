@@ -29,6 +29,7 @@ impl Story {
     ) -> Result<v1::IndexVaultsResponse, Status> {
         let request = v1::IndexVaultsRequest {
             life: life.to_vec().into(),
+            helps_with: None,
         };
         let answer = Agent::index_vaults(&self.service, self.by(worker, request)).await;
         answer.map(Response::into_inner)

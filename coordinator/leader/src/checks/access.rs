@@ -1,0 +1,173 @@
+//! Tells a broken worker from a broken store. Pure.
+//!
+//! A worker without its mount, or with wrong credentials, sees a store that is gone. So one worker's failure is only a suspicion.
+//! The leader asks a second worker to read the store's claims. If that succeeds, the first worker has the fault. Otherwise the store has it.
+//! If no second worker exists, or none answers in time, the first report counts. A take-over counts at once, and never comes here.
+
+use std::collections::BTreeMap;
+
+use tresor_coordinator_state::State;
+use tresor_vocabulary::human;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_vocabulary::values::WorkerFaultKind;
+
+use super::{BEATS_MISSED, may_read};
+use crate::health::WorkerFault;
+use crate::placement::reaches_store;
+use crate::presence::Presence;
+
+/// The most suspects of one store. Each reads its claims with every heartbeat.
+const SUSPECTS_MAX: usize = 64;
+/// How long a worker stays a suspect without another failure, in milliseconds.
+const SUSPECT_MS: u64 = 120_000;
+
+type StoreKey = (VaultId, u16);
+
+/// The workers that have failed at one store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Suspects {
+    workers: BTreeMap<WorkerId, Suspect>,
+    /// The last worker that read the claims, and when.
+    success: Option<(WorkerId, u64)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Suspect {
+    since: u64,
+    failed_at: u64,
+    asked_at: Option<u64>,
+}
+
+impl Suspects {
+    pub(super) fn has(&self, worker: WorkerId) -> bool {
+        self.workers.contains_key(&worker)
+    }
+
+    /// Drops old suspicions. Returns whether any remain.
+    pub(super) fn expire(&mut self, now_ms: u64) -> bool {
+        self.workers
+            .retain(|_, suspect| now_ms.saturating_sub(suspect.failed_at) < SUSPECT_MS);
+        !self.workers.is_empty()
+    }
+
+    /// Whether a suspect must read the claims again now. If so, it counts as asked.
+    pub(super) fn ask(&mut self, worker: WorkerId, pause_ms: u64, now_ms: u64) -> bool {
+        let is_due = |suspect: &&mut Suspect| suspect.asked_at.is_none_or(|at| now_ms.saturating_sub(at) >= pause_ms);
+        let due = self.workers.get_mut(&worker).filter(is_due);
+        due.map(|suspect| suspect.asked_at = Some(now_ms)).is_some()
+    }
+}
+
+/// Whether a worker other than `except` could read a store's claims, and has not failed there.
+pub(super) fn has_other_reader(
+    state: &State,
+    presence: &Presence,
+    key: StoreKey,
+    except: WorkerId,
+    now_ms: u64,
+) -> bool {
+    let (suspects, url) = (presence.checks.suspects.get(&key), state.store_url(key.0, key.1).ok());
+    state.workers().iter().any(|(id, row)| {
+        *id != except
+            && url.is_some_and(|url| reaches_store(row, url))
+            && presence.is_present(state, *id, now_ms)
+            && !presence.without_checks.contains(id)
+            && may_read(state, presence, *id, row, now_ms)
+            && !suspects.is_some_and(|suspects| suspects.has(*id))
+    })
+}
+
+fn suspect(state: &State, presence: &mut Presence, key: StoreKey, worker: WorkerId, now_ms: u64) {
+    if !presence.checks.suspects.contains_key(&key) && !has_other_reader(state, presence, key, worker, now_ms) {
+        return;
+    }
+    let workers = &mut presence.checks.suspects.entry(key).or_default().workers;
+    if workers.len() < SUSPECTS_MAX || workers.contains_key(&worker) {
+        let first = Suspect {
+            since: now_ms,
+            failed_at: now_ms,
+            asked_at: None,
+        };
+        workers.entry(worker).or_insert(first).failed_at = now_ms;
+    }
+}
+
+/// Records that a worker's work in a vault has failed, perhaps at one of its stores.
+pub fn suspect_worker(state: &State, presence: &mut Presence, vault: VaultId, worker: WorkerId, now_ms: u64) {
+    let Some(row) = state.workers().get(&worker) else {
+        return;
+    };
+    for (store, url) in state.stores_of(vault) {
+        if reaches_store(row, url) {
+            suspect(state, presence, (vault, store), worker, now_ms);
+        }
+    }
+}
+
+/// Records that a job has failed because its worker sees nothing of a vault's only store.
+/// Returns whether a second worker will judge the store. Otherwise the failure itself makes the store suspect.
+pub fn awaits_second_opinion(
+    state: &State,
+    presence: &mut Presence,
+    vault: VaultId,
+    worker: WorkerId,
+    now_ms: u64,
+) -> bool {
+    let [(store, _)] = state.stores_of(vault)[..] else {
+        return false;
+    };
+    suspect_worker(state, presence, vault, worker, now_ms);
+    let has_fault = state.condition(vault, store).is_some_and(|known| known.fault.is_some());
+    !has_fault && has_other_reader(state, presence, (vault, store), worker, now_ms)
+}
+
+/// Records that a worker has found our claim in a store.
+pub fn note_reached(presence: &mut Presence, key: StoreKey, worker: WorkerId, now_ms: u64) {
+    let Some(suspects) = presence.checks.suspects.get_mut(&key) else {
+        return;
+    };
+    suspects.success = Some((worker, now_ms));
+    if suspects.workers.remove(&worker).is_some() {
+        presence.health.end_fault(worker, WorkerFaultKind::Store);
+    }
+}
+
+/// Records that a worker has not found our claim in a store. Returns whether that counts as a fault of the store.
+pub fn note_unreached(
+    state: &State,
+    presence: &mut Presence,
+    key: StoreKey,
+    worker: WorkerId,
+    why: &str,
+    now_ms: u64,
+) -> bool {
+    let was_suspect = presence
+        .checks
+        .suspects
+        .get(&key)
+        .is_some_and(|suspects| suspects.has(worker));
+    suspect(state, presence, key, worker, now_ms);
+    let Some(suspects) = presence.checks.suspects.get(&key) else {
+        return true;
+    };
+    let since = suspects.workers.get(&worker).map_or(now_ms, |suspect| suspect.since);
+    let patience_ms = BEATS_MISSED * presence.timing().beat_ms;
+    let refutes = |(other, at): &(WorkerId, u64)| {
+        was_suspect && *other != worker && *at >= since && now_ms.saturating_sub(*at) < patience_ms
+    };
+    if let Some((other, _)) = suspects.success.filter(refutes) {
+        let other = state.workers().get(&other).map_or("", |row| &row.name);
+        let url = human::url(state.store_url(key.0, key.1).unwrap_or_default());
+        let fault = WorkerFault {
+            kind: WorkerFaultKind::Store,
+            why: format!("it cannot use {url}, which worker {other} can: {why}"),
+        };
+        presence.health.note_fault(state, worker, fault, now_ms);
+        return false;
+    }
+    // Two suspects may share a broken mount. So only a worker that was asked as a healthy one confirms another's failure.
+    let is_unrefuted = |suspect: &Suspect| suspects.success.is_none_or(|(_, at)| suspect.since > at);
+    let mut others = suspects.workers.iter().filter(|(id, _)| **id != worker);
+    let confirms = !was_suspect && others.any(|(_, suspect)| is_unrefuted(suspect));
+    confirms || now_ms.saturating_sub(since) >= patience_ms || !has_other_reader(state, presence, key, worker, now_ms)
+}
