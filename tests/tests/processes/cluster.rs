@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -182,7 +183,7 @@ impl Cluster {
         let addresses = self.addresses();
         self.log_in(&addresses);
         for worker in self.workers() {
-            assert!(self.terminate(&worker).success());
+            assert!(self.interrupt(&worker).success());
             let node = self.node(&worker);
             node.args.extend([String::from("--coordinators"), addresses.clone()]);
             node.start(&[]);
@@ -393,7 +394,8 @@ impl Cluster {
         self.wait_for_worker(name);
     }
 
-    fn start_worker_at(&mut self, name: &str, place: &Place, token: &str, more: &[&str]) {
+    /// Starts a worker that joins with the token in a file, and does not wait for it.
+    pub(crate) fn start_worker_at(&mut self, name: &str, place: &Place, token: &str, more: &[&str]) {
         let data = self.text(name);
         let metrics = self.metrics_address(name);
         let args = [
@@ -422,7 +424,7 @@ impl Cluster {
         self.nodes.insert(name.to_owned(), node);
     }
 
-    fn wait_for_worker(&mut self, name: &str) {
+    pub(crate) fn wait_for_worker(&mut self, name: &str) {
         until_for_good(format!("{name} works"), || {
             self.assert_runs(name);
             self.works(name).then_some(())
@@ -542,6 +544,15 @@ impl Cluster {
     /// SIGTERM; returns how it ended.
     pub(crate) fn terminate(&mut self, name: &str) -> ExitStatus {
         self.node(name).process.take().unwrap().terminate()
+    }
+
+    /// SIGINT, after which a worker keeps its slots; returns how it ended.
+    pub(crate) fn interrupt(&mut self, name: &str) -> ExitStatus {
+        self.node(name).process.take().unwrap().end_with(Signal::SIGINT)
+    }
+
+    pub(crate) fn process_id(&self, name: &str) -> u32 {
+        self.process(name).id()
     }
 
     /// Waits until it ends by itself, which it must with that code; returns all that it wrote.

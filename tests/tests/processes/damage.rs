@@ -240,7 +240,7 @@ fn long_checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_
     // Two checkpoints of each group, and packs that only the second has, and packs that none has.
     let mut groups = [0; 2];
     for (number, groups) in (0..).zip(&mut groups) {
-        assert!(story.cluster.terminate("w3").success());
+        assert!(story.cluster.interrupt("w3").success());
         *groups = story.cluster.stored().put_checkpoints("w3", number);
         story.restart("w3");
         story.assert_knows("a checkpoint was put");

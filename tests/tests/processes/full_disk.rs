@@ -104,7 +104,7 @@ fn long_a_worker_that_is_started_on_a_full_disk_holds_up_nobody_and_finds_what_i
     back_up_soon(&cluster, "before", 1);
 
     disk.fill();
-    let ended = cluster.terminate("w2");
+    let ended = cluster.interrupt("w2");
     assert!(ended.success(), "{ended}");
     // What it had written down of itself it took away.
     disk.fill();

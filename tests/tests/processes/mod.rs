@@ -19,6 +19,7 @@ mod vault;
 mod watch;
 
 mod at_once;
+mod broken_hosts;
 mod chaos;
 mod console;
 mod damage;
@@ -43,6 +44,7 @@ mod replaced;
 mod rest;
 mod reupload;
 mod rolling;
+mod scaling;
 mod sites;
 mod stores;
 mod sweeps;

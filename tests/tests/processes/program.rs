@@ -173,9 +173,13 @@ impl Process {
     }
 
     /// Lets it end as it likes to.
-    pub(crate) fn terminate(mut self) -> ExitStatus {
-        self.signal(Signal::SIGTERM);
-        until(format!("{} ends after SIGTERM", self.log.display()), || {
+    pub(crate) fn terminate(self) -> ExitStatus {
+        self.end_with(Signal::SIGTERM)
+    }
+
+    pub(crate) fn end_with(mut self, signal: Signal) -> ExitStatus {
+        self.signal(signal);
+        until(format!("{} ends after {signal}", self.log.display()), || {
             self.child.try_wait().unwrap()
         })
     }

@@ -160,7 +160,7 @@ fn long_a_cluster_of_the_first_release_outlives_its_first_store() {
     let jobs = begin(&cluster, 1);
     end(&cluster, jobs, &mut points);
     for name in ["w1", "c1"] {
-        assert!(cluster.terminate(name).success());
+        assert!(cluster.interrupt(name).success());
     }
     start_from_now_on(None);
     for name in ["c1", "w1"] {

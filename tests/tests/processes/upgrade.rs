@@ -86,7 +86,7 @@ fn upgrade_one_by_one(previous: &Path) {
         false => cluster.coordinators(),
     };
     for name in cluster.coordinators() {
-        let ended = cluster.terminate(&name);
+        let ended = cluster.interrupt(&name);
         assert!(ended.success(), "{name}: {ended}");
         start_from_now_on(None);
         cluster.restart(&name);
@@ -100,7 +100,7 @@ fn upgrade_one_by_one(previous: &Path) {
     }
     start_from_now_on(None);
     for name in cluster.workers() {
-        let ended = cluster.terminate(&name);
+        let ended = cluster.interrupt(&name);
         assert!(ended.success(), "{name}: {ended}");
         cluster.restart_worker(&name);
         made.back_up(&cluster);
@@ -170,7 +170,7 @@ fn start_and_found_again(release: Release) {
     cluster.verb(&["cluster", "backup", &file]);
     std::fs::copy(cluster.path("c1").join("cluster.key"), &key).unwrap();
     for name in ["w1", "c1"] {
-        assert!(cluster.terminate(name).success());
+        assert!(cluster.interrupt(name).success());
     }
 
     start_from_now_on(None);
@@ -202,7 +202,7 @@ fn start_and_found_again(release: Release) {
     cluster.verb(&["point", "remove", point(2)]);
 
     // Only the backup that the release made of the state is left, and the store.
-    assert!(cluster.terminate("w1").success());
+    assert!(cluster.interrupt("w1").success());
     let restore = ["restore", &file, "--cluster-key", &key, "--yes"];
     let founded = cluster.begin_again(&restore, "d1", 2);
     assert_eq!(
@@ -233,10 +233,10 @@ fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothin
     let mut made: Vec<_> = (1..=6).map(|seed| back_up(&cluster, seed)).collect();
     start_from_now_on(None);
     let update = |cluster: &mut Cluster, worker: &str| {
-        assert!(cluster.terminate(worker).success());
+        assert!(cluster.interrupt(worker).success());
         cluster.restart_worker(worker);
     };
-    assert!(cluster.terminate("c1").success());
+    assert!(cluster.interrupt("c1").success());
     cluster.restart("c1");
     update(&mut cluster, "w1");
     until("the older worker works", || cluster.works("w2").then_some(()));
@@ -253,7 +253,7 @@ fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothin
         cluster.assert_restores(&job.point, "w2", bytes);
     }
 
-    assert!(cluster.terminate("w2").success());
+    assert!(cluster.interrupt("w2").success());
     start_from_now_on(Some(&first));
     cluster.restart("w2");
     start_from_now_on(None);
@@ -304,13 +304,13 @@ fn upgrade_swept_vault(release: Release) {
 
     start_from_now_on(None);
     for (name, seed) in cluster.coordinators().into_iter().zip(10..) {
-        assert!(cluster.terminate(&name).success());
+        assert!(cluster.interrupt(&name).success());
         cluster.restart(&name);
         cluster.settle();
         made.push(back_up(&cluster, seed));
     }
     for (name, seed) in cluster.workers().into_iter().zip(20..) {
-        assert!(cluster.terminate(&name).success());
+        assert!(cluster.interrupt(&name).success());
         cluster.restart_worker(&name);
         made.push(back_up(&cluster, seed));
     }
