@@ -6,6 +6,8 @@ use tresor_storage::keys::KeyError;
 use tresor_storage::vault::VaultError;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::WorkerError;
+use tresor_worker::agent::JoinError;
+use tresor_worker::agent::port::CallError;
 use tresor_worker::control::ControlError;
 use tresor_worker::guest_files::FilesError;
 use tresor_worker::home::HomeError;
@@ -47,6 +49,7 @@ pub fn hint(error: &CliError, vault: &str) -> Option<String> {
         CliError::Worker(WorkerError::Storage(error)) | CliError::Storage(error) => of_storage(error, vault),
         CliError::Worker(WorkerError::Control(error)) | CliError::Control(error) => of_control(error, vault),
         CliError::Process(_, Some(hint), ..) => Some((*hint).to_owned()),
+        CliError::Process(_, None, source) => source.downcast_ref().and_then(of_join),
         CliError::Removed => Some(String::from(
             "to join again, run `tresor coordinator start --join … --token-file … --address …` with an empty directory",
         )),
@@ -112,6 +115,16 @@ fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
         tresor_storage::Error::Index(error) if of_machine(error.kind()).is_some() => of_machine(error.kind()),
         tresor_storage::Error::Index(_) => Some(format!("run `tresor vault rebuild {vault}`")),
         error => of_kind(Failure::Vault(error.kind()), vault),
+    }
+}
+
+fn of_join(error: &JoinError) -> Option<String> {
+    match error {
+        JoinError::Call {
+            source: CallError::Refused { hint, .. },
+            ..
+        } if !hint.is_empty() => Some(hint.clone()),
+        _ => None,
     }
 }
 

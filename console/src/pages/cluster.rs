@@ -107,7 +107,14 @@ fn spare(coordinators: &[v1::Coordinator]) -> String {
 pub(super) fn worker(row: v1::Worker) -> Worker {
     let faults = row.faults.iter().map(|fault| format!("{}: {}", fault.kind, fault.why));
     let off = Some(clock_is_off(row.clock_ms)).filter(|off| !off.is_empty());
-    let why = faults.chain(off).collect::<Vec<_>>().join("; ");
+    let maintenance = (row.maintenance > 0).then(|| String::from("runs maintenance"));
+    let ephemeral = row.ephemeral.then(|| String::from("ephemeral"));
+    let why = faults
+        .chain(off)
+        .chain(maintenance)
+        .chain(ephemeral)
+        .collect::<Vec<_>>()
+        .join("; ");
     Worker {
         url: url("/worker", &[("name", &row.name)]),
         sign: match row.state() {
@@ -118,7 +125,7 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
         },
         jobs: match row.no_jobs {
             true => String::from("index only"),
-            false => format!("{} of {}", row.running, row.permits),
+            false => format!("{} of {}", row.running.saturating_sub(row.maintenance), row.permits),
         },
         // The items that an offline worker reaches are unknown.
         items: row

@@ -192,7 +192,8 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
                 true => !access::has_other_reader(state, presence, key, worker, now_ms),
                 false => may_read,
             };
-            let is_urgent = !is_alone || fault.is_some() || is_disputed;
+            // A new leader does not know the disputes that its predecessor had begun.
+            let is_urgent = !is_alone || fault.is_some() || is_disputed || presence.is_newly_elected(now_ms);
             let is_due = is_retested || is_eligible && takes_turn(presence, key, worker, is_urgent, now_ms);
             if !is_due {
                 continue;

@@ -15,9 +15,18 @@ pub fn may_exit(state: &State, presence: &Presence, worker: WorkerId, now_ms: u6
     let has_slots = state.slots().values().any(|slot| slot.worker == worker);
     let mut takers = state.workers().iter().filter(|(id, row)| {
         let serves = !row.removed && !row.drained && !row.facts.serves.is_empty();
-        serves && !presence.is_leaving(**id, row) && presence.is_present(state, **id, now_ms)
+        serves && presence.is_present(state, **id, now_ms)
     });
     !has_slots || !takers.any(|(id, _)| *id != worker)
+}
+
+/// The crashed ephemeral worker that still has the name which a new one wants.
+pub fn crashed_namesake(state: &State, presence: &Presence, name: &str, now_ms: u64) -> Option<WorkerId> {
+    let worker = state.worker_named(name).filter(|worker| state.is_ephemeral(*worker))?;
+    // One that has never registered may be the caller, which repeats its request.
+    state.workers().get(&worker)?.life?;
+    let is_known = presence.heard(worker).is_some() || presence.led_for(now_ms) >= presence.timing().silent_ms;
+    (is_known && !presence.is_present(state, worker, now_ms)).then_some(worker)
 }
 
 /// Removes the ephemeral workers that have vanished without leaving. A new leader gives each the full time.
@@ -40,7 +49,7 @@ pub fn forget_vanished(state: &State, presence: &Presence, now: Time, now_ms: u6
 #[cfg(test)]
 mod tests {
     use tresor_coordinator_state::command::WorkerSpec;
-    use tresor_coordinator_state::testing::{Acts as _, LIFE, Story};
+    use tresor_coordinator_state::testing::{Acts as _, LIFE, Story, registers};
 
     use super::*;
     use crate::timing::Timing;
@@ -62,5 +71,21 @@ mod tests {
         presence.hear(worker, LIFE, 0, 5000);
         assert_eq!(due(&presence, 4999 + timeout), []);
         assert_eq!(due(&presence, 5000 + timeout).len(), 1);
+    }
+
+    #[test]
+    fn the_name_of_an_ephemeral_worker_is_free_once_it_has_run_and_is_offline() {
+        let (mut story, mut presence) = (Story::new(), Presence::default());
+        let worker = WorkerId(story.makes(Command::AddEphemeralWorker(WorkerSpec {
+            name: String::from("e1"),
+            token: None,
+        })));
+        let silent = presence.timing().silent_ms;
+        assert_eq!(crashed_namesake(&story.state, &presence, "e1", silent), None);
+        registers(&mut story, worker, "e1", LIFE, None);
+        presence.hear(worker, LIFE, 0, 0);
+        let asked = [("e1", silent - 1), ("e1", silent), ("w1", silent)];
+        let found = asked.map(|(name, now_ms)| crashed_namesake(&story.state, &presence, name, now_ms));
+        assert_eq!(found, [None, Some(worker), None]);
     }
 }

@@ -256,7 +256,13 @@ pub fn note_silent_peers(
     } else if reaches_most {
         let name = state.workers().get(&reporter).map_or("", |row| &row.name);
         for peer in silent {
-            let why = format!("worker {name} does not reach it at {}", peer.serves);
+            let heard = presence.heard(peer.worker).map_or(0, |heard| heard.at);
+            let advice = if now_ms.saturating_sub(heard) >= PEER_SILENT_MS {
+                "; it may have stopped"
+            } else {
+                ""
+            };
+            let why = format!("worker {name} does not reach it at {}{advice}", peer.serves);
             presence.health.note_fault(state, peer.worker, fault(why), now_ms);
         }
     }

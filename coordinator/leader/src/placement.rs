@@ -79,6 +79,8 @@ pub enum Unfit {
     NoMaintenance,
     #[error("is ephemeral, so it hosts no VM")]
     Ephemeral,
+    #[error("runs maintenance, and its --memory or its version allows no other job beside that")]
+    Maintenance,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -351,7 +353,7 @@ fn serves_rest_of_group(state: &State, presence: &Presence, id: WorkerId, job: &
 fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
     match () {
         () if !presence.is_present(state, id, now_ms) => Some(Unfit::Silent),
-        () if worker.drained || presence.is_leaving(id, worker) => Some(Unfit::Drained),
+        () if worker.drained => Some(Unfit::Drained),
         () if !worker.facts.jobs => Some(Unfit::NoJobs),
         () if !presence.is_skilled(state, id) => Some(Unfit::Old),
         // The worker of a home runs one job at a time, whatever its kind.
@@ -362,6 +364,10 @@ fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, 
 
 fn has_room_for_maintenance(state: &State, id: WorkerId, worker: &Worker) -> bool {
     state.permits_taken(id, true) < u64::from(worker.facts.permits)
+}
+
+fn is_held_by_maintenance(state: &State, presence: &Presence, id: WorkerId) -> bool {
+    presence.without_permit.contains(&id) && state.running_on(id).maintenance > 0
 }
 
 /// As [`unfit_now`], for one job. Maintenance also waits for other maintenance.
@@ -620,6 +626,7 @@ pub fn explain(
             }
             let goes_elsewhere = || should_go_elsewhere(state, presence, *worker_id, id, job, now, now_ms);
             unfit_now_for(state, presence, *worker_id, worker, job, now_ms)
+                .or_else(|| is_held_by_maintenance(state, presence, *worker_id).then_some(Unfit::Maintenance))
                 .or_else(|| limited(state, plans, *worker_id, job, now))
                 .or_else(|| yields_to_healthy(state, presence, *worker_id, job, now_ms).then_some(Unfit::Faulty))
                 .or_else(|| goes_elsewhere().then_some(Unfit::Elsewhere))

@@ -144,6 +144,8 @@ pub struct Presence {
     pub(crate) refused: super::registration::RefusedHosts,
     /// The incarnations that have announced their exit.
     leaving: BTreeMap<WorkerId, [u8; 16]>,
+    /// Workers whose last poll offered no permit. The log does not know their bound of memory.
+    pub without_permit: BTreeSet<WorkerId>,
     /// When this coordinator became leader.
     began: u64,
 }
@@ -368,6 +370,11 @@ impl Presence {
         self.is_of_home || self.led_for(now) >= self.timing.machines_ms
     }
 
+    /// Whether this coordinator has won an election within the last two heartbeats.
+    pub(crate) fn is_newly_elected(&self, now: u64) -> bool {
+        self.began > 0 && self.led_for(now) <= 2 * self.timing.beat_ms
+    }
+
     /// How long this coordinator has been the leader.
     pub(crate) fn led_for(&self, now: u64) -> u64 {
         now.saturating_sub(self.began)
@@ -568,15 +575,17 @@ impl Presence {
         self.workers.values().map(|heard| heard.clock_ms)
     }
 
-    /// Whether a worker may get new leases: its registered incarnation sent a recent heartbeat.
+    /// Whether a worker may get new leases: its registered incarnation sent a recent heartbeat, and has not announced its exit.
     pub fn is_present(&self, state: &State, worker: WorkerId, now: u64) -> bool {
         let life = state.workers().get(&worker).and_then(|row| row.life);
         if self.begins_when_needed && life.is_some() {
             return true;
         }
-        self.workers
-            .get(&worker)
-            .is_some_and(|heard| Some(heard.life) == life && now.saturating_sub(heard.at) < self.timing.silent_ms)
+        self.workers.get(&worker).is_some_and(|heard| {
+            Some(heard.life) == life
+                && now.saturating_sub(heard.at) < self.timing.silent_ms
+                && self.leaving.get(&worker) != Some(&heard.life)
+        })
     }
 
     pub fn progress(&self, job: JobId) -> Option<&JobProgress> {

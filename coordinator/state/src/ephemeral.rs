@@ -38,7 +38,7 @@ impl State {
         }
         let name = &self.present_worker(worker)?.name;
         Err(Refusal::held(format!(
-            "worker {name} is ephemeral, so it hosts no VM, export or recovery step; choose another worker"
+            "worker {name} is ephemeral, so it hosts no VM, export, file-level restore or recovery step; choose another worker"
         )))
     }
 

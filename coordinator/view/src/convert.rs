@@ -567,6 +567,7 @@ pub fn worker(
         region: worker.facts.region.clone(),
         no_jobs: !worker.facts.jobs,
         ephemeral: state.is_ephemeral(id),
+        maintenance: u32::try_from(state.running_on(id).maintenance).unwrap_or(u32::MAX),
         items: None,
         takers: None,
         faults: faults_of_worker(state, presence, id, now_ms)

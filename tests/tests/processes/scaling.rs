@@ -46,6 +46,26 @@ fn an_ephemeral_worker_backs_up_hosts_nothing_and_is_forgotten_when_it_stops() {
         "{refused}"
     );
 
+    let (addresses, token, data) = (
+        cluster.addresses(),
+        cluster.join_token("worker", "twin"),
+        cluster.text("twin"),
+    );
+    let twin = [
+        "worker",
+        "start",
+        "--join",
+        &addresses,
+        "--token-file",
+        &token,
+        "--name",
+        "w1",
+        "--data",
+        &data,
+    ];
+    let refused = cluster.run(&twin, &[]);
+    assert!(refused.stderr.contains("tresor worker remove w1"), "{refused}");
+
     assert!(cluster.terminate("w1").success());
     assert_eq!(cluster.listed_workers(), []);
     // The same directory and the same name join again.

@@ -17,8 +17,8 @@ pub struct Failure {
     pub hint: String,
     /// Whether a disk or the index on this host failed, and not the vault or its store.
     pub of_machine: bool,
-    /// Whether this worker sees nothing of the vault in its only store. It may lack a mount or the credentials.
-    pub misses_store: bool,
+    /// The stores in which this worker sees nothing of the vault. It may lack a mount or the credentials.
+    pub missed_stores: Vec<u16>,
     /// The store requests made before the failure.
     pub requests: Requests,
 }
@@ -36,7 +36,7 @@ impl Failure {
             message: plain(message.as_ref()),
             hint: plain(hint.as_ref()),
             of_machine: false,
-            misses_store: false,
+            missed_stores: Vec::new(),
             requests: Requests::default(),
         }
     }

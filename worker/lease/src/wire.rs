@@ -531,7 +531,7 @@ pub fn fail(id: LeaseId, failure: &Failure) -> v1::FailRequest {
         hint: failure.hint.clone(),
         report: Some(v1::Report {
             of_machine: failure.of_machine,
-            misses_store: failure.misses_store,
+            missed_stores: failure.missed_stores.iter().copied().map(u32::from).collect(),
             counts: Some(v1::Counts::from(Counts {
                 requests: failure.requests,
                 ..Counts::default()

@@ -20,7 +20,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
-use tresor_vocabulary::values::ClaimState;
+
 use tresor_worker_host::progress::Stage as Times;
 use tresor_worker_hypervisor::live::LiveConfig;
 use tresor_worker_hypervisor::processes::Processes;
@@ -39,10 +39,11 @@ use super::failure::Failure;
 use super::hints::failure_of;
 use super::job_error::JobError;
 use super::log::ASKED;
+use super::port::store::LeaseStoreState;
 use super::port::store::{StoreTask, StoreWork};
 use super::port::{CallError, Completion, Coordinator, Lease, Life, Work};
 use super::progress::{Activity, Stage, Stop, StopCause};
-use super::store_reports::{StoreReports, read_claim};
+use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
 use super::work::{self, AttemptSuccess};
@@ -455,7 +456,7 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
             let vault = &job.lease.vault;
             let failure = failure_of(error, (&vault.name, &vault.url), job.lease.work.item());
             Failure {
-                misses_store: misses_store(job, &failure).await,
+                missed_stores: missed_stores(job, &failure).await,
                 ..failure
             }
         }
@@ -469,20 +470,25 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
     }
 }
 
-/// Whether an attempt has failed because the whole store is out of this worker's sight. That is no evidence of lost objects.
-async fn misses_store(job: &Job, failure: &Failure) -> bool {
+/// The stores of a failed attempt that are wholly out of this worker's sight. Such a failure is no evidence of lost objects.
+async fn missed_stores(job: &Job, failure: &Failure) -> Vec<u16> {
     let vault = &job.lease.vault;
-    let may_be_host = matches!(failure.kind, Kind::Missing | Kind::Denied | Kind::Invalid) && !failure.of_machine;
-    let is_unopened = job.opened.get().is_none() && vault.stores.is_empty();
+    let may_be_host =
+        matches!(failure.kind, Kind::Retry | Kind::Missing | Kind::Denied | Kind::Invalid) && !failure.of_machine;
     // A home has no second worker that could see more.
-    let Some(claim) = vault
-        .claim
-        .filter(|_| may_be_host && is_unopened && job.slots.is_some())
-    else {
-        return false;
+    let Some(claim) = vault.claim.filter(|_| may_be_host && job.slots.is_some()) else {
+        return Vec::new();
     };
-    let (state, _) = read_claim(&job.vaults, vault.id, &vault.url, claim).await;
-    matches!(state, ClaimState::Lost | ClaimState::Away)
+    let expected = vault
+        .stores
+        .iter()
+        .filter(|store| store.standing == LeaseStoreState::Counts && store.relays.is_empty());
+    let stores: Vec<(u16, &str)> = match vault.stores.is_empty() {
+        true if job.opened.get().is_some() => Vec::new(),
+        true => vec![(0, &vault.url)],
+        false => expected.map(|store| (store.number, store.url.as_str())).collect(),
+    };
+    job.reports().without_claim(claim, &stores).await
 }
 
 /// Reports a failure, and retries until the coordinator answers.

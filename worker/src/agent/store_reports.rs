@@ -28,6 +28,9 @@ use super::work::vault_error;
 /// A store that has not listed its claims within this time, including retries, counts as unreachable.
 const CLAIMS_MAX: Duration = Duration::from_secs(20);
 
+/// How long a failed attempt looks for stores that it misses. A missing mount or a refusal shows at once, and a slow store does not count.
+const MISSED_MAX: Duration = Duration::from_secs(2);
+
 /// Reports for one attempt.
 #[derive(Clone)]
 pub(crate) struct StoreReports {
@@ -54,6 +57,15 @@ impl StoreReports {
         if let Err(error) = self.coordinator.report_store(&request(self.vault, url, finding)).await {
             tracing::info!(%error, url, "could not report on a store");
         }
+    }
+
+    /// The numbers of those stores that show at once that this worker cannot find our claim there.
+    pub(super) async fn without_claim(&self, ours: ListedClaim, stores: &[(u16, &str)]) -> Vec<u16> {
+        let reads = stores.iter().map(|(number, url)| async move {
+            let read = timeout(MISSED_MAX, read_claim(&self.vaults, self.vault, url, ours)).await;
+            matches!(read, Ok((ClaimState::Lost | ClaimState::Away, _))).then_some(*number)
+        });
+        futures::future::join_all(reads).await.into_iter().flatten().collect()
     }
 
     /// Queries a store's lifecycle rules, and reports the complete result.
@@ -130,7 +142,7 @@ fn lifecycle(seen: Lifecycle, is_complete: bool) -> Finding {
 }
 
 /// The state of our claim in a store, and the reason unless it is ours.
-pub(super) async fn read_claim(vaults: &Vaults, vault: VaultId, url: &str, ours: ListedClaim) -> (ClaimState, String) {
+async fn read_claim(vaults: &Vaults, vault: VaultId, url: &str, ours: ListedClaim) -> (ClaimState, String) {
     let reading = async {
         let store = vaults.opened_for_claims(vault, url).await?;
         Ok::<_, JobError>(check_standing(store.backend.as_ref(), vault, ours).await?)

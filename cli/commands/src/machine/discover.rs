@@ -92,34 +92,39 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
             .rows
             .extend(provided.filter(|row| args.standing.as_ref().is_none_or(|wanted| *wanted == row.standing)));
     }
-    if let Some(cluster) = cluster.as_ref().filter(|cluster| !cluster.is_of_home()) {
-        warn_of_hypervisors(app, cluster).await;
-    }
+    let has_faults = match cluster.as_ref().filter(|cluster| !cluster.is_of_home()) {
+        Some(cluster) => warn_of_hypervisors(app, cluster).await,
+        None => false,
+    };
     let shown = Machines {
         machines: listed.rows.into_iter().map(MachineOutput::from).collect(),
     };
     Ok(app.screen.answer(&shown, || match shown.machines.is_empty() {
         false => table(&shown.machines),
+        true if has_faults => String::from("no such VMs"),
         true => String::from("no such VMs; workers see those of libvirt if `uri` in [machines] of config.toml is set"),
     }))
 }
 
-/// Names the workers whose VMs are missing from the list. A caller who may not list workers still gets the list.
-async fn warn_of_hypervisors(app: &App, cluster: &Cluster) {
-    let Ok(workers) = cluster.workers(Default::default(), None).await else {
-        return;
-    };
-    for worker in workers.rows {
+/// Names the workers whose VMs are missing from the list, and returns whether there are any. Not every caller may list workers.
+async fn warn_of_hypervisors(app: &App, cluster: &Cluster) -> bool {
+    let workers = cluster.workers(Default::default(), None).await;
+    let mut has_warned = false;
+    for worker in workers.map(|listed| listed.rows).unwrap_or_default() {
         for fault in worker
             .faults
             .iter()
             .filter(|fault| fault.kind() == Some(WorkerFaultKind::Hypervisor))
         {
-            let why = human::plain(&fault.why);
-            app.screen
-                .say(&format!("warning: worker {} cannot list its VMs: {why}", worker.name));
+            app.screen.say(&format!(
+                "warning: worker {}: {}",
+                worker.name,
+                human::plain(&fault.why)
+            ));
+            has_warned = true;
         }
     }
+    has_warned
 }
 
 /// The machines of this host's providers. A node that runs for one command does not list them.

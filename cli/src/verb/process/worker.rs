@@ -181,6 +181,10 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
     let jobs_max = args.memory.map_or(u32::MAX, |memory| {
         permits_within(memory, u32::MAX, app.settings.cores.value)
     });
+    if jobs_max <= args.permits && !args.no_jobs {
+        app.screen
+            .note("--memory leaves no room for a job beside maintenance, so restores may wait for a verify");
+    }
     let config = AgentConfig {
         jobs: !args.no_jobs,
         region: args.region,

@@ -45,6 +45,8 @@ pub(crate) struct WorkerOutput {
     faults: Vec<FaultOutput>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ephemeral: bool,
+    #[serde(skip_serializing_if = "is_zero")]
+    maintenance: u32,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,6 +82,7 @@ impl From<v1::Worker> for WorkerOutput {
             items: worker.items,
             takers: worker.takers,
             ephemeral: worker.ephemeral,
+            maintenance: worker.maintenance,
             faults: worker
                 .faults
                 .into_iter()
@@ -156,9 +159,26 @@ pub(crate) fn clock(clock_ms: i64) -> String {
     format!("clock {} {way}", human::elapsed(clock_ms.unsigned_abs()))
 }
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
+/// The running jobs that count against the permits of backups and restores.
+fn without_maintenance(worker: &WorkerOutput) -> u32 {
+    worker.running.saturating_sub(worker.maintenance)
+}
+
+fn remarks(worker: &WorkerOutput) -> String {
+    let maintenance = (worker.maintenance > 0).then(|| String::from("runs maintenance"));
+    let ephemeral = worker.ephemeral.then(|| String::from("ephemeral"));
+    let clock = Some(clock(worker.clock_ms)).filter(|clock| !clock.is_empty());
+    Vec::from_iter([maintenance, ephemeral, clock].into_iter().flatten()).join(", ")
+}
+
 fn jobs(worker: &WorkerOutput) -> String {
     match worker.jobs {
-        true => format!("{} of {}", worker.running, worker.permits),
+        true => format!("{} of {}", without_maintenance(worker), worker.permits),
         false => String::from("none"),
     }
 }
@@ -199,7 +219,7 @@ fn faults(worker: &WorkerOutput) -> String {
 }
 
 fn details(worker: &WorkerOutput) -> String {
-    let free = worker.permits.saturating_sub(worker.running);
+    let free = worker.permits.saturating_sub(without_maintenance(worker));
     let jobs = match worker.jobs {
         true => format!("{} running, room for {free} more", worker.running),
         false => String::from("none: it only answers for slots of the index"),
@@ -242,7 +262,7 @@ pub(crate) fn table(workers: &[WorkerOutput]) -> String {
             worker.version.clone(),
             stores(worker),
             labels(&worker.labels),
-            clock(worker.clock_ms),
+            remarks(worker),
         ]);
     }
     table.render()

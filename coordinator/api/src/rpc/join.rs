@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 use tresor_coordinator_leader::certificates::may_renew;
+use tresor_coordinator_leader::departures;
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_node::node::handle::Membership;
 use tresor_coordinator_security::token::TokenHash;
@@ -232,6 +233,9 @@ impl JoinService {
                 })
             }
         };
+        if matches!(command, Command::AddEphemeralWorker(_)) {
+            self.forget_namesake(&request.name).await?;
+        }
         let applied = handle.change(actor, Some(key), command).await?;
         let Reply::Made(id) = applied.reply else {
             return Err(Refused::Bug("a joining was answered with something else").into());
@@ -271,6 +275,19 @@ impl JoinService {
                 Role::Worker => bytes::Bytes::new(),
             },
         })
+    }
+
+    /// Lets an ephemeral worker with a fixed name start again after a crash.
+    async fn forget_namesake(&self, name: &str) -> Answer<()> {
+        let (handle, now_ms) = (&self.services.handle, self.services.clock.monotonic_ms());
+        if let Some(worker) =
+            handle.read(|state| departures::crashed_namesake(state, &self.services.known(), name, now_ms))
+        {
+            handle
+                .change_if_due(Actor::Cluster, Command::RemoveWorker { worker })
+                .await?;
+        }
+        Ok(())
     }
 
     /// Adds the log's coordinators up to `up_to` to Raft, in id order, because Raft accepts no other order.

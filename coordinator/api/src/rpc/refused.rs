@@ -125,7 +125,7 @@ impl Refused {
             }
             Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "worker" => format!(
                 "if this host replaces that worker, or has lost its data, first run `tresor worker remove {name}`; \
-                 otherwise join with another --name"
+                 otherwise join with another --name. A crashed ephemeral worker frees its name after 25 s"
             ),
             Self::Node(NodeError::Refused(Refusal::NotApprover(_))) => {
                 String::from("`tresor approval list` shows the rule and the requests")

@@ -104,21 +104,13 @@ pub fn suspect_worker(state: &State, presence: &mut Presence, vault: VaultId, wo
     }
 }
 
-/// Records that a job has failed because its worker sees nothing of a vault's only store.
-/// Returns whether a second worker will judge the store. Otherwise the failure itself makes the store suspect.
-pub fn awaits_second_opinion(
-    state: &State,
-    presence: &mut Presence,
-    vault: VaultId,
-    worker: WorkerId,
-    now_ms: u64,
-) -> bool {
-    let [(store, _)] = state.stores_of(vault)[..] else {
-        return false;
-    };
-    suspect_worker(state, presence, vault, worker, now_ms);
+/// Whether a second worker will judge a store of which one worker sees nothing. Otherwise that worker's failure counts against the store.
+pub fn awaits_second_opinion(state: &State, presence: &Presence, key: StoreKey, worker: WorkerId, now_ms: u64) -> bool {
+    let (vault, store) = key;
+    let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
+    let is_read = row.is_none_or(|store| store.counts() && store.heard.is_some());
     let has_fault = state.condition(vault, store).is_some_and(|known| known.fault.is_some());
-    !has_fault && has_other_reader(state, presence, (vault, store), worker, now_ms)
+    is_read && !has_fault && has_other_reader(state, presence, key, worker, now_ms)
 }
 
 /// Records that a worker has found our claim in a store.
@@ -158,9 +150,14 @@ pub fn note_unreached(
     if let Some((other, _)) = suspects.success.filter(refutes) {
         let other = state.workers().get(&other).map_or("", |row| &row.name);
         let url = human::url(state.store_url(key.0, key.1).unwrap_or_default());
+        let check = if url.starts_with("file:") {
+            "mount"
+        } else {
+            "credentials and network"
+        };
         let fault = WorkerFault {
             kind: WorkerFaultKind::Store,
-            why: format!("it cannot use {url}, which worker {other} can: {why}"),
+            why: format!("it cannot use {url}, which worker {other} can; check its {check}: {why}"),
         };
         presence.health.note_fault(state, worker, fault, now_ms);
         return false;

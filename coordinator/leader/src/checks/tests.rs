@@ -68,6 +68,15 @@ fn claims_are_read_with_each_heartbeat_when_a_vault_has_several_stores() {
     assert_eq!([1, 2].map(|beats| reads(&story, ONLY_STORE_MS + beats * beat)), [1, 1]);
 }
 
+#[test]
+fn a_new_leader_reads_the_claims_of_an_only_store_soon() {
+    let (story, timing) = (with_a_point(), crate::timing::Timing::default());
+    let mut presence = Presence::of_new_leader(1000, 0, timing);
+    let reads = [0, 1, 4]
+        .map(|beats| claim_checks(&story.state, &mut presence, story.worker, 1000 + beats * timing.beat_ms).len());
+    assert_eq!(reads, [0, 1, 0]);
+}
+
 /// Three workers, which have all sent a heartbeat at time 0.
 fn three_workers() -> (Story, Presence, [WorkerId; 3]) {
     let (mut story, mut presence) = (with_a_point(), Presence::default());
@@ -96,7 +105,12 @@ fn a_worker_that_misses_a_store_which_another_reaches_has_the_fault_itself() {
         state, presence, STORE, broken, "no mount", beat
     ));
     let faults = presence.health.faults(state, broken, beat);
-    assert!(faults[0].why.ends_with("which worker w2 can: no mount"), "{faults:?}");
+    assert!(
+        faults[0]
+            .why
+            .ends_with("which worker w2 can; check its mount: no mount"),
+        "{faults:?}"
+    );
 
     assert_eq!(claim_checks(state, presence, broken, 2 * beat).len(), 1);
     access::note_reached(presence, STORE, broken, 2 * beat);

@@ -57,6 +57,8 @@ fn a_backup_starts_beside_a_verify_but_no_second_verify_or_backup_does() {
     }
     assert_eq!(world.choose(worker, 0), Some(first));
     assert_eq!(world.unfit(waiting, "w1"), Some(Unfit::Busy));
+    world.presence.without_permit.insert(worker);
+    assert_eq!(world.unfit(first, "w1"), Some(Unfit::Maintenance));
     world.lease(first, worker);
     assert_eq!(world.choose(worker, 0), None);
     assert_eq!(world.unfit(second, "w1"), Some(Unfit::Busy));

@@ -178,6 +178,10 @@ impl Cell {
             Fault::MissingMount if is_worker => {
                 let folder = if self.role == Role::Owner { "store" } else { "disks" };
                 faults::hide_from(cluster.process_id(victim), &cluster.path(folder));
+                // Real backups take time. Without that, one healthy worker may do all, and the broken one shows nothing.
+                for worker in HEALTHY {
+                    cluster.verb(&["limit", "set", "worker", worker, "--upload", "1MB/s"]);
+                }
             }
             Fault::WrongCredentials if is_worker => {
                 assert!(cluster.interrupt(victim).success());
@@ -314,4 +318,26 @@ fn run_cell(role: Role, fault: Fault) {
             "{role:?}, {fault:?}: first backup {first:.1?}, later ones {slowest:.1?}, named after {named_after:.1?}"
         );
     }
+}
+
+#[test]
+fn long_a_worker_without_the_mount_of_a_replica_is_named_and_the_replica_stays_safe() {
+    let Some(cell) = Cell::start(Role::Owner, Fault::MissingMount) else {
+        return;
+    };
+    let replica = format!("file://{}", cell.cluster.text("replica"));
+    cell.cluster
+        .verb(&["vault", "store", "add", "main", &replica, "--role", "direct", "--yes"]);
+    cell.protect("w3", 1, ["--worker", "w3"]);
+    cell.back_up("w3", 2);
+    faults::hide_from(cell.cluster.process_id("w3"), &cell.cluster.path("replica"));
+    // Each backup leaves the replica a backlog, whose copy job may go to any worker.
+    let mut seeds = 3..;
+    let named = Wait::within(NAMED)
+        .every(Duration::from_secs(1))
+        .poll("status names a host", || {
+            cell.back_up("w3", seeds.next().unwrap());
+            Some(cell.named_hosts()).filter(|named| !named.is_empty())
+        });
+    assert_eq!(named, ["w3"]);
 }

@@ -87,19 +87,21 @@ impl AgentService {
         Ok(())
     }
 
-    /// Whether the failure of a running attempt may say something about its store. A worker without its mount must not make all items unsafe.
-    pub(super) fn is_evidence_against_store(
-        &self,
-        worker: WorkerId,
-        (job, epoch): (JobId, Epoch),
-        misses_store: bool,
-    ) -> bool {
+    /// Takes a failure that may come from a store. Has the worker and a second one read the claims of the job's stores.
+    /// Returns whether the worker misses stores that a second one will judge. Then the failure does not count against them.
+    pub(super) fn dispute_stores(&self, worker: WorkerId, (job, epoch): (JobId, Epoch), missed: &[u32]) -> bool {
         let now_ms = self.services.clock.monotonic_ms();
         self.services.handle.read(|state| {
-            own_attempt(state, worker, job, epoch).is_ok_and(|(job, _)| {
-                !misses_store
-                    || !access::awaits_second_opinion(state, &mut self.services.known(), job.spec.vault, worker, now_ms)
-            })
+            let Ok((job, _)) = own_attempt(state, worker, job, epoch) else {
+                return false;
+            };
+            let (vault, mut presence) = (job.spec.vault, self.services.known());
+            access::suspect_worker(state, &mut presence, vault, worker, now_ms);
+            let is_disputed = |store: &u32| {
+                u16::try_from(*store)
+                    .is_ok_and(|store| access::awaits_second_opinion(state, &presence, (vault, store), worker, now_ms))
+            };
+            !missed.is_empty() && missed.iter().all(is_disputed)
         })
     }
 

@@ -4,6 +4,7 @@ use tresor_coordinator_leader::checks::access;
 use tresor_coordinator_leader::health::{self, EndedBackup, SilentPeer, WorkerFault};
 use tresor_coordinator_leader::placement::machine_of;
 use tresor_coordinator_state::command::Failure;
+use tresor_coordinator_state::stores::Stores;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
@@ -80,20 +81,26 @@ impl AgentService {
         self.services.known().health.note_success(backup, now_ms);
     }
 
+    /// A backup succeeds without one of several stores. So only this shows that its worker may not reach that store.
+    pub(super) fn note_unwritten_stores(&self, backup: EndedBackup, whole_in: &[u16]) {
+        let now_ms = self.services.clock.monotonic_ms();
+        self.services.handle.read(|state| {
+            let mut written = state.stores().get(&backup.vault).into_iter().flat_map(Stores::writing);
+            if written.any(|store| !whole_in.contains(&store)) {
+                access::suspect_worker(state, &mut self.services.known(), backup.vault, backup.worker, now_ms);
+            }
+        });
+    }
+
     /// Counts a failure against its worker, if a broken host can cause that kind.
     pub(super) fn note_backup_failed(&self, backup: EndedBackup, failure: &Failure, is_of_host: bool) {
         match failure.kind {
             Kind::Retry | Kind::Missing | Kind::Denied | Kind::Full | Kind::Unsupported | Kind::Bug => {
                 let now_ms = self.services.clock.monotonic_ms();
-                self.services.handle.read(|state| {
-                    let mut presence = self.services.known();
-                    presence
-                        .health
-                        .note_failure(backup, is_of_host, &failure.message, now_ms);
-                    if !is_of_host {
-                        access::suspect_worker(state, &mut presence, backup.vault, backup.worker, now_ms);
-                    }
-                });
+                let mut presence = self.services.known();
+                presence
+                    .health
+                    .note_failure(backup, is_of_host, &failure.message, now_ms);
             }
             Kind::Lost | Kind::Cancelled | Kind::Invalid | Kind::Fenced | Kind::Corrupt => {}
         }

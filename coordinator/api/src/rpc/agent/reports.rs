@@ -165,6 +165,9 @@ impl AgentService {
         if !samples.is_empty() || self.services.handle.read(State::has_locks) {
             self.services.track_protections().await;
         }
+        if let (Some(backup), Some(placed)) = (backup, &placed) {
+            self.note_unwritten_stores(backup, &placed.whole_in);
+        }
         if let Some(placed) = placed {
             let outcome = Box::new(completion.outcome);
             completion.outcome = Outcome::Placed { outcome, placed };
@@ -250,7 +253,7 @@ impl AgentService {
     pub(super) async fn fail(&self, worker: WorkerId, request: v1::FailRequest) -> Answer<v1::FailResponse> {
         let (job, epoch) = report_parsing::lease_id(request.id.as_ref())?;
         let key = report_key("fail", worker, (job, epoch), &request.encode_to_vec());
-        let failure = report_parsing::failure(&request);
+        let mut failure = report_parsing::failure(&request);
         let handle = &self.services.handle;
         let of_machine = request.report.as_ref().is_some_and(|report| report.of_machine);
         if failure.kind == failure::Kind::Full && !of_machine {
@@ -264,11 +267,13 @@ impl AgentService {
             failure.kind,
             failure::Kind::Retry | failure::Kind::Missing | failure::Kind::Denied | failure::Kind::Invalid
         );
+        let mut is_disputed = false;
         if may_be_store && !of_machine {
             self.note_unanswered(job);
+            let missed = request.report.as_ref().map_or(&[][..], |report| &report.missed_stores);
+            is_disputed = self.dispute_stores(worker, (job, epoch), missed);
         }
-        let misses_store = request.report.as_ref().is_some_and(|report| report.misses_store);
-        if !of_machine && self.is_evidence_against_store(worker, (job, epoch), misses_store) {
+        if !of_machine && !is_disputed && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
             self.suspect_store(job, &failure).await;
         }
         // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.
@@ -279,7 +284,22 @@ impl AgentService {
                 .is_some_and(|row| !row.spec.work.items().is_empty())
         });
         let is_last = is_backup && failure.kind != failure::Kind::Lost && self.services.known().is_of_one_command();
+        let is_copy = |state: &State| {
+            let work = state.jobs().get(&job).map(|row| &row.spec.work);
+            matches!(
+                work,
+                Some(Work::Store(StoreJob {
+                    task: StoreTask::Copy,
+                    ..
+                }))
+            )
+        };
         let retry_at = match failure.kind {
+            // The log holds every other failure of a copy against its store, which would make all items unsafe.
+            _ if is_disputed && handle.read(is_copy) => {
+                failure.kind = failure::Kind::Lost;
+                handle.read(|state| retries::retry_at(state, job, failure::Kind::Retry, self.services.now(state)))
+            }
             failure::Kind::Cancelled => None,
             _ if is_last => None,
             kind => {

@@ -98,6 +98,10 @@ impl AgentService {
         let until = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
         // A new leader may not have applied the registration yet.
         self.services.handle.barrier().await?;
+        match request.free {
+            0 => self.services.known().without_permit.insert(worker),
+            _ => self.services.known().without_permit.remove(&worker),
+        };
         let mut applied = self.services.handle.applied();
         let (workers, is_ephemeral) = self
             .services

@@ -57,7 +57,7 @@ async fn failed_backups_are_a_fault_once_another_worker_has_succeeded_meanwhile(
 
 #[tokio::test(start_paused = true)]
 async fn a_worker_without_its_mount_makes_no_store_suspect_but_a_missing_object_does() {
-    for (misses_store, is_suspect) in [(true, false), (false, true)] {
+    for (missed_stores, is_suspect) in [(vec![0], false), (vec![], true)] {
         let mut story = Story::with_vault().await;
         story.beat(story.w2, &[]).await.unwrap();
         story.service.services.known().without_checks.clear();
@@ -66,7 +66,7 @@ async fn a_worker_without_its_mount_makes_no_store_suspect_but_a_missing_object_
             kind: String::from("missing"),
             message: String::from("it is not there"),
             report: Some(v1::Report {
-                misses_store,
+                missed_stores,
                 ..Default::default()
             }),
             ..Default::default()

@@ -536,3 +536,45 @@ async fn who_reads_a_range_for_another_is_told_of_that_lease_and_of_no_other() {
         "the lease is over"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_helper_without_slots_gets_the_key_only_while_the_backup_runs() {
+    let mut story = Story::with_vault().await;
+    let helper = serves(&mut story.node, "s1");
+    let lease = story.backup("web").await;
+    assert_eq!(story.index_vaults(helper, LIFE).await.unwrap().vaults, []);
+    let request = v1::IndexVaultsRequest {
+        life: LIFE.to_vec().into(),
+        helps_with: Some(v1::LeaseOfRequest {
+            life: LIFE.to_vec().into(),
+            lease: lease.id,
+            worker: story.w1.0,
+            ..Default::default()
+        }),
+    };
+    let ask = async |story: &Story| Agent::index_vaults(&story.service, story.by(helper, request.clone())).await;
+    assert_eq!(ask(&story).await.unwrap().into_inner().vaults[0].key, SECRET[..]);
+
+    story.complete(story.w1, made(&lease, 1)).await.unwrap();
+    assert_eq!(kind(ask(&story).await), "fenced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_health_page_of_a_coordinator_with_a_hung_disk_fails() {
+    use crate::rpc::http::Monitored as _;
+    use crate::rpc::metrics::{Metrics, MetricsCollector, MetricsContext};
+    let story = Story::begin();
+    let pages = MetricsCollector {
+        services: story.service.services.clone(),
+        metrics: Metrics::new().into(),
+        around: MetricsContext {
+            identity: story.cluster.identity(tresor_proto::tls::Role::Coordinator, 1),
+            folder: None,
+        },
+        beside: None,
+    };
+    story.node.hang();
+    assert_eq!(pages.is_alive(), Ok(()));
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert!(pages.is_alive().unwrap_err().contains("no progress for 10 s"));
+}
