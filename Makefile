@@ -109,7 +109,7 @@ bench-space: ## measure what it costs to free space (a year of backups, and 100 
 
 bench-fleet: ## measure 4, 16 and 64 real workers under bandwidth limits (needs root, and ten minutes)
 	@scripts/install-deps.sh build
-	cargo build --release --locked -p tresor
+	cargo build --release --locked -p tresor -p tresor-benches --bin tresor
 	@unshare --net sh -c 'ip link set lo up && exec /usr/bin/python3 -B benches/fleet/main.py "$$@"' - $(PROGRAM) "$(CACHE)/bench"
 
 bench-failover: ## measure replication, replicas and failback with two libvirt daemons (needs root, and ten minutes)

@@ -19,24 +19,26 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 # One host runs all workers. With this little bandwidth, the limit holds each worker back, and not the processor.
 WORKER_BYTES_PER_SECOND = 25_000
 LIMITED_DISK, LIMITED_DISKS_PER_WORKER = 256 << 10, 3
-COST_DISK, COST_DISKS, COST_ROUNDS = 4 << 20, 64, 5
+COST_DISK, COST_DISKS_PER_WORKER, COST_DISKS_IN_ALL, COST_ROUNDS = 4 << 20, 4, 64, 3
+# Workers learn of a new limit within a second.
+LIMIT_SECONDS = 2
 IDLE_SECONDS = 30
 IDLE_VAULTS = 20
 # A worker closes a vault within six minutes of its last use.
 VAULT_CLOSED_SECONDS = 400
 
 
-def backup_cpu_ms(cluster: Cluster) -> float:
+def backup_cpu_ms(cluster: Cluster, group: str, disks: int) -> float:
     """The median over some rounds in which all disks have new data. It includes what idle workers use meanwhile."""
-    hosts = [cluster.workers[number % len(cluster.workers)] for number in range(COST_DISKS)]
-    items = cluster.protect("cost", hosts, COST_DISK)
+    hosts = [cluster.workers[number % len(cluster.workers)] for number in range(disks)]
+    items = cluster.protect(group, hosts, COST_DISK)
     rounds = []
     for _ in range(COST_ROUNDS):
         for item in items:
             cluster.disk(item).write_bytes(os.urandom(COST_DISK))
         before = cluster.worker_cpu_ms()
-        cluster.back_up("cost")
-        rounds.append((cluster.worker_cpu_ms() - before) / COST_DISKS)
+        cluster.back_up(group)
+        rounds.append((cluster.worker_cpu_ms() - before) / disks)
     cluster.check_restore(items[0])
     return statistics.median(rounds)
 
@@ -50,6 +52,7 @@ def idle_cpu_ms_per_minute(cluster: Cluster) -> float:
 def limited_night(cluster: Cluster, group: str) -> tuple[float, float]:
     """Backs up disks that any worker may read. Returns the bytes per second, and the heartbeats per backup."""
     items = cluster.protect(group, [None] * LIMITED_DISKS_PER_WORKER * len(cluster.workers), LIMITED_DISK)
+    time.sleep(LIMIT_SECONDS)
     before = cluster.heartbeats()
     seconds = cluster.back_up(group)
     heartbeats = cluster.heartbeats() - before
@@ -61,7 +64,8 @@ def measure_fleet(program: Path, folder: Path, workers: int) -> FleetFigures:
     with Cluster(program, folder, first_port=10_000) as cluster:
         cluster.start(coordinators=3, workers=workers)
         cluster.create_vault("main")
-        backup_cost = backup_cpu_ms(cluster)
+        backup_cost = backup_cpu_ms(cluster, "even", COST_DISKS_PER_WORKER * workers)
+        spread_backup_cost = backup_cpu_ms(cluster, "spread", COST_DISKS_IN_ALL)
         idle_cost = idle_cpu_ms_per_minute(cluster)
 
         for worker in cluster.workers:
@@ -75,7 +79,14 @@ def measure_fleet(program: Path, folder: Path, workers: int) -> FleetFigures:
         shared_throughput, heartbeats = limited_night(cluster, "shared-limit")
         owners = sum(slots > 0 for slots in cluster.slots().values())
         return FleetFigures(
-            workers, owners, backup_cost, idle_cost, throughput, shared_throughput / shared_limit, heartbeats
+            workers,
+            owners,
+            backup_cost,
+            spread_backup_cost,
+            idle_cost,
+            throughput,
+            shared_throughput / shared_limit,
+            heartbeats,
         )
 
 

@@ -9,6 +9,7 @@ class FleetFigures:
     workers: int
     owners: int
     backup_cpu_ms: float
+    spread_backup_cpu_ms: float
     idle_cpu_ms_per_minute: float
     bytes_per_second: float
     shared_limit_used: float
@@ -27,7 +28,8 @@ Column = Callable[[FleetFigures], float]
 ROWS: list[tuple[str, Column]] = [
     ("slot owners", lambda fleet: fleet.owners),
     ("throughput with 25 kB/s for each worker, kB/s", lambda fleet: fleet.bytes_per_second / 1000),
-    ("processor time of all workers for one backup of 4 new MiB, ms", lambda fleet: fleet.backup_cpu_ms),
+    ("processor time of a backup of 4 new MiB, with 4 disks on each worker, ms", lambda fleet: fleet.backup_cpu_ms),
+    ("the same with 64 disks in all, ms", lambda fleet: fleet.spread_backup_cpu_ms),
     ("processor time of an idle worker, ms a minute", lambda fleet: fleet.idle_cpu_ms_per_minute),
     ("use of a shared store limit, %", lambda fleet: 100 * fleet.shared_limit_used),
     ("heartbeats for each backup under that limit", lambda fleet: fleet.heartbeats_per_backup),

@@ -117,12 +117,13 @@ impl WorkerHealth {
         for kind in source.into_iter().chain([WorkerFaultKind::Store]) {
             let key = (backup.vault, kind);
             self.successes.insert(key, (backup.worker, now_ms));
-            if let Some(own) = self.streaks.get_mut(&backup.worker) {
-                own.remove(&key);
-            }
-            // A backup that began after a worker's last failure may only show that an outage has ended.
+            let own_streak = self.streaks.get_mut(&backup.worker).and_then(|own| own.remove(&key));
+            // During an outage of shared disks, this worker would have failed, too. For stores, the claim checks tell that better.
+            let was_spared = kind == WorkerFaultKind::Source && own_streak.is_none();
+            // Otherwise a backup that began after a worker's last failure may only show that an outage has ended.
             for streak in self.streaks.values_mut().filter_map(|streaks| streaks.get_mut(&key)) {
-                streak.others_succeed |= backup.started_ms <= streak.last_at;
+                streak.others_succeed |=
+                    backup.started_ms <= streak.last_at || was_spared && streak.count >= FAILURES_MIN;
             }
         }
         self.streaks.retain(|_, streaks| {
@@ -209,6 +210,12 @@ impl WorkerHealth {
 
     pub fn is_faulty(&self, state: &State, worker: WorkerId, now_ms: u64) -> bool {
         self.kinds(state, worker, now_ms).next().is_some()
+    }
+
+    /// Whether a worker has just failed several backups in a row. That may be its own fault, or an outage that all workers share.
+    pub(crate) fn is_failing(&self, worker: WorkerId, now_ms: u64) -> bool {
+        let mut streaks = self.streaks.get(&worker).into_iter().flat_map(BTreeMap::values);
+        streaks.any(|streak| streak.count >= FAILURES_MIN && now_ms.saturating_sub(streak.last_at) < PAUSE_MS)
     }
 
     /// Whether a worker should get no work that a healthy worker can do.

@@ -53,8 +53,12 @@ pub(super) fn should_go_elsewhere(
 
 /// Whether a worker has a fault, and a healthy one could run the job. So a fault that all eligible workers share pauses none.
 pub(super) fn yields_to_healthy(state: &State, presence: &Presence, id: WorkerId, job: &Job, now_ms: u64) -> bool {
-    presence.health.is_paused(state, id, now_ms)
-        && other_workers(state, presence, id, job, now_ms).any(|other| !other.is_faulty)
+    let healthy = || other_workers(state, presence, id, job, now_ms).filter(|other| !other.is_faulty);
+    if presence.health.is_paused(state, id, now_ms) {
+        return healthy().next().is_some();
+    }
+    // The result of an idle worker shows who has the fault. Waiting for that worker delays nothing.
+    presence.health.is_failing(id, now_ms) && healthy().any(|other| !other.is_busy)
 }
 
 /// Another worker that could run a job, now or when it has a free permit.
@@ -62,6 +66,7 @@ struct Candidate<'s> {
     id: WorkerId,
     row: &'s Worker,
     is_busy: bool,
+    /// It has a fault, or may have one.
     is_faulty: bool,
 }
 
@@ -87,7 +92,7 @@ fn other_workers<'s>(
             id: *id,
             row,
             is_busy,
-            is_faulty: presence.health.is_faulty(state, *id, now_ms),
+            is_faulty: presence.health.is_faulty(state, *id, now_ms) || presence.health.is_failing(*id, now_ms),
         })
     })
 }

@@ -152,3 +152,23 @@ fn a_faulty_worker_keeps_the_jobs_that_no_healthy_worker_can_run() {
     assert_eq!(world.choose(workers[0], 0), Some(anywhere), "all share the fault");
     assert_eq!(world.faults(workers[0], REPORT_MS), []);
 }
+
+#[test]
+fn a_failing_worker_lets_an_idle_one_try_and_is_named_by_its_success() {
+    let mut world = World::new();
+    let workers = [world.ready_worker("broken"), world.ready_worker("idle")];
+    let item = world.item(10, VAULT, None);
+    let job = world.backup(item, VAULT);
+    world.fails_thrice(workers[0], true, 1000);
+    assert_eq!(workers.map(|worker| world.choose(worker, 1000)), [None, Some(job)]);
+    let mut outage = world.presence.clone();
+
+    world.presence.health.note_success(backup_by(workers[1], 2000), 3000);
+    assert_eq!(world.faults(workers[0], 3000), [WorkerFaultKind::Source]);
+
+    std::mem::swap(&mut world.presence, &mut outage);
+    world.fails_thrice(workers[1], true, 1500);
+    assert_eq!(workers.map(|worker| world.choose(worker, 1500)), [Some(job); 2]);
+    world.presence.health.note_success(backup_by(workers[1], 2000), 3000);
+    assert_eq!(world.faults(workers[0], 3000), []);
+}
