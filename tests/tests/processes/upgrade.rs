@@ -71,6 +71,28 @@ fn long_a_cluster_of_the_previous_version_is_upgraded_one_process_at_a_time_and_
     upgrade_one_by_one(&previous_program());
 }
 
+/// A released coordinator does not know the call that hands slots over.
+#[test]
+fn long_a_worker_of_this_version_stops_on_sigterm_under_a_released_coordinator() {
+    start_from_now_on(Some(&THIRD.program()));
+    let mut cluster = Cluster::start(1);
+    cluster.add_workers(&["w1", "w2"]);
+    cluster.make_vault();
+    cluster.slots_are_whole();
+    start_from_now_on(None);
+    // The first signal stops the released worker, and the second one the worker of this version.
+    for _ in 0..2 {
+        let ended = cluster.terminate("w1");
+        assert!(ended.success(), "{ended}");
+        cluster.restart_worker("w1");
+    }
+    assert!(!cluster.log("w1").contains("could not hand over"));
+
+    let bytes = cluster.fill("web", 1, 1 << 20);
+    let job = cluster.begin_backup("web");
+    cluster.assert_restores(&cluster.job_is(job, "done").point, "w1", &bytes);
+}
+
 fn upgrade_one_by_one(previous: &Path) {
     start_from_now_on(Some(previous));
     let mut cluster = Cluster::start(3);

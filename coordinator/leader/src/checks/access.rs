@@ -31,11 +31,15 @@ pub(super) struct Suspects {
     success: Option<(WorkerId, u64)>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Suspect {
     since: u64,
     failed_at: u64,
     asked_at: Option<u64>,
+    /// Another worker has read the store between two failures of this one.
+    is_at_fault: bool,
+    /// A job's failure that calls for a verify, unless this worker turns out to be at fault.
+    deferred: Option<String>,
 }
 
 impl Suspects {
@@ -87,6 +91,8 @@ fn suspect(state: &State, presence: &mut Presence, key: StoreKey, worker: Worker
             since: now_ms,
             failed_at: now_ms,
             asked_at: None,
+            is_at_fault: false,
+            deferred: None,
         };
         workers.entry(worker).or_insert(first).failed_at = now_ms;
     }
@@ -111,6 +117,23 @@ pub fn awaits_second_opinion(state: &State, presence: &Presence, key: StoreKey, 
     let is_read = row.is_none_or(|store| store.counts() && store.heard.is_some());
     let has_fault = state.condition(vault, store).is_some_and(|known| known.fault.is_some());
     is_read && !has_fault && has_other_reader(state, presence, key, worker, now_ms)
+}
+
+fn suspect_mut(presence: &mut Presence, key: StoreKey, worker: WorkerId) -> Option<&mut Suspect> {
+    presence.checks.suspects.get_mut(&key)?.workers.get_mut(&worker)
+}
+
+/// Keeps a job's suspicion of lost data until a second worker has judged the store.
+pub fn defer_suspicion(presence: &mut Presence, key: StoreKey, worker: WorkerId, why: String) {
+    if let Some(suspect) = suspect_mut(presence, key, worker) {
+        suspect.deferred = Some(why);
+    }
+}
+
+/// Takes a worker's deferred suspicion, unless the worker was at fault. A store that was gone may have returned incomplete.
+pub fn take_suspicion(presence: &mut Presence, key: StoreKey, worker: WorkerId) -> Option<String> {
+    let suspect = suspect_mut(presence, key, worker)?;
+    suspect.deferred.take().filter(|_| !suspect.is_at_fault)
 }
 
 /// Records that a worker has found our claim in a store.
@@ -160,6 +183,9 @@ pub fn note_unreached(
             why: format!("it cannot use {url}, which worker {other} can; check its {check}: {why}"),
         };
         presence.health.note_fault(state, worker, fault, now_ms);
+        if let Some(suspect) = suspect_mut(presence, key, worker) {
+            suspect.is_at_fault = true;
+        }
         return false;
     }
     // Two suspects may share a broken mount. So only a worker that was asked as a healthy one confirms another's failure.

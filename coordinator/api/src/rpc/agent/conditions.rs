@@ -25,17 +25,23 @@ impl AgentService {
         let finding = request
             .finding
             .ok_or_else(|| Refused::invalid("finding", "is not known"))?;
-        let command = self.services.look(|state| {
+        let commands = self.services.look(|state| {
             let store = resolve::store(state, vault, &request.url)?;
-            if let Finding::Access(report) = &finding
-                && !self.is_about_store(state, worker, (vault, store), report)
-            {
-                return Ok(None);
+            let mut findings = Vec::new();
+            if let Finding::Access(report) = &finding {
+                if report.state() == Some(ClaimState::Ours) {
+                    let deferred = access::take_suspicion(&mut self.services.known(), (vault, store), worker);
+                    findings.extend(deferred.map(|why| StoreFinding::Suspicion(why, None)));
+                }
+                if !self.is_about_store(state, worker, (vault, store), report) {
+                    return Ok(Vec::new());
+                }
             }
-            let finding = news(state, vault, store, finding)?;
-            Ok(finding.map(|finding| Command::NoteStore { vault, store, finding }))
+            findings.extend(news(state, vault, store, finding)?);
+            let command = |finding| Command::NoteStore { vault, store, finding };
+            Ok(findings.into_iter().map(command).collect())
         });
-        if let Some(command) = command.await? {
+        for command in commands.await? {
             self.services
                 .handle
                 .change(Actor::Worker(worker), None, command)
@@ -103,6 +109,19 @@ impl AgentService {
             };
             !missed.is_empty() && missed.iter().all(is_disputed)
         })
+    }
+
+    /// Keeps what a disputed failure says of a store, until the worker reads that store again.
+    pub(super) fn defer_suspicion(&self, worker: WorkerId, job: JobId, failure: &Failure) {
+        let command = self.services.handle.read(|state| suspicion(state, job, failure));
+        if let Some(Command::NoteStore {
+            vault,
+            store,
+            finding: StoreFinding::Suspicion(why, _),
+        }) = command
+        {
+            access::defer_suspicion(&mut self.services.known(), (vault, store), worker, why);
+        }
     }
 
     /// Records a failure that makes a store's contents suspect. The suspicion lasts until a verify has checked the store.

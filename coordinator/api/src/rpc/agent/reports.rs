@@ -273,7 +273,9 @@ impl AgentService {
             let missed = request.report.as_ref().map_or(&[][..], |report| &report.missed_stores);
             is_disputed = self.dispute_stores(worker, (job, epoch), missed);
         }
-        if !of_machine && !is_disputed && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
+        if is_disputed {
+            self.defer_suspicion(worker, job, &failure);
+        } else if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
             self.suspect_store(job, &failure).await;
         }
         // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.

@@ -1,10 +1,47 @@
 //! Reports and failed backups become the faults of a worker.
 
-use tresor_vocabulary::values::WorkerFaultKind;
+use tresor_vocabulary::values::{ClaimState, WorkerFaultKind};
 
 use super::*;
 
 impl Story {
+    /// A backup of the first worker has missed an object, and these whole stores.
+    async fn with_failed_backup(missed_stores: Vec<u32>) -> Self {
+        let mut story = Self::with_vault().await;
+        story.beat(story.w2, &[]).await.unwrap();
+        story.service.services.known().without_checks.clear();
+        let request = v1::FailRequest {
+            id: story.backup("web").await.id,
+            kind: String::from("missing"),
+            message: String::from("it is not there"),
+            report: Some(v1::Report {
+                missed_stores,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        Agent::fail(&story.service, story.by(story.w1, request)).await.unwrap();
+        story
+    }
+
+    async fn report_claim(&self, worker: WorkerId, claim: ClaimState) {
+        let request = v1::ReportStoreRequest {
+            vault: MAIN.0.to_vec().into(),
+            url: self.node.read(|state| state.store_url(MAIN, 0).unwrap().to_owned()),
+            finding: Some(v1::report_store_request::Finding::Access(v1::StoreAccess {
+                state: claim.word().to_owned(),
+                ..Default::default()
+            })),
+        };
+        let reported = Agent::report_store(&self.service, self.by(worker, request));
+        reported.await.unwrap();
+    }
+
+    fn suspects_store(&self) -> bool {
+        self.node
+            .read(|state| state.condition(MAIN, 0).is_some_and(|known| known.suspects(None)))
+    }
+
     fn faults(&self, worker: WorkerId) -> Vec<WorkerFaultKind> {
         let services = &self.service.services;
         let now_ms = services.clock.monotonic_ms();
@@ -58,25 +95,24 @@ async fn failed_backups_are_a_fault_once_another_worker_has_succeeded_meanwhile(
 #[tokio::test(start_paused = true)]
 async fn a_worker_without_its_mount_makes_no_store_suspect_but_a_missing_object_does() {
     for (missed_stores, is_suspect) in [(vec![0], false), (vec![], true)] {
-        let mut story = Story::with_vault().await;
-        story.beat(story.w2, &[]).await.unwrap();
-        story.service.services.known().without_checks.clear();
-        let request = v1::FailRequest {
-            id: story.backup("web").await.id,
-            kind: String::from("missing"),
-            message: String::from("it is not there"),
-            report: Some(v1::Report {
-                missed_stores,
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        Agent::fail(&story.service, story.by(story.w1, request)).await.unwrap();
-        let has_suspicion = |state: &State| {
-            state
-                .condition(MAIN, 0)
-                .is_some_and(|known| !known.suspicions.is_empty())
-        };
-        assert_eq!(story.node.read(has_suspicion), is_suspect);
+        let story = Story::with_failed_backup(missed_stores).await;
+        assert_eq!(story.suspects_store(), is_suspect);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_returns_before_a_second_worker_has_judged_it_is_verified() {
+    let story = Story::with_failed_backup(vec![0]).await;
+    story.report_claim(story.w2, ClaimState::Ours).await;
+    story.report_claim(story.w1, ClaimState::Ours).await;
+    assert!(story.suspects_store());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_that_returns_to_the_only_worker_without_it_causes_no_verify() {
+    let story = Story::with_failed_backup(vec![0]).await;
+    story.report_claim(story.w2, ClaimState::Ours).await;
+    story.report_claim(story.w1, ClaimState::Lost).await;
+    story.report_claim(story.w1, ClaimState::Ours).await;
+    assert!(!story.suspects_store());
 }
