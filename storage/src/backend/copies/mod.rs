@@ -79,6 +79,8 @@ struct State {
     lacking: BTreeSet<u16>,
     /// Counts of packs and index segments, by writer.
     parts: BTreeMap<Writer, (u32, u32)>,
+    /// Packs below those counts whose upload has not succeeded. One VM of a job may give up while the others commit.
+    unfinished: BTreeSet<PackId>,
     relies: PackSet,
     /// Packs that some of the stores lacked when they were asked.
     scattered: BTreeSet<PackId>,
@@ -108,6 +110,7 @@ impl Copies {
                 anchor,
                 lacking: BTreeSet::new(),
                 parts: BTreeMap::new(),
+                unfinished: BTreeSet::new(),
                 relies: PackSet::default(),
                 scattered: BTreeSet::new(),
                 harms: BTreeSet::new(),
@@ -374,18 +377,28 @@ impl Copies {
     /// Returns what the attempt has written so far, and which stores have all of it.
     pub fn placed(&self) -> AttemptPlacement {
         let state = self.state();
-        let parts = state.parts.iter().map(|(writer, (packs, segments))| WriterOutput {
-            writer: *writer,
-            packs: *packs,
-            segments: *segments,
-        });
-        let relies = state.relies.runs();
+        let (mut parts, mut after_gaps) = (Vec::new(), PackSet::default());
+        for (&writer, &(packs, segments)) in &state.parts {
+            // ◆ A copy job would report a gap as a lost pack. It must still copy the packs after it, which other VMs may have reused.
+            let is_unfinished = |seq: &u32| state.unfinished.contains(&PackId::new(writer, *seq));
+            let gap = (0..packs).find(is_unfinished).unwrap_or(packs);
+            for seq in (gap..packs).filter(|seq| !is_unfinished(seq)) {
+                after_gaps.add_one(PackId::new(writer, seq));
+            }
+            parts.push(WriterOutput {
+                writer,
+                packs: gap,
+                segments,
+            });
+        }
+        let relies = state
+            .relies
+            .runs()
+            .filter(|run| !state.parts.contains_key(&run.first.writer));
         AttemptPlacement {
             whole_in: self.whole(&state).collect(),
-            parts: parts.collect(),
-            relies: relies
-                .filter(|run| !state.parts.contains_key(&run.first.writer))
-                .collect(),
+            parts,
+            relies: relies.chain(after_gaps.runs()).collect(),
         }
     }
 
@@ -495,6 +508,13 @@ impl Copies {
             put.iter().for_each(|(store, ())| self.known.add(*store, [id]));
         }
         let mut state = self.state();
+        if let ReplicatedObject::Pack(_) = object {
+            let counted = state.parts.get(&id.writer).map_or(0, |(packs, _)| *packs);
+            state
+                .unfinished
+                .extend((counted..id.seq).map(|seq| PackId::new(id.writer, seq)));
+            state.unfinished.remove(&id);
+        }
         let (packs, segments) = state.parts.entry(id.writer).or_default();
         let count = match object {
             ReplicatedObject::Pack(_) => packs,

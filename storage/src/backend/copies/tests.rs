@@ -65,6 +65,22 @@ async fn packs_and_segments_go_to_all_stores_and_all_else_to_the_main_one() {
 }
 
 #[tokio::test]
+async fn an_upload_that_was_given_up_is_not_reported_but_the_later_ones_are() {
+    let copies = copies(&[Arc::new(Memory::new()), Arc::new(Memory::new())]);
+    for seq in [0, 3, 2] {
+        put(&copies, pack(5, seq)).await;
+    }
+    let (placed, first) = (copies.placed(), pack(5, 2));
+    assert_eq!(
+        (placed.parts[0].packs, placed.relies),
+        (1, vec![PackRun { first, count: 2 }])
+    );
+    put(&copies, pack(5, 1)).await;
+    let placed = copies.placed();
+    assert_eq!((placed.parts[0].packs, placed.relies), (4, Vec::new()));
+}
+
+#[tokio::test]
 async fn a_store_that_fails_or_loses_a_pack_gets_nothing_more() {
     for fault in [Fault::Full, Fault::Short] {
         let (a, (b, failing)) = (Memory::new(), faulty(When::call(1, fault).on(CallKind::Put)));
