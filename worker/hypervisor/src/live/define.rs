@@ -20,7 +20,7 @@ use tresor_worker_pipeline::backup::attachments;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use super::definition::{RestoredVmSpec, as_it_ran, renew, target};
+use super::definition::{RestoredVmSpec, as_it_ran, renew, renew_keeping, target};
 use super::domain::{Domain, DomainError};
 use super::encryption::NewSecrets;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
@@ -36,6 +36,8 @@ pub struct VmRestore {
     machine: MachineId,
     /// The definition in the point.
     before: Element,
+    /// The parts of `before` that already suit this host.
+    kept: Vec<Element>,
     folder: PathBuf,
     /// Files to write besides the disks.
     files: Vec<(PathBuf, Vec<u8>)>,
@@ -205,6 +207,7 @@ impl VmRestore {
             target: target.clone(),
             machine,
             before,
+            kept: Vec::new(),
             folder: folder.to_owned(),
             files,
             variables,
@@ -238,7 +241,7 @@ impl VmRestore {
     ) -> Result<Vec<String>, LiveError> {
         // ◆ Check again: the old VM may have been started or saved while its disks were written.
         check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
-        let (mut definition, notes) = renew(
+        let (mut definition, notes) = renew_keeping(
             &self.before,
             &RestoredVmSpec {
                 name: &self.target.name,
@@ -251,6 +254,7 @@ impl VmRestore {
                 tpm_file: self.tpm_file.as_deref(),
                 exists: |path| Path::new(path).exists(),
             },
+            &self.kept,
         );
         for disk in definition
             .children_mut("devices")
@@ -301,6 +305,12 @@ impl VmRestore {
             })?;
         }
         Ok(self.notes)
+    }
+
+    /// Names the devices, and the sources of disks, that stay as they are.
+    #[doc(hidden)]
+    pub fn keep(&mut self, parts: Vec<Element>) {
+        self.kept = parts;
     }
 
     /// The definition from the point, for changes before the VM is defined.

@@ -35,13 +35,16 @@ pub struct RestoredVmSpec<'a> {
 }
 
 /// Elements of a network card that the guest sees. All others configure the host side.
-const CARD: [&str; 7] = ["mac", "model", "address", "alias", "boot", "mtu", "rom"];
+#[doc(hidden)]
+pub const CARD: [&str; 7] = ["mac", "model", "address", "alias", "boot", "mtu", "rom"];
 
 /// Elements that locate and open a disk's image. The restore writes what the guest saw, so no backing chain or old secret remains.
-const IMAGE: [&str; 5] = ["source", "backingStore", "mirror", "auth", "encryption"];
+#[doc(hidden)]
+pub const IMAGE: [&str; 5] = ["source", "backingStore", "mirror", "auth", "encryption"];
 
 /// Files that the host gives to a machine when it starts.
-const BOOT_FILES: [&str; 5] = ["os/loader", "os/kernel", "os/initrd", "os/dtb", "os/acpi/table"];
+#[doc(hidden)]
+pub const BOOT_FILES: [&str; 5] = ["os/loader", "os/kernel", "os/initrd", "os/dtb", "os/acpi/table"];
 
 /// Attributes by which a device refers to a host resource.
 const OF_HOST: [&str; 7] = ["path", "file", "dir", "dev", "evdev", "socket", "service"];
@@ -123,7 +126,8 @@ fn unplaced(device: &Element) -> Element {
     device
 }
 
-pub(super) fn target(disk: &Element) -> &str {
+#[doc(hidden)]
+pub fn target(disk: &Element) -> &str {
     let target = disk.child("target").and_then(|target| target.attribute("dev"));
     target.unwrap_or_default()
 }
@@ -141,6 +145,12 @@ fn of_host(device: &Element) -> Option<String> {
 
 /// Returns the new definition, and warnings for the operator.
 pub fn renew(before: &Element, wishes: &RestoredVmSpec<'_>) -> (Element, Vec<String>) {
+    renew_keeping(before, wishes, &[])
+}
+
+/// As [`renew`]. The devices in `kept` stay as they are, and so does a disk's `<source>` there if it names the restored image.
+#[doc(hidden)]
+pub fn renew_keeping(before: &Element, wishes: &RestoredVmSpec<'_>, kept: &[Element]) -> (Element, Vec<String>) {
     let mut domain = before.clone();
     let mut notes = Vec::new();
     let uuid = wishes.machine.to_string();
@@ -206,9 +216,15 @@ pub fn renew(before: &Element, wishes: &RestoredVmSpec<'_>) -> (Element, Vec<Str
     }
     if let Some(devices) = domain.child_mut("devices") {
         devices.nodes.retain_mut(|node| match node {
-            Node::Element(device) => keeps(device, wishes, &mut notes),
+            Node::Element(device) => kept.contains(device) || keeps(device, wishes, &mut notes),
             Node::Text(_) => true,
         });
+        for source in devices.children_mut("disk").filter_map(|disk| disk.child_mut("source")) {
+            let is_same = |old: &&Element| old.name == "source" && old.attribute("file") == source.attribute("file");
+            if let Some(old) = kept.iter().find(is_same) {
+                source.clone_from(old);
+            }
+        }
     }
     (domain, notes)
 }
@@ -347,7 +363,8 @@ fn keeps_disk(disk: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<S
 }
 
 /// The attribute by which a card names its network, and that name.
-fn network(card: &Element) -> Option<(&'static str, String)> {
+#[doc(hidden)]
+pub fn network(card: &Element) -> Option<(&'static str, String)> {
     let source = card.child("source")?;
     ["network", "bridge", "dev"]
         .into_iter()

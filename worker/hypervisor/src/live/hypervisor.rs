@@ -269,6 +269,35 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// The running VMs that have no stored definition.
+    #[doc(hidden)]
+    async fn transients(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// The names of the hypervisor's active networks, and of the host's interfaces.
+    #[doc(hidden)]
+    async fn networks(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The definitions of a VM's snapshots, parents first, and whether each is the current one.
+    #[doc(hidden)]
+    async fn snapshot_definitions(&self, _machine: MachineId) -> Result<Vec<(Element, bool)>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// Lists a snapshot again that the VM's images still have.
+    #[doc(hidden)]
+    async fn redefine_snapshot(
+        &self,
+        _machine: MachineId,
+        _snapshot: &Element,
+        _is_current: bool,
+    ) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
     /// Why this host cannot run a VM: its machine type, processor, firmware, TPM or networks.
     async fn incompatibilities(&self, _domain: &Element) -> Vec<String> {
         Vec::new()

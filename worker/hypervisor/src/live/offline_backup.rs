@@ -16,6 +16,7 @@ use tresor_worker_disk::source::{
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_host::extent::Extent;
 
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{STAMPS, VmAttachments};
@@ -150,14 +151,8 @@ fn only_running(disk: &DomainDisk, why: impl Into<String>) -> LiveError {
     }
 }
 
-pub async fn open_disk(
-    config: &MachineConfig,
-    machine: MachineId,
-    disk: &DomainDisk,
-) -> Result<OfflineDisk, LiveError> {
-    let hypervisor = config.hypervisor.as_ref();
-    let spec = spec(disk, bitmap_cleanup::file(hypervisor, disk).await?)?;
-    let failed = |source| match source {
+fn open_error(disk: &DomainDisk, source: SourceError) -> LiveError {
+    match source {
         SourceError::Unsupported {
             why: why @ (ENCRYPTED | DATA_FILE),
             ..
@@ -167,7 +162,16 @@ pub async fn open_disk(
             disk: disk.target.clone(),
             source,
         },
-    };
+    }
+}
+
+/// Finds a disk's image, and the secret of each of its layers.
+async fn locate(
+    config: &MachineConfig,
+    machine: MachineId,
+    disk: &DomainDisk,
+) -> Result<(SourceSpec, Vec<Option<Secret>>), LiveError> {
+    let spec = spec(disk, bitmap_cleanup::file(config.hypervisor.as_ref(), disk).await?)?;
     let mut secrets = vec![None; disk.secrets.len()];
     for (secret, name) in secrets.iter_mut().zip(&disk.secrets) {
         let Some(name) = name else { continue };
@@ -176,23 +180,58 @@ pub async fn open_disk(
             value.map_err(|why| only_running(disk, format!("it is encrypted, and its secret is missing: {why}")))?;
         *secret = Some(Secret::new(&value).map_err(LiveError::Secret)?);
     }
+    Ok((spec, secrets))
+}
+
+async fn check_chain(config: &MachineConfig, top: &Node, disk: &DomainDisk) -> Result<(), LiveError> {
+    let mut named = Vec::with_capacity(disk.below.len());
+    for image in &disk.below {
+        named.push(bitmap_cleanup::resolve(config.hypervisor.as_ref(), image).await?);
+    }
+    match is_defined_chain(top, disk, &named) {
+        true => Ok(()),
+        false => Err(only_running(
+            disk,
+            "its definition names other backing images than its image does",
+        )),
+    }
+}
+
+/// Our own reader opens the other formats, and QEMU gives them no backing images.
+fn has_chain(spec: &SourceSpec) -> bool {
+    !matches!(spec.format(), DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx)
+}
+
+/// Checks that [`open_disk`] would succeed after the VM's shutdown. It reads only headers, so the VM may run.
+#[doc(hidden)]
+pub async fn check_disk(config: &MachineConfig, machine: MachineId, disk: &DomainDisk) -> Result<(), LiveError> {
+    let (spec, secrets) = locate(config, machine, disk).await?;
+    if !has_chain(&spec) {
+        return Ok(());
+    }
+    let images = blocking(move || source::examine_encrypted(&spec.path, spec.format(), true, true, &secrets)).await;
+    match images.map_err(|source| open_error(disk, source)) {
+        Ok(images) => check_chain(config, &images.node, disk).await,
+        // The tables of an image need not be consistent while QEMU writes it.
+        Err(LiveError::Export { source, .. }) if !matches!(source.kind(), Kind::Missing | Kind::Denied) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn open_disk(
+    config: &MachineConfig,
+    machine: MachineId,
+    disk: &DomainDisk,
+) -> Result<OfflineDisk, LiveError> {
+    let (spec, secrets) = locate(config, machine, disk).await?;
+    let failed = |source| open_error(disk, source);
     let source = source::open_encrypted(&spec, secrets.clone()).await.map_err(failed)?;
     let (mut stamp, mut below) = (None, Vec::new());
-    // Our own reader opens the others, and QEMU gives them no backing images.
-    if !matches!(spec.format(), DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx) {
+    if has_chain(&spec) {
         let (path, format) = (spec.path.clone(), spec.format());
         let images = blocking(move || source::examine_encrypted(&path, format, false, true, &secrets)).await;
         let images = images.map_err(failed)?;
-        let mut named = Vec::with_capacity(disk.below.len());
-        for image in &disk.below {
-            named.push(bitmap_cleanup::resolve(hypervisor, image).await?);
-        }
-        if !is_defined_chain(&images.node, disk, &named) {
-            return Err(only_running(
-                disk,
-                "its definition names other backing images than its image does",
-            ));
-        }
+        check_chain(config, &images.node, disk).await?;
         let backing = std::iter::successors(images.node.backing.as_deref(), |node| node.backing.as_deref());
         below.extend(
             backing

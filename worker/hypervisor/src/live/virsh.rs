@@ -551,6 +551,52 @@ impl Hypervisor for Virsh {
         self.list(&["--autostart"]).await
     }
 
+    async fn transients(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        self.list(&["--transient"]).await
+    }
+
+    async fn networks(&self) -> Vec<String> {
+        [compatibility::networks(self).await, compatibility::interfaces()].concat()
+    }
+
+    async fn snapshot_definitions(&self, machine: MachineId) -> Result<Vec<(Element, bool)>, HypervisorError> {
+        let doing = "read the snapshots";
+        let names = self
+            .look(doing, machine, "snapshot-list", &["--name", "--topological"])
+            .await?;
+        if names.trim().is_empty() {
+            return Ok(Vec::new());
+        }
+        // A VM need not have a current snapshot.
+        let current = self.names(doing, machine, "snapshot-current").await.unwrap_or_default();
+        let mut all = Vec::new();
+        for name in names.lines().filter(|name| !name.is_empty()) {
+            let snapshot = self
+                .xml(doing, machine, "snapshot-dumpxml", &["--snapshotname", name])
+                .await?;
+            all.push((snapshot, current.iter().any(|current| current == name)));
+        }
+        Ok(all)
+    }
+
+    async fn redefine_snapshot(
+        &self,
+        machine: MachineId,
+        snapshot: &Element,
+        is_current: bool,
+    ) -> Result<(), HypervisorError> {
+        let files = RequestFiles::new()?;
+        let file = files.write("snapshot.xml", snapshot)?;
+        let options = Vec::from_iter(
+            [&file, "--redefine"]
+                .into_iter()
+                .chain(is_current.then_some("--current")),
+        );
+        self.look("list a snapshot again", machine, "snapshot-create", &options)
+            .await
+            .map(drop)
+    }
+
     async fn incompatibilities(&self, domain: &Element) -> Vec<String> {
         compatibility::check(self, domain).await
     }

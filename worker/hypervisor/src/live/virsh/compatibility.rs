@@ -65,20 +65,31 @@ pub(super) async fn check(virsh: &Virsh, domain: &Element) -> Vec<String> {
         };
         problems.extend(compare.await.err().map(|error| error.to_string()));
     }
-    let networks = virsh
-        .run("list the networks", &["net-list", "--name"], virsh.limits.call)
-        .await
-        .unwrap_or_default();
+    for device in domain.children("devices").flat_map(Element::elements) {
+        let kind = match device.name.as_str() {
+            "graphics" => device.attribute("type"),
+            "video" => device.child("model").and_then(|model| model.attribute("type")),
+            _ => None,
+        };
+        let path = format!("devices/{}", device.name);
+        if let Some(kind) = kind.filter(|kind| capabilities.at(&path).is_some() && !offers(&path, kind)) {
+            problems.push(format!("the host's QEMU has no {} of type {kind}", device.name));
+        }
+    }
+    let networks = networks(virsh).await;
     for source in domain
         .children("devices")
         .flat_map(|devices| devices.children("interface"))
         .filter_map(|card| card.child("source"))
     {
         match (source.attribute("network"), source.attribute("bridge")) {
-            (Some(name), _) if networks.lines().all(|line| line.trim() != name) => {
+            (Some(name), _) if networks.iter().all(|known| known != name) => {
                 problems.push(format!("libvirt has no active network {name}"));
             }
-            (None, Some(name)) if !Path::new("/sys/class/net").join(name).exists() && !has_interface(name) => {
+            (None, Some(name))
+                if !Path::new("/sys/class/net").join(name).exists()
+                    && interfaces().iter().all(|known| known != name) =>
+            {
                 problems.push(format!("the host has no bridge {name}"));
             }
             _ => {}
@@ -87,8 +98,20 @@ pub(super) async fn check(virsh: &Virsh, domain: &Element) -> Vec<String> {
     problems
 }
 
+pub(super) async fn networks(virsh: &Virsh) -> Vec<String> {
+    let listed = virsh
+        .run("list the networks", &["net-list", "--name"], virsh.limits.call)
+        .await;
+    listed
+        .unwrap_or_default()
+        .lines()
+        .map(|name| name.trim().to_owned())
+        .collect()
+}
+
 /// `/sys` may show another network namespace.
-fn has_interface(name: &str) -> bool {
-    std::fs::read_to_string("/proc/self/net/dev")
-        .is_ok_and(|table| table.lines().any(|line| line.trim().split(':').next() == Some(name)))
+pub(super) fn interfaces() -> Vec<String> {
+    let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    rows.map(|(name, _)| name.trim().to_owned()).collect()
 }
