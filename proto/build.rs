@@ -38,6 +38,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryMachine",
         "RecoveryRun",
         "RecoveryStep",
+        "RecoveryCondition",
+        "RecoveryRunMachine",
+        "RecoveryCommand",
+        "FailoverPreview",
         "KeyAccess",
         "ApplyRecoveryPlanResponse",
     ];

@@ -116,6 +116,7 @@ fn move_of_plan(verb: &RecoveryVerb) -> Option<Move> {
         | RecoveryVerb::Continue { .. }
         | RecoveryVerb::Cancel(_)
         | RecoveryVerb::Commit(_)
+        | RecoveryVerb::Forget { .. }
         | RecoveryVerb::Adopt { .. } => None,
     }
 }

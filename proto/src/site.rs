@@ -39,10 +39,14 @@ pub enum SiteTask {
     Save,
     /// Writes the catalogue, without waiting for a permit.
     Record,
+    /// Writes the standby's report into its store.
+    Report,
+    /// Takes back the starts of a halted failover whose VMs have never run.
+    Withdraw,
 }
 
 impl SiteTask {
-    const WORDS: [(Self, &str); 15] = [
+    const WORDS: [(Self, &str); 17] = [
         (Self::Read, "read"),
         (Self::Claim, "claim"),
         (Self::Inspect, "inspect"),
@@ -58,6 +62,8 @@ impl SiteTask {
         (Self::Fence, "fence"),
         (Self::Save, "save"),
         (Self::Record, "record"),
+        (Self::Report, "report"),
+        (Self::Withdraw, "withdraw"),
     ];
 
     /// The task's name in messages.
@@ -136,6 +142,10 @@ pub enum SiteOperation {
     },
     Save,
     Record,
+    Report {
+        content: String,
+    },
+    Withdraw,
 }
 
 impl SiteOperation {
@@ -166,6 +176,8 @@ impl SiteOperation {
             },
             SiteTask::Save => Self::Save,
             SiteTask::Record => Self::Record,
+            SiteTask::Report => Self::Report { content: list.concat() },
+            SiteTask::Withdraw => Self::Withdraw,
         }
     }
 
@@ -198,6 +210,8 @@ impl SiteOperation {
             ),
             Self::Save => (SiteTask::Save, false, none),
             Self::Record => (SiteTask::Record, false, none),
+            Self::Report { content } => (SiteTask::Report, false, vec![content]),
+            Self::Withdraw => (SiteTask::Withdraw, false, none),
         }
     }
 

@@ -51,6 +51,13 @@ impl v1::RecoveryRun {
         self.state().is_some_and(RunState::is_active)
     }
 
+    /// Whether the run is a planned start of VMs that has stopped before its end.
+    pub fn is_unfinished_move(&self) -> bool {
+        self.planned
+            && matches!(self.kind(), Some(values::RunKind::Failover | values::RunKind::Restart))
+            && matches!(self.state(), Some(RunState::Halted | RunState::Cancelled))
+    }
+
     /// Whether the run is done or committed.
     pub fn has_completed(&self) -> bool {
         self.state().is_some_and(RunState::has_completed)

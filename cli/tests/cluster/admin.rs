@@ -220,6 +220,8 @@ played! {
     continue_recovery_run(ContinueRecoveryRunRequest) -> RecoveryPlan;
     cancel_recovery_run(RecoveryPlanRequest) -> RecoveryPlan;
     commit_failover(RecoveryPlanRequest) -> RecoveryPlan;
+    preview_failover(PreviewFailoverRequest) -> FailoverPreview;
+    forget_recovery_part(ForgetRecoveryPartRequest) -> RecoveryPlan;
     adopt_replica(AdoptReplicaRequest) -> Job;
     plan_restore(StartRestoreRequest) -> RestorePlan;
     start_serve(StartServeRequest) -> Job;

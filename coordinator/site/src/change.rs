@@ -34,6 +34,10 @@ pub enum SiteChange {
         step: usize,
         event: StepEvent,
     },
+    /// Stops listing and saving a VM's old disks.
+    ForgetOldDisks(ItemId),
+    /// Stops expecting reports.
+    ForgetStandby,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +115,8 @@ impl SiteChange {
             Self::Continue { .. } => AuditAction::ContinueRun,
             Self::Cancel { .. } => AuditAction::CancelRun,
             Self::Commit => AuditAction::CommitFailover,
+            Self::ForgetOldDisks(_) => AuditAction::ForgetOldDisks,
+            Self::ForgetStandby => AuditAction::ForgetStandby,
             Self::Members(_) | Self::Expire(_) | Self::Step { .. } => AuditAction::MaintainPlan,
         }
     }

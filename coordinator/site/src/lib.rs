@@ -7,14 +7,20 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 mod change;
+mod evidence;
 mod plan;
 mod record;
+mod reports;
 mod run;
 mod site;
 
 pub use change::*;
+#[doc(hidden)]
+pub use evidence::*;
 pub use plan::*;
 pub use record::*;
+#[doc(hidden)]
+pub use reports::*;
 pub use run::*;
 pub use site::*;
 pub use tresor_proto::site::SiteTask;

@@ -48,6 +48,17 @@ pub enum Action {
     Confirm,
     /// ◆ Reads the other store before a cancelled release starts its VMs. The other site may have failed over meanwhile.
     Survey,
+    /// ◆ Finds out which VMs of a halted failover have never run, and keeps them from starting.
+    Withdraw,
+    /// The three steps of a release's preflight. The fresh points give the standby the definitions that it will really start.
+    CheckPrimary,
+    Replicate,
+    CheckStandby,
+}
+
+impl Action {
+    #[doc(hidden)]
+    pub const PREFLIGHT: [Self; 3] = [Self::CheckPrimary, Self::Replicate, Self::CheckStandby];
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +119,46 @@ impl Run {
         self.kind == RunKind::Failover && self.has_passed(Action::Choose) && self.state != Progress::Committed
     }
 
+    /// The first step of the plan that the run has yet to do. ◆ A hook that it has reached may have had its effect.
+    #[doc(hidden)]
+    pub fn first_pending_step(&self) -> usize {
+        match self.action() {
+            Some(Action::Plan(step)) => step + usize::from(matches!(self.plan.steps[step].kind, StepKind::Hook { .. })),
+            _ => 0,
+        }
+    }
+
+    /// Gives a restart the manual steps and hooks from `first` on, which the failover before it has not done.
+    #[doc(hidden)]
+    pub fn add_pending_steps(&mut self, first: usize) {
+        let wanted = (0..self.plan.steps.len()).filter(|step| *step >= first || self.plan.group(*step).is_some());
+        let actions = Vec::from_iter(wanted.map(Action::Plan));
+        self.steps.retain(|step| !matches!(step.action, Action::Plan(_)));
+        self.add_steps(actions);
+    }
+
+    /// Whether this release takes a halted planned move back.
+    #[doc(hidden)]
+    pub fn goes_back(&self) -> bool {
+        self.steps.iter().any(|step| step.action == Action::Withdraw)
+    }
+
+    /// Whether the run is running this action now.
+    #[doc(hidden)]
+    pub fn is_at(&self, action: Action) -> bool {
+        self.state == Progress::Running && self.action() == Some(action)
+    }
+
+    /// Adds steps to a run that has not begun, in front of the one with the action `next`.
+    #[doc(hidden)]
+    pub fn insert_steps(&mut self, next: Action, actions: &[Action]) {
+        let mut all = Vec::from_iter(self.steps.drain(..).map(|step| step.action));
+        let at = all.iter().position(|action| *action == next).unwrap_or(0);
+        all.splice(at..at, actions.iter().copied());
+        self.add_steps(all);
+        self.enter(self.started);
+    }
+
     /// Whether the run has yet to start a group, or is starting it now.
     pub fn is_starting(&self, group: usize) -> bool {
         self.steps.iter().any(|step| {
@@ -143,15 +194,16 @@ impl Run {
         match action {
             Action::Plan(step) | Action::Stop(step) => self.plan.steps[step].timeout,
             Action::Settle | Action::Backup | Action::Retire | Action::Copy => 12 * HOUR,
+            Action::Withdraw | Action::Replicate => 12 * HOUR,
             _ => HOUR / 6,
         }
     }
 
     /// ◆ No step can be skipped that keeps two sites from running a VM, or that saves writes.
-    /// Skipping the fence hook or the survey is a person's confirmation.
+    /// Skipping the fence hook, the survey or the standby's check is a person's confirmation.
     pub fn is_skippable(&self, action: Action) -> bool {
         match action {
-            Action::Plan(_) | Action::FenceHook | Action::Survey => true,
+            Action::Plan(_) | Action::FenceHook | Action::Survey | Action::CheckStandby => true,
             Action::Choose => self.kind == RunKind::Failover,
             _ => false,
         }
@@ -173,6 +225,10 @@ impl Run {
             Action::Retire => "undefine the VMs",
             Action::Copy => "copy the last points to the other site",
             Action::Survey => "check that the other site has not failed over",
+            Action::Withdraw => "withdraw the starts of VMs that have not run",
+            Action::CheckPrimary => "preflight: check that this site can make the last points",
+            Action::Replicate => "preflight: replicate a fresh point of each VM",
+            Action::CheckStandby => "preflight: check that the other site can start these points",
             Action::Confirm => "confirm that the other site has the release",
         })
     }

@@ -106,6 +106,25 @@ impl Site {
             .map(|plan| plan.sites[1 - plan.side(&self.name)].as_str())
     }
 
+    /// The site that ran the VMs in a term. Each site has every second term, but either may have term 0.
+    #[doc(hidden)]
+    pub fn site_of_term(&self, term: u64) -> Option<&str> {
+        let sites = &self.record.plan.as_ref()?.sites;
+        if term > 0 {
+            return Some(&sites[(term % 2) as usize]);
+        }
+        if self.term() == 0 {
+            return Some(&self.record.primary);
+        }
+        if self.last_term == 0 && !self.fenced.is_empty() {
+            return Some(&self.name);
+        }
+        // The first failover left that site.
+        let terms = self.record.forks.values().flatten().filter(|fork| fork.rank.0 == 0);
+        let first = terms.map(|fork| fork.term).min().unwrap_or(self.term());
+        Some(&sites[1 - (first % 2) as usize])
+    }
+
     pub fn active_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| run.is_active())
     }

@@ -552,6 +552,11 @@ impl Command {
                 PROVIDERS_FORM
             }
             Self::Enqueue(job) => job.work.profile().log_version,
+            Self::QueueForSite { spec, .. } if spec.work.site().is_some() => spec.work.profile().log_version,
+            Self::Site {
+                change: SiteChange::ForgetOldDisks(_) | SiteChange::ForgetStandby,
+                ..
+            } => OBSERVATIONS_FORM,
             Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
             Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
             Self::Tell(telling) if telling.told.iter().any(|(of, _)| of.is_warning()) => KEYS_FORM,

@@ -42,6 +42,7 @@ pub enum RowSelector {
     Location(ItemId),
     SourceChange(ItemId),
     Protections(VaultId),
+    SiteEvidence(VaultId),
 }
 
 impl State {
@@ -93,6 +94,7 @@ impl State {
             RowSelector::GivenUp(id) => self.given_up.stored(7, &id),
             RowSelector::Machine(id) => self.machines.stored(22, &id),
             RowSelector::Site(id) => self.sites.stored(39, &id),
+            RowSelector::SiteEvidence(id) => self.site_evidence.stored(61, &id),
             RowSelector::Keys(id) => self.vault_keys.stored(42, &id),
             RowSelector::Tag(id) => self.tags.stored(40, &id),
             RowSelector::Locks(id) => self.locks.stored(43, &id),

@@ -487,6 +487,7 @@ impl State {
         jobs.fold(WorkerLoad::default(), |mut running, job| {
             match job.spec.work.is_detached() {
                 true => running.apart += 1,
+                false if matches!(&job.spec.work, Work::Together(work) if work.is_of_slow_vm()) => {}
                 false => running.permits += 1,
             }
             running.maintenance += u64::from(job.spec.work.is_maintenance());

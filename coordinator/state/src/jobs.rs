@@ -221,8 +221,12 @@ impl State {
     pub fn is_routine(&self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| self.sites.contains(&job.spec.vault));
         job.is_some_and(|job| {
-            let is_frequent =
-                |work: &SiteJob| matches!(work.task, SiteTask::Read | SiteTask::Replicate | SiteTask::Autostart);
+            let is_frequent = |work: &SiteJob| {
+                matches!(
+                    work.task,
+                    SiteTask::Read | SiteTask::Replicate | SiteTask::Autostart | SiteTask::Report
+                )
+            };
             let is_frequent =
                 job.spec.is_replication() || job.copies_to().is_some() || job.spec.work.site().is_some_and(is_frequent);
             is_frequent && job.by == Actor::Cluster && matches!(job.state, JobState::Done { .. })

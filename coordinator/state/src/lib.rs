@@ -25,7 +25,7 @@
 //! | 13 | drills |
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
-//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance |
+//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -95,7 +95,9 @@ mod reply_cache;
 pub mod rules;
 pub mod sign_ins;
 pub mod signal;
+mod site_evidence;
 mod site_points;
+mod site_reversal;
 mod site_runs;
 mod sites;
 mod slots;
@@ -279,6 +281,7 @@ pub struct State {
     source_changes: Table<ItemId, entry::Time>,
     /// Ephemeral workers, and when they were removed.
     ephemeral: Table<WorkerId, Option<entry::Time>>,
+    site_evidence: Table<VaultId, site::SiteEvidence>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -288,7 +291,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 61;
+const TABLES: u8 = 62;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -304,7 +307,7 @@ macro_rules! with_tables {
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
             (48, token_access) (49, provider) (50, grants) (51, quotas)
             (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes)
-            (60, ephemeral))
+            (60, ephemeral) (61, site_evidence))
     };
 }
 

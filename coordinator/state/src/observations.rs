@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{BATCH_MAX, check_batch, check_count, check_line};
+use tresor_coordinator_site::SiteObservation;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
@@ -38,6 +39,7 @@ pub enum Observation {
     Inherited(VaultId, Vec<Carried>),
     /// The result of a proof of a store's locks. If it has failed, the first object with too short a lock.
     LockProof(VaultId, u16, Option<String>),
+    Site(VaultId, SiteObservation),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -116,6 +118,7 @@ impl State {
             Observation::Locations(changes) => return self.note_locations(changes),
             Observation::Inherited(vault, records) => return self.inherit(*vault, records),
             Observation::LockProof(vault, store, object) => return self.note_proof(*vault, *store, object.as_deref()),
+            Observation::Site(vault, observation) => return self.note_site(*vault, observation),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

@@ -190,6 +190,7 @@ impl State {
         self.protections.retain(|id, _| vaults.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
+        self.site_evidence.retain(|id, _| vaults.contains(id));
         self.vault_keys.retain(|id, _| vaults.contains(id));
         self.vault_keys.change_all(|keys| keys.is_listed = false);
         // ◆ The lost cluster may have taken its run further.

@@ -88,7 +88,7 @@ impl State {
         let has_drill = site.drill.as_ref().is_some_and(is_open);
         match (change, site.run.clone()) {
             (SiteChange::Start(kind, options), _) => {
-                let run = site.new_run((*kind, *options), role, at)?;
+                let run = self.build_run(vault, site, (*kind, *options), role)?;
                 self.end_drill(site);
                 if *kind == RunKind::Drill {
                     site.drill = Some(run);
@@ -121,11 +121,18 @@ impl State {
                     self.cancel_step(site);
                 } else {
                     run.steps[halted].jobs.retain(|_, job| self.keeps_job(*job));
+                    if self.has_preflight() {
+                        self.retry_starts_now(vault);
+                    }
                 }
                 site.run = Some(run);
             }
             // ◆ The drill goes first. Cancelling it must not take a release back.
             (SiteChange::Cancel { .. }, _) if has_drill && site.active_run().is_none() => self.end_drill(site),
+            // ◆ A restart must know which VMs have disks here.
+            (SiteChange::Cancel { .. }, Some(run)) if run.is_active() && run.action() == Some(Action::Withdraw) => {
+                return Err(Refusal::held("the hosts must first say which VMs have run here"));
+            }
             (SiteChange::Cancel { nonce }, Some(run))
                 if run.kind == RunKind::Release && run.is_active() || is_released && !run.is_active() =>
             {
@@ -135,7 +142,10 @@ impl State {
                     uses_old_disks: true,
                     ..RunOptions::default()
                 };
-                let restart = site.new_run((RunKind::Restart, options), role, at)?;
+                let mut restart = site.new_run((RunKind::Restart, options), role, at)?;
+                if let Some(first) = self.site_evidence(vault).pending_from {
+                    restart.add_pending_steps(first);
+                }
                 self.cancel_step(site);
                 site.run = Some(restart);
             }
@@ -160,7 +170,44 @@ impl State {
             (SiteChange::Commit, _) => return Err(Refusal::held("the plan has no failover to commit")),
             _ => return Err(Refusal::held("the plan has no open run")),
         }
+        self.ask_for_preflight(vault, site);
         Ok(())
+    }
+
+    fn build_run(
+        &mut self,
+        vault: VaultId,
+        site: &Site,
+        (kind, options): (RunKind, RunOptions),
+        role: (bool, bool),
+    ) -> Result<Run, Refusal> {
+        let has_preflight = kind == RunKind::Release && self.has_preflight();
+        let mut run = match site
+            .run
+            .as_ref()
+            .filter(|run| has_preflight && self.can_go_back(vault, run))
+        {
+            Some(failover) => self.reverse(vault, site, failover)?,
+            None => site.new_run((kind, options), role, (self.clock.applied, self.clock.now))?,
+        };
+        if kind != RunKind::Drill && !run.goes_back() {
+            self.change_evidence(vault, |evidence| {
+                (evidence.withdrawn, evidence.pending_from) = Default::default();
+            });
+        }
+        if has_preflight {
+            run.insert_steps(Action::Choose, &Action::PREFLIGHT);
+        }
+        Ok(run)
+    }
+
+    /// A step of the preflight that has just begun accepts no older evidence. A new record makes the standby check again.
+    fn ask_for_preflight(&mut self, vault: VaultId, site: &mut Site) {
+        match &site.run {
+            Some(run) if run.is_at(Action::CheckPrimary) => site.recheck = self.clock.applied,
+            Some(run) if run.is_at(Action::CheckStandby) => self.publish(vault, site),
+            _ => {}
+        }
     }
 
     /// Cancels the current step's jobs, except starts that have begun.
@@ -204,12 +251,13 @@ impl State {
         event: &StepEvent,
     ) -> Result<(), Refusal> {
         let (mut run, now) = (site.running(id, step)?.clone(), self.clock.now);
+        let mut ending = Progress::Done;
         match (event, run.steps[step].action, run.kind) {
             (StepEvent::Failed(why), ..) => run.fail(why, now),
             (StepEvent::Moved(item, host), _, kind) => {
                 if let Some(vm) = run.machines.get_mut(item) {
                     vm.host.clone_from(host);
-                    if kind == RunKind::Failover {
+                    if kind == RunKind::Failover || self.site_evidence(vault).withdrawn.contains(item) {
                         self.locate_by_failover(*item, host);
                     }
                 }
@@ -237,10 +285,19 @@ impl State {
                 site.record.begin_term(&site.name, site.record.stamp.claim);
                 self.publish(vault, site);
             }
+            (StepEvent::Done, Action::Withdraw, _) => self.withdraw_from_removed_hosts(vault, &mut run),
+            (StepEvent::Done, Action::CheckPrimary, _) if self.has_unchecked_source(vault, site) => {
+                run.steps[step].note = String::from("a worker of an earlier version cannot check its disks");
+                ending = Progress::Skipped;
+            }
+            (StepEvent::Done, Action::CheckStandby, _) if self.site_evidence(vault).report().is_none() => {
+                run.steps[step].note = String::from("the other site writes no reports, so this site cannot check it");
+                ending = Progress::Skipped;
+            }
             (StepEvent::Done, ..) => {}
         }
         if matches!(event, StepEvent::Done | StepEvent::Chosen(_)) {
-            run.advance(Progress::Done, now);
+            run.advance(ending, now);
         }
         if !run.is_active() {
             let (kind, state, rpo, rto) = (run.kind.word(), run.state.word(), run.rpo(), run.rto());
@@ -275,6 +332,16 @@ impl State {
                 .inspect(|member| self.import(*item, member));
             self.locate_by_failover(*item, &machine.host);
         }
+        self.change_evidence(vault, |evidence| {
+            let left = site
+                .record
+                .members
+                .iter()
+                .filter(|(item, _)| !run.machines.contains_key(item));
+            evidence.left_behind = left.map(|(_, member)| member.name.clone()).collect();
+            let stays_off = |item: &_| run.machines.get(item).is_some_and(|vm| vm.stays_off);
+            evidence.off_since.retain(|item, _| stays_off(item));
+        });
         for item in std::mem::take(&mut site.suspended) {
             self.set_protected(item, true);
         }

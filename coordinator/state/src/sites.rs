@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_count, check_name, shortened};
-use tresor_coordinator_site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange};
+use tresor_coordinator_site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange, SiteEvidence};
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::AuditAction;
@@ -99,6 +99,8 @@ impl State {
             SiteChange::Remove => self.set_plan(vault, &mut site, None, &BTreeMap::new())?,
             SiteChange::Check => site.recheck = self.clock.applied,
             SiteChange::Expire(points) => self.expire_short(vault, &mut site, points)?,
+            SiteChange::ForgetOldDisks(item) => self.forget_old_disks(&mut site, *item)?,
+            SiteChange::ForgetStandby => self.forget_standby(vault)?,
             _ => self.change_run(vault, &mut site, change)?,
         }
         self.sites.insert(vault, site);
@@ -212,6 +214,7 @@ impl State {
             }
         });
         self.forget_writer_rows(vault);
+        self.change_evidence(vault, SiteEvidence::become_standby);
         // ◆ The other site may have started from a point that this one has given up since.
         for point in self.given_up.iter().map(|(id, _)| *id).collect::<Vec<_>>() {
             self.forget_given_up(vault, point);

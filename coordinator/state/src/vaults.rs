@@ -212,6 +212,7 @@ impl State {
             }
             upkeep.into_iter().for_each(|job| self.abort(job));
             self.sites.remove(&id);
+            self.site_evidence.remove(&id);
             self.drop_cycle(id);
             self.vaults.change(&id, |vault| vault.state = VaultState::Removing);
             self.clock.vaults = self.clock.applied;

@@ -253,6 +253,7 @@ impl Encoder {
         self.write(state, RowSelector::Quota(self.vault));
         self.write(state, RowSelector::Protections(self.vault));
         self.write(state, RowSelector::Site(self.vault));
+        self.write(state, RowSelector::SiteEvidence(self.vault));
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
         }

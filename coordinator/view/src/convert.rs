@@ -287,6 +287,16 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
             .map(|(store, until)| (store.into(), until.to_string()))
             .collect(),
         suspect: super::intruder::suspect_point(state, id).unwrap_or_default(),
+        site: item
+            .filter(|_| state.tag(id).is_branch)
+            .and_then(|item| {
+                state
+                    .sites()
+                    .get(&item.spec.vault)?
+                    .site_of_term(state.tag(id).lineage.term)
+            })
+            .unwrap_or_default()
+            .to_owned(),
         whole_in: item
             .map(|item| stores::whole_in(state, item.spec.vault, id))
             .unwrap_or_default(),

@@ -20,7 +20,8 @@ use super::policy::windows;
 const SECOND: i64 = 1000;
 const DAY: i64 = 24 * 3600 * SECOND;
 
-fn span_within(field: &'static str, text: &str, range: RangeInclusive<i64>) -> Result<Option<i64>, RequestError> {
+#[doc(hidden)]
+pub fn span_within(field: &'static str, text: &str, range: RangeInclusive<i64>) -> Result<Option<i64>, RequestError> {
     match span(field, text)? {
         Some(span) if !range.contains(&span) => {
             let rule = format!(

@@ -32,6 +32,7 @@ pub mod explain;
 pub mod field_mask;
 pub mod fields;
 pub mod foreign_hosts;
+mod halted_run;
 pub mod intruder;
 pub mod keys;
 pub mod limits;

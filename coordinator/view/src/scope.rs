@@ -8,6 +8,7 @@ use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::command::Failure;
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::rows::Job;
+use tresor_coordinator_state::site::Action;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::values::Role;
@@ -101,6 +102,11 @@ pub fn has_job(state: &State, scope: &Scope, job: &Job) -> bool {
 pub fn over_quota(state: &State, job: JobId) -> Option<Failure> {
     let spec = &state.jobs().get(&job).filter(|job| job.spec.work.is_backup())?.spec;
     let (quota, used) = state.quota(spec.vault).filter(|(quota, used)| used >= quota)?;
+    // A quota must not halt a planned move, whose VMs may be down already.
+    let run = state.sites().get(&spec.vault).and_then(|site| site.active_run());
+    if run.is_some_and(|run| run.jobs().any(|id| id == job) || run.is_at(Action::Replicate) && spec.is_replication()) {
+        return None;
+    }
     let name = convert::vault_name(state, spec.vault);
     Some(Failure {
         kind: failure::Kind::Full,

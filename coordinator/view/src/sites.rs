@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tresor_coordinator_leader::Presence;
-use tresor_coordinator_leader::sites::SiteView;
+use tresor_coordinator_leader::sites::{PlanCondition, SiteView};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::site::{Plan, Run};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId};
-use tresor_vocabulary::values::{PlanRole, PlanState, RunState};
+use tresor_vocabulary::values::{ConditionState, PlanConditionKind, PlanRole, PlanState};
 
 use super::error::RequestError;
 use super::fields::time_text;
@@ -105,6 +105,51 @@ fn run(view: SiteView<'_>, run: &Run) -> v1::RecoveryRun {
             .iter()
             .filter_map(|(item, vm)| Some((view.name(*item).to_owned(), vm.point?.0.to_string())))
             .collect(),
+        planned: run.options.is_planned,
+        ..Default::default()
+    }
+}
+
+fn run_details(view: SiteView<'_>, one: &Run) -> v1::RecoveryRun {
+    v1::RecoveryRun {
+        machines: view.run_machines(one),
+        next: super::halted_run::next_commands(view, one),
+        waits_for: view.waits_for(one).unwrap_or_default(),
+        ..run(view, one)
+    }
+}
+
+fn condition(view: SiteView<'_>, condition: PlanCondition) -> v1::RecoveryCondition {
+    use {ConditionState as Is, PlanConditionKind as Kind};
+    let is_here = match condition.kind {
+        Kind::Runs => true,
+        Kind::LastPoints => !view.is_standby(),
+        Kind::Points | Kind::Start => view.is_standby(),
+    };
+    let why = match (condition.kind, condition.state) {
+        (Kind::Runs, Is::True) => "no run is halted, and no VM runs twice",
+        (Kind::Runs, _) => "a run, a job or a VM needs a person",
+        (Kind::Points, Is::True) => "each VM has a point within the RPO goal",
+        (Kind::Points, _) => "replication misses its goal",
+        (Kind::LastPoints, Is::True) => "the primary can make the last points",
+        (Kind::LastPoints, Is::False) => "a planned move could not make its last points",
+        (Kind::LastPoints, Is::Unknown) => "the primary's disks are not checked",
+        (Kind::Start, Is::True) => "the standby can start the VMs",
+        (Kind::Start, Is::False) => "the standby could not start all VMs",
+        (Kind::Start, Is::Unknown) => "the standby is not checked",
+    };
+    v1::RecoveryCondition {
+        kind: condition.kind.into(),
+        site: if is_here {
+            &view.site.name
+        } else {
+            view.site.other_site().unwrap_or_default()
+        }
+        .to_owned(),
+        state: condition.state.into(),
+        evidence_at: time_text(condition.evidence),
+        why: why.to_owned(),
+        problems: first(condition.problems),
     }
 }
 
@@ -147,6 +192,9 @@ fn summary(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
         running: found.running,
         duplicates: found.duplicates,
         waits_for_boot: site.hosts.values().any(|host| host.result.waits),
+        conditions: Vec::from_iter(found.conditions.into_iter().map(|one| condition(view, one))),
+        awaits_report: view.awaits_report(),
+        left_behind: view.left_behind(plan).into_iter().map(str::to_owned).collect(),
         ..Default::default()
     })
 }
@@ -162,6 +210,15 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
         },
     );
     let time = |point| time_text(view.state.points().get(point).map(|point| point.time));
+    let age = |point| match site.record.release {
+        Some(_) => Some(0),
+        None => Some(
+            view.now
+                .since(view.state.points().get(point)?.time)
+                .max(0)
+                .unsigned_abs(),
+        ),
+    };
     let mut members = Vec::from_iter(&site.record.members);
     members.sort_by_key(|(_, member)| (member.step, &member.name));
     let machines = members.into_iter().map(|(item, member)| {
@@ -180,6 +237,8 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
             state: seen.map_or("", |(_, power)| power.word()).to_owned(),
             point: points.get(item).map(ToString::to_string).unwrap_or_default(),
             point_time: points.get(item).map(time).unwrap_or_default(),
+            rpo_ms: points.get(item).and_then(age),
+            step: member.step as u32 + 1,
             replica: site
                 .replicas
                 .get(item)
@@ -209,6 +268,8 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
     });
     Some(v1::RecoveryPlan {
         machines: machines.collect(),
+        run: site.run.as_ref().map(|one| run_details(view, one)),
+        drill: site.drill.as_ref().map(|one| run_details(view, one)),
         files: site.files.clone(),
         streaming: view.streaming() as u32,
         ..summary(view)?
@@ -218,9 +279,13 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
 /// The line of `tresor status` for a plan that needs a person.
 pub(crate) fn attention(seen: ClusterView<'_>, vault: VaultId) -> Option<String> {
     let plan = summary(view(seen.state, seen.presence, vault, (seen.now, seen.now_ms))?)?;
-    let why = match plan.run.filter(|run| run.state() == Some(RunState::Halted)) {
-        Some(run) => format!("has a halted {}", run.kind),
-        None => format!("is {}: {}", plan.state, plan.problems.first()?),
+    let why = match plan.problems.first() {
+        Some(problem) => format!("is {}: {problem}", plan.state),
+        None if plan.left_behind.is_empty() => return None,
+        None => format!(
+            "has left these VMs behind, without backups: {}",
+            first(plan.left_behind).join(", ")
+        ),
     };
     Some(format!(
         "Recovery plan {0} {why}. Run: tresor recovery show {0}",

@@ -84,6 +84,7 @@ pub(crate) fn is_damaged(state: &State, id: VaultId) -> bool {
 /// The verdict on some vaults, and on their items.
 pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1::ItemCounts) -> v1::Verdict {
     let (mut points, mut damaged, mut stores, mut suspects) = (0, 0, 0, 0);
+    let mut standby_of = Vec::new();
     let suspect_in = Vec::from_iter(
         state
             .suspects()
@@ -94,6 +95,12 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
         points += state.points_in(id).harmed as usize;
         damaged += usize::from(is_damaged(state, id));
         stores += dangers(state, id).len();
+        standby_of.extend(
+            state
+                .recovery_plan(id)
+                .filter(|_| state.is_standby(id))
+                .map(|plan| plan.name.as_str()),
+        );
     }
     let unsafe_items = items.damaged + items.failing + items.never + items.late + items.needs_drill + items.at_risk;
     let protected = unsafe_items + items.ok + items.no_schedule;
@@ -134,6 +141,7 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
     };
     let summary = match protected {
         _ if !parts.is_empty() => parts.join("; "),
+        0 if !standby_of.is_empty() => format!("this site is the standby of plan {}", standby_of.join(" and ")),
         0 => String::from("nothing is protected"),
         1 => String::from("your item is safe"),
         all => format!("all {} items are safe", human::count(all)),

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tresor_proto::v1;
 use tresor_testkit::wait::until_async;
+use tresor_tests::machine::Agent;
 use tresor_vocabulary::rule::{Rule, drop_everywhere};
 
 use super::site::{VM, why_halted};
@@ -132,8 +133,20 @@ schedule!(a_fire, without_the_survey_the_old_copy_boots: Autostart => "two copie
 /// A cluster manager starts the guest again after its last point.
 async fn a_restart_during_the_release() -> Verdict {
     let mut world = World::paired(true).await;
-    world.sites[A].block(A, "put points/", true);
+    // The guest shuts down only after the block, which must not meet the point of the preflight.
+    world.sites[A].host.set_agent(VM, Agent::Silent).await;
     world.sites[A].release().await;
+    until_async("the guest is asked to shut down", || {
+        world.sites[A]
+            .host
+            .calls()
+            .iter()
+            .any(|call| call.starts_with("Shutdown"))
+    })
+    .await;
+    world.sites[A].block(A, "put points/", true);
+    world.sites[A].host.power_off(VM).await;
+    world.sites[A].host.set_agent(VM, Agent::Obeys).await;
     until_async("the disk is read", || {
         world.sites[A].link.late.load(Ordering::Relaxed) > 0
     })

@@ -59,7 +59,9 @@ closed_set! {
         ExportKey = "export key",
         Fail = "fail",
         FailOver = "fail over",
+        ForgetOldDisks = "forget old disks",
         ForgetPoints = "forget points",
+        ForgetStandby = "forget standby",
         FoundCluster = "found cluster",
         FoundClusterAgain = "found cluster again",
         FreeSpace = "free space",
@@ -248,6 +250,8 @@ impl AuditAction {
             | Self::ExpireLease
             | Self::Fail
             | Self::FailOver
+            | Self::ForgetOldDisks
+            | Self::ForgetStandby
             | Self::FoundCluster
             | Self::FoundClusterAgain
             | Self::FreeSpace

@@ -19,6 +19,20 @@ closed_set! {
 }
 
 closed_set! {
+    /// What a recovery plan needs to be ready.
+    PlanConditionKind {
+        /// The standby has a point of each VM within the RPO goal.
+        Points = "points",
+        /// The primary could back up its VMs after their shutdown, and copy those points.
+        LastPoints = "last points",
+        /// The standby's hosts could start the VMs.
+        Start = "start",
+        /// No run is halted, no VM runs twice, and the plan's jobs succeed.
+        Runs = "runs",
+    }
+}
+
+closed_set! {
     /// What a run of a plan does. The log stores the position of a variant, so new ones come last.
     #[derive(serde::Serialize, serde::Deserialize)]
     RunKind {

@@ -46,7 +46,8 @@ pub enum RecoveryVerb {
     },
     /// Shuts a plan's VMs down, and hands their last points to the other site
     ///
-    /// This is the first half of a planned failover. `tresor recovery cancel` starts the VMs here again.
+    /// This is the first half of a planned failover. It stops no VM before both sites have passed the preflight.
+    /// `tresor recovery cancel` starts the VMs here again.
     Release {
         #[command(flatten)]
         run: RunArgs,
@@ -59,6 +60,8 @@ pub enum RecoveryVerb {
     /// a key make this home the standby first. The exit code is 1 if the run halts. Ctrl-C does not end the run.
     Failover(FailoverArgs),
     /// Brings a plan's VMs back to this site; the same as failover
+    ///
+    /// With --from, this also takes a halted planned move back, wherever it has halted. No write is lost.
     Failback(FailoverArgs),
     /// Repeats a halted step, or confirms a manual one
     ///
@@ -76,6 +79,20 @@ pub enum RecoveryVerb {
     Cancel(RunArgs),
     /// Accepts a failover, and releases the holds on the points that it started from
     Commit(PlanArg),
+    /// Stops waiting for old disks that are lost, or for a standby that no longer exists
+    #[command(group = clap::ArgGroup::new("what").required(true).args(["old_disks", "standby"]))]
+    Forget {
+        #[command(flatten)]
+        plan: PlanArg,
+        /// No longer list or save the old disks of this VM; no file is deleted
+        #[arg(long, value_name = "ITEM")]
+        old_disks: Option<String>,
+        /// Expect no reports, until a standby writes one again
+        #[arg(long)]
+        standby: bool,
+        #[command(flatten)]
+        yes: YesArgs,
+    },
     /// Turns existing images at the standby site into a VM's warm replica, and overwrites what differs
     Adopt {
         /// The VM
@@ -188,6 +205,12 @@ pub struct FailoverArgs {
     /// Start the disks that this site had when it was fenced; the other site's points become branch points
     #[arg(long, requires = "now", conflicts_with_all = ["at", "consistency"])]
     pub old_disks: bool,
+    /// Also start the VMs that were off or deleted at the other site
+    #[arg(long)]
+    pub start_all: bool,
+    /// Only run the preflight, and show each VM's host, point, lost writes and missing devices; the exit code is 1 if it finds a problem
+    #[arg(long)]
+    pub dry_run: bool,
     #[command(flatten)]
     pub yes: YesArgs,
 }
@@ -199,7 +222,7 @@ impl RecoveryVerb {
                 .named("recovery drill")
                 .founds(NodeCreation::ByTheWay)
                 .vaults(VaultScope::There(None)),
-            Self::Set(_) | Self::List | Self::Show { .. } | Self::Commit(_) => Needs::STATE,
+            Self::Set(_) | Self::List | Self::Show { .. } | Self::Commit(_) | Self::Forget { .. } => Needs::STATE,
             Self::Failover(_) | Self::Failback(_) => Needs::WORKER
                 .named("recovery")
                 .founds(NodeCreation::ByTheWay)

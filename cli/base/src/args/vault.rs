@@ -71,6 +71,9 @@ pub enum VaultVerb {
         /// The new file; whoever has it can read and change the vault
         #[arg(value_name = "FILE")]
         file: std::path::PathBuf,
+        /// Remove the file's key slot unless a report of the standby confirms it within this time: 2h
+        #[arg(long, value_name = "TIME")]
+        confirm_within: Option<String>,
     },
     RecoveryKit(VaultKitArgs),
     Remove(VaultRemoveArgs),

@@ -173,7 +173,16 @@ pub(crate) fn about(kind: &str, item: Option<&str>, vault: &str) -> String {
 
 impl JobOutput {
     pub fn about(&self) -> String {
-        about(&self.kind, self.item.as_deref(), &self.vault)
+        let about = about(&self.kind, self.item.as_deref(), &self.vault);
+        // The target of a plan's job names its task.
+        match self
+            .target
+            .as_ref()
+            .filter(|_| JobKind::of(&self.kind) == Some(JobKind::Recovery))
+        {
+            Some(task) => format!("{about}: {}", human::plain(task)),
+            None => about,
+        }
     }
 
     pub(super) fn state(&self) -> Option<JobState> {

@@ -34,6 +34,9 @@ pub(super) struct PointOutput {
     immutable_until: BTreeMap<u32, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     suspect: Option<String>,
+    /// The site that made a branch point.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     #[serde(flatten)]
     known: PointDetails,
     /// The time zone of the item's policy, for text output.
@@ -88,6 +91,7 @@ impl From<v1::Point> for PointOutput {
             removed_at: some(point.hidden_at),
             immutable_until: point.immutable_until.into_iter().collect(),
             suspect: some(point.suspect),
+            site: some(point.site),
             known: PointDetails::Log {
                 undo_until: some(point.undo_until),
                 harmed: point.harmed,
@@ -131,6 +135,7 @@ impl PointOutput {
             removed_at: point.removed_at.clone(),
             immutable_until: BTreeMap::new(),
             suspect: None,
+            site: None,
             known: PointDetails::Manifest {
                 parent: manifest.parent.map(|parent| parent.to_string()),
                 consistency_reason: manifest.consistency_reason.clone(),
@@ -145,10 +150,17 @@ impl PointOutput {
     }
 
     fn state(&self) -> String {
+        let branch = self
+            .site
+            .as_ref()
+            .map_or(String::from("branch"), |site| format!("branch of site {site}"));
         let words = [
             (matches!(self.known, PointDetails::Log { harmed: true, .. }), "HARMED"),
             (self.removed_at.is_some(), "removed"),
-            (self.held.as_deref().map(Hold::of) == Some(Hold::Branch), "branch"),
+            (
+                self.site.is_some() || self.held.as_deref().map(Hold::of) == Some(Hold::Branch),
+                &branch,
+            ),
             (self.held.is_some(), "held"),
             (self.suspect.is_some(), "suspect"),
             (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),

@@ -1,9 +1,10 @@
 //! `tresor recovery …`.
 
+mod failover;
 mod output;
 mod plans;
 
-pub use plans::fail_over;
+pub use failover::fail_over;
 
 use serde_json::json;
 use tresor_cli_base::app::App;
@@ -39,6 +40,9 @@ pub async fn run(app: &App, verb: RecoveryVerb) -> Result<Answer, CliError> {
         RecoveryVerb::Continue { run, skip } => Box::pin(plans::resume(app, &cluster()?, &run, skip)).await,
         RecoveryVerb::Cancel(run) => Box::pin(plans::cancel(app, &cluster()?, &run)).await,
         RecoveryVerb::Commit(plan) => Box::pin(plans::commit(app, &cluster()?, &plan.name)).await,
+        RecoveryVerb::Forget {
+            plan, old_disks, yes, ..
+        } => Box::pin(plans::forget(app, &cluster()?, &plan.name, old_disks, yes.yes)).await,
         RecoveryVerb::Adopt { item, images, yes } => {
             Box::pin(plans::adopt(app, &cluster()?, item, &images, yes.yes)).await
         }

@@ -1,11 +1,11 @@
 //! The verbs of recovery plans and their runs.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{DrillArgs, FailoverArgs, RunArgs};
+use tresor_cli_base::args::{DrillArgs, RunArgs};
 use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
@@ -19,7 +19,7 @@ use tresor_vocabulary::values::{PlanRole, PlanState, RunKind, RunState};
 use super::output;
 use crate::job::{JobOutput, wait_done};
 
-type Reply = Result<Answer, CliError>;
+pub(super) type Reply = Result<Answer, CliError>;
 
 /// Gives the standby of a new plan a key slot under the vault's key manager. Without a key manager, `vault export-key` makes the slot.
 async fn add_managed_slot(app: &App, cluster: &Cluster, plan: &str) -> Result<(), CliError> {
@@ -38,6 +38,7 @@ async fn add_managed_slot(app: &App, cluster: &Cluster, plan: &str) -> Result<()
             .export_vault_key(v1::ExportVaultKeyRequest {
                 vault: vault.id,
                 own_slot: true,
+                ..Default::default()
             })
             .await?;
         if let Some(job) = key.job {
@@ -115,7 +116,7 @@ pub(super) async fn show(app: &App, cluster: &Cluster, name: &str, toml: Option<
 }
 
 /// Reads the plan until `is_done`.
-async fn until(
+pub(super) async fn until(
     app: &App,
     cluster: &Cluster,
     mut plan: RecoveryPlan,
@@ -141,9 +142,24 @@ async fn until(
     Ok(plan)
 }
 
+/// Has a site check its stores and hosts, and waits for the result.
+pub(super) async fn checked(app: &App, cluster: &Cluster, name: &str) -> Result<RecoveryPlan, CliError> {
+    let plan = cluster.check_recovery_plan(name).await?;
+    until(app, cluster, plan, |plan| !plan.checking).await
+}
+
 pub(super) async fn check(app: &App, cluster: &Cluster, name: &str) -> Reply {
-    let plan = until(app, cluster, cluster.check_recovery_plan(name).await?, |plan| {
-        !plan.checking
+    /// The standby reads its store at least once a minute.
+    const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
+    let (plan, begun) = (checked(app, cluster, name).await?, Instant::now());
+    if plan.awaits_report {
+        app.screen.note(&format!(
+            "waiting for the report of site {}",
+            human::plain(&plan.other_site)
+        ));
+    }
+    let plan = until(app, cluster, plan, |plan| {
+        !plan.awaits_report || begun.elapsed() > REPORT_TIMEOUT
     })
     .await?;
     Ok(app
@@ -166,7 +182,7 @@ pub(super) async fn remove(app: &App, cluster: &Cluster, name: &str, yes: bool) 
 }
 
 /// Tells each step as it begins, until the run has ended or halted.
-async fn follow(
+pub(super) async fn follow(
     app: &App,
     cluster: &Cluster,
     plan: RecoveryPlan,
@@ -180,6 +196,7 @@ async fn follow(
         .flat_map(|run| &run.steps)
         .position(|step| step.state() == Some(RunState::Running))
         .unwrap_or(usize::MAX);
+    let mut told_at = Instant::now();
     let mut plan = until(app, cluster, plan, |plan| {
         which(plan).as_ref().is_none_or(|run| {
             for step in run
@@ -188,13 +205,18 @@ async fn follow(
                 .take_while(|step| step.state() != Some(RunState::Waiting))
                 .skip(told)
             {
-                told += 1;
+                (told, told_at) = (told + 1, Instant::now());
                 app.screen.note(&format!(
                     "site {}, step {told} of {}: {}",
                     human::plain(&plan.site),
                     run.steps.len(),
                     human::plain(&step.what)
                 ));
+            }
+            if !run.waits_for.is_empty() && told_at.elapsed() > Duration::from_secs(30) {
+                told_at = Instant::now();
+                app.screen
+                    .note(&format!("  waiting for {}", human::plain(&run.waits_for)));
             }
             run.state() != Some(RunState::Running) || detach && !is_brief
         })
@@ -268,106 +290,6 @@ pub(super) async fn release(app: &App, cluster: &Cluster, args: &RunArgs, yes: b
     .await
 }
 
-pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Reply {
-    let plan = cluster.get_recovery_plan(&args.run.plan.name).await?;
-    let (count, here, other) = (
-        human::many(plan.machines.len(), "VM"),
-        human::plain(&plan.site),
-        human::plain(&plan.other_site),
-    );
-    let question = match (
-        args.now,
-        plan.role() == Some(PlanRole::Standby),
-        plan.fence_hook.as_str(),
-    ) {
-        (false, ..) => format!("move {count} from site {other} to site {here}?"),
-        (_, false, _)
-            if !args.old_disks
-                && plan.run.as_ref().is_none_or(|run| {
-                    run.kind() != Some(RunKind::Failover) || run.state() == Some(RunState::Committed)
-                }) =>
-        {
-            format!("site {here} is the primary already; try a failover to it anyway?")
-        }
-        (_, false, _) if !args.old_disks => format!("stop {count} here, and start them from other points?"),
-        (.., "") => format!("start {count} at site {here}? You confirm that site {other} runs none of them"),
-        (.., hook) => format!("fence site {other} with hook {hook}, and start {count} at site {here}?"),
-    };
-    confirm(&app.screen, args.yes.yes, &question)?;
-    if let Some(target) = &args.from {
-        let from = app
-            .cluster_at(&target.parse().map_err(CliError::usage)?)?
-            .ok_or_else(|| CliError::usage("--from needs the name of the other site's cluster"))?;
-        let released = Box::pin(release_for(app, (cluster, &from), &plan))
-            .await
-            .doing(|| format!("could not release the plan at site {other}"))?;
-        if released.code == Code::Failed {
-            return Ok(released);
-        }
-    }
-    if app.is_node_brief() && args.now {
-        until(app, cluster, plan.clone(), {
-            let mut tries = 0..40;
-            move |plan| plan.machines.iter().any(|vm| !vm.host.is_empty()) || tries.next().is_none()
-        })
-        .await?;
-    }
-    let request = v1::StartFailoverRequest {
-        name: plan.vault_id,
-        now: args.now,
-        fenced: args.now && plan.fence_hook.is_empty(),
-        at: args.at.unwrap_or_default(),
-        consistency: args.consistency.unwrap_or_default(),
-        old_disks: args.old_disks,
-        ..Default::default()
-    };
-    follow(
-        app,
-        cluster,
-        cluster.start_failover(request).await?,
-        |plan| &plan.run,
-        args.run.detach,
-    )
-    .await
-}
-
-/// Shuts the VMs down only if this site is ready for them.
-async fn release_for(app: &App, (cluster, from): (&Cluster, &Cluster), plan: &RecoveryPlan) -> Reply {
-    let mut there = from.get_recovery_plan(&plan.vault_id).await?;
-    if plan.role() != Some(PlanRole::Standby) || there.role() == Some(PlanRole::Standby) {
-        return Err(CliError::usage(
-            "a planned failover needs the standby in --cluster, and the primary in --from",
-        ));
-    }
-    if there.role() == Some(PlanRole::Primary)
-        && !there
-            .run
-            .as_ref()
-            .is_some_and(|run| run.kind() == Some(RunKind::Release) && run.ended.is_empty())
-    {
-        let here = until(
-            app,
-            cluster,
-            cluster.check_recovery_plan(&plan.vault_id).await?,
-            |plan| !plan.checking,
-        )
-        .await?;
-        let open = here
-            .run
-            .as_ref()
-            .filter(|run| run.state() == Some(RunState::Running))
-            .map(|run| format!("a {} is running", run.kind));
-        if let Some(problem) = here.problems.first().or(open.as_ref()) {
-            return Err(CliError::usage_hint(
-                format!("this site is not ready: {}", human::plain(problem)),
-                "to go on anyway, run `tresor recovery release` there, and fail over without --from",
-            ));
-        }
-        there = from.release_recovery_plan(&plan.vault_id).await?;
-    }
-    follow(app, from, there, |plan| &plan.run, false).await
-}
-
 pub(super) async fn resume(app: &App, cluster: &Cluster, args: &RunArgs, skip: bool) -> Reply {
     let before = cluster.get_recovery_plan(&args.plan.name).await?;
     let state = before.run.as_ref().and_then(|run| run.state());
@@ -420,6 +342,33 @@ pub(super) async fn commit(app: &App, cluster: &Cluster, name: &str) -> Reply {
     Ok(app.screen.answer(&plan, || {
         format!("committed the failover of plan {}; branch points stay held", plan.name)
     }))
+}
+
+/// Forgets the old disks of a VM, or else the standby.
+pub(super) async fn forget(app: &App, cluster: &Cluster, name: &str, old_disks: Option<String>, yes: bool) -> Reply {
+    let plan = cluster.get_recovery_plan(name).await?;
+    let (what, effect) = match &old_disks {
+        Some(item) => (
+            format!("the old disks of {}", human::plain(item)),
+            "No point will get their last writes",
+        ),
+        None => (
+            format!("the standby at site {}", human::plain(&plan.other_site)),
+            "The plan is then ready without its reports",
+        ),
+    };
+    confirm(&app.screen, yes, &format!("forget {what}? {effect}"))?;
+    let request = v1::ForgetRecoveryPartRequest {
+        name: plan.vault_id,
+        standby: old_disks.is_none(),
+        old_disks: old_disks.unwrap_or_default(),
+        ..Default::default()
+    };
+    let plan = cluster
+        .forget_recovery_part(request)
+        .await
+        .doing(|| format!("could not forget {what}"))?;
+    Ok(app.screen.answer(&plan, || format!("forgot {what}")))
 }
 
 pub(super) async fn adopt(app: &App, cluster: &Cluster, item: String, images: &[String], yes: bool) -> Reply {

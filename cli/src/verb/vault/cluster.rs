@@ -110,7 +110,11 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::Create(args) => create(app, cluster, args).await,
         VaultVerb::TakeOver { name } => take_over(app, cluster, name.as_deref()).await,
         VaultVerb::Standby { name, region } => Box::pin(super::standby::run(app, cluster, &name, region)).await,
-        VaultVerb::ExportKey { name, file } => super::standby::export_key(app, cluster, &name, &file).await,
+        VaultVerb::ExportKey {
+            name,
+            file,
+            confirm_within,
+        } => super::standby::export_key(app, cluster, &name, &file, confirm_within).await,
         VaultVerb::List => list(app, cluster).await,
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;

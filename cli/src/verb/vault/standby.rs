@@ -21,7 +21,13 @@ use super::VaultOutput;
 use crate::verb::bootstrap::adopt;
 use crate::verb::{recovery, wait_done};
 
-pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &Path) -> Result<Answer, CliError> {
+pub(super) async fn export_key(
+    app: &App,
+    cluster: &Cluster,
+    name: &str,
+    file: &Path,
+    confirm_within: Option<String>,
+) -> Result<Answer, CliError> {
     let doing = || format!("could not export the key of vault {}", human::plain(name));
     if std::fs::symlink_metadata(file).is_ok() {
         return Err(CliError::usage(format!("{} exists", file.display())));
@@ -43,8 +49,15 @@ pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &
     let request = v1::ExportVaultKeyRequest {
         vault: name.to_owned(),
         own_slot,
+        confirm_within: confirm_within.clone().unwrap_or_default(),
     };
     let key = cluster.export_vault_key(request).await.doing(doing)?;
+    if confirm_within.is_some() && key.confirm_by.is_empty() {
+        return Err(CliError::usage_hint(
+            "the cluster has set no deadline, so no key file was written",
+            "upgrade all coordinators",
+        ));
+    }
     create_secret(file, &key.text)?;
     if let Some(job) = key.job {
         let added = Box::pin(wait_done(app, cluster, job)).await;
@@ -56,14 +69,20 @@ pub(super) async fn export_key(app: &App, cluster: &Cluster, name: &str, file: &
             )
         })?;
     }
-    let shown = json!({ "vault": name, "key_file": file, "slot": tresor_proto::some(key.slot.clone()) });
+    let shown = json!({ "vault": name, "key_file": file, "slot": tresor_proto::some(key.slot.clone()), "confirm_by": tresor_proto::some(key.confirm_by.clone()) });
     Ok(app.screen.answer(&shown, || {
         let slot = if key.slot.is_empty() {
             String::new()
         } else {
             format!(" for key slot {}", key.slot)
         };
-        format!("wrote {}{slot}; keep it secret, and outside this site", file.display())
+        let deadline = key.confirm_by.parse().map(human::time);
+        let deadline = deadline.map(|at| format!("\nthe slot is removed unless the standby reports before {at}"));
+        format!(
+            "wrote {}{slot}; keep it secret, and outside this site{}",
+            file.display(),
+            deadline.unwrap_or_default()
+        )
     }))
 }
 

@@ -225,6 +225,9 @@ impl Services {
         {
             tracing::warn!(%vault, %error, "could not have the key slots read");
         }
+        if let Err(error) = self.expire_pairing(vault).await {
+            tracing::warn!(%vault, %error, "could not remove the key slot of an unconfirmed pairing");
+        }
     }
 
     /// Unwraps the secrets that are due, or all of them on all coordinators. The caller has the vault's turn.

@@ -10,6 +10,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::SiteView;
+use super::readiness::span;
 use crate::inventory::PowerState;
 
 /// The memory that a VM or host counts with until a readiness check has measured it.
@@ -38,6 +39,8 @@ pub enum Gap {
     NoHostFits(String),
     #[error("the released point of {0} is gone")]
     ReleasedPointGone(String),
+    #[error("the failover did not start {0}, but host {1} has it; save what that copy has written, and undefine it")]
+    UnknownCopy(String, String),
 }
 
 impl ChoiceError {
@@ -45,7 +48,7 @@ impl ChoiceError {
     pub fn lacks_host(&self) -> bool {
         let is_of_host = |gap: &Gap| match gap {
             Gap::NoHostHas(_) | Gap::NoHostFits(_) => true,
-            Gap::Points(_) | Gap::PeerBehind | Gap::ReleasedPointGone(_) => false,
+            Gap::Points(_) | Gap::PeerBehind | Gap::ReleasedPointGone(_) | Gap::UnknownCopy(..) => false,
         };
         matches!(self, Self::Gaps(gaps) if gaps.iter().any(is_of_host))
     }
@@ -61,10 +64,12 @@ pub(super) fn peer<'s>(state: &'s State, vault: VaultId, site: &Site) -> Option<
 }
 
 /// The newest points among the `usable` ones, and what is wrong with that set.
+/// `accepts_mixed`: a consistency group whose common instant is too old goes on without the VMs that hold it back.
 pub(super) fn newest_set(
     state: &State,
     site: &Site,
     usable: &dyn Fn(PointId) -> bool,
+    accepts_mixed: bool,
 ) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
     let (mut chosen, mut gaps) = (BTreeMap::new(), Vec::new());
     let points = |item: ItemId| {
@@ -99,27 +104,54 @@ pub(super) fn newest_set(
         }
         // ◆ A copy may have stopped between two manifests, so the newest points may be of different instants.
         let moment = |id: PointId| state.tag(id).lineage.moment;
-        let mut moments = points(items[0]).map(moment).filter(|moment| *moment != 0);
-        let whole = moments.find_map(|wanted| {
-            items
-                .iter()
-                .map(|item| Some((*item, points(*item).find(|id| moment(*id) == wanted)?)))
-                .collect::<Option<Vec<_>>>()
-        });
-        match whole {
-            Some(whole) => chosen.extend(whole),
-            None => gaps.push(format!(
-                "the VMs {} have no points of one instant",
-                group.patterns.join(", ")
-            )),
+        let of_one_instant = |items: &[ItemId]| {
+            let mut moments = points(*items.first()?).map(moment).filter(|moment| *moment != 0);
+            moments.find_map(|wanted| {
+                items
+                    .iter()
+                    .map(|item| Some((*item, points(*item).find(|id| moment(*id) == wanted)?)))
+                    .collect::<Option<Vec<_>>>()
+            })
+        };
+        let patterns = group.patterns.join(", ");
+        let Some(whole) = of_one_instant(&items) else {
+            gaps.push(format!("the VMs {patterns} have no points of one instant"));
+            continue;
+        };
+        // The lag counts from the group's newest point, because all points age alike after a fire.
+        let time = |id: PointId| state.rank(id).unwrap_or_default().1;
+        let newest = items.iter().map(|item| time(chosen[item])).max().unwrap_or_default();
+        let is_late = |id: PointId| site.plan().is_ok_and(|plan| newest.since(time(id)) > plan.rpo);
+        if !is_late(whole[0].1) {
+            chosen.extend(whole);
+            continue;
+        }
+        let (late, current): (Vec<ItemId>, Vec<ItemId>) = items.iter().partition(|item| is_late(chosen[item]));
+        let names = Vec::from_iter(late.iter().map(|item| site.record.members[item].name.as_str()));
+        gaps.push(format!(
+            "the last common instant of {patterns} is {} older than their newest point, because {} has no later point",
+            span(newest.since(time(whole[0].1))),
+            if names.is_empty() {
+                String::from("the whole group")
+            } else {
+                names.join(" and ")
+            }
+        ));
+        match accepts_mixed {
+            true => chosen.extend(
+                of_one_instant(&current)
+                    .filter(|rest| !is_late(rest[0].1))
+                    .unwrap_or_default(),
+            ),
+            false => chosen.extend(whole),
         }
     }
     (chosen, gaps)
 }
 
 impl<'s> SiteView<'s> {
-    /// The points that a failover with these options would use here.
-    pub fn points(self, options: &RunOptions) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+    /// The last points of the other site's release, if a failover with these options uses them.
+    pub(super) fn released_points(self, options: &RunOptions) -> Option<&'s BTreeMap<ItemId, PointId>> {
         let (state, site) = (self.state, self.site);
         let release = if self.is_standby() {
             site.record.release.as_ref()
@@ -131,9 +163,15 @@ impl<'s> SiteView<'s> {
             state.points().contains(point)
                 && state.newest_point(*item).and_then(|id| state.rank(id)) <= state.rank(*point)
         };
-        if let Some(release) = release.filter(|release| {
+        release.filter(|release| {
             !release.is_empty() && is_default && (options.is_planned || release.iter().all(is_newest))
-        }) {
+        })
+    }
+
+    /// The points that a failover with these options would use here.
+    pub fn points(self, options: &RunOptions) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+        let (state, site) = (self.state, self.site);
+        if let Some(release) = self.released_points(options) {
             return (release.clone(), Vec::new());
         }
         // Before its commit, a failover may be repeated with a point that it passed over.
@@ -154,7 +192,7 @@ impl<'s> SiteView<'s> {
                     && options.consistency.is_none_or(|least| row.consistency >= least)
             })
         };
-        newest_set(state, site, &usable)
+        newest_set(state, site, &usable, options.accepts_gaps)
     }
 
     /// The points that the standby site has, as far as this site knows.
@@ -163,9 +201,9 @@ impl<'s> SiteView<'s> {
             return self.points(&RunOptions::default());
         }
         let (state, peer) = (self.state, peer(self.state, self.vault, self.site));
-        newest_set(state, self.site, &|id| {
-            state.is_current(id) && peer.is_some_and(|(store, _)| state.restores(self.vault, store, id))
-        })
+        let is_there =
+            |id| state.is_current(id) && peer.is_some_and(|(store, _)| state.restores(self.vault, store, id));
+        newest_set(state, self.site, &is_there, false)
     }
 
     pub(super) fn has_label(self, step: &PlanStep, worker: &Worker) -> bool {
@@ -181,7 +219,7 @@ impl<'s> SiteView<'s> {
             .map(|(_, worker)| worker.name.as_str())
     }
 
-    /// Gives each VM the host of its replica, or else the fitting host whose memory is least used.
+    /// Gives each VM the host of its replica, or its former host, or else the fitting host whose memory is least used.
     pub fn placement(self) -> BTreeMap<ItemId, &'s str> {
         let site = self.site;
         let hypervisors: BTreeSet<_> = self.presence.machines().workers().collect();
@@ -210,11 +248,19 @@ impl<'s> SiteView<'s> {
                 site.memory.get(item).copied().unwrap_or(UNKNOWN_MEMORY),
                 site.replicas.get(item).map(|replica| &replica.host),
             );
+            // A failover starts the VM where the standby has checked it.
+            let checked = self.evidence().starts.get(item).filter(|_| !self.is_standby());
+            // Its former host has the devices that no point has.
+            let copies = site
+                .old_disks
+                .range((*item, 0, String::new())..(*item, u64::MAX, String::new()));
+            let former = copies.map(|((.., host), _)| host).next_back();
+            let preferred = replica.or(checked.map(|found| &found.host)).or(former);
             let fitting = hosts
                 .iter_mut()
                 .filter(|(worker, ..)| replica == Some(&worker.name) || self.has_label(step, worker));
             let (worker, used, _) =
-                fitting.min_by_key(|(worker, used, size)| (replica != Some(&worker.name), (used + memory) / size))?;
+                fitting.min_by_key(|(worker, used, size)| (preferred != Some(&worker.name), (used + memory) / size))?;
             *used += memory;
             let worker: &'s Worker = worker;
             Some((*item, worker.name.as_str()))
@@ -234,6 +280,19 @@ impl<'s> SiteView<'s> {
         kind: RunKind,
         options: &RunOptions,
     ) -> Result<BTreeMap<ItemId, RunMachine>, ChoiceError> {
+        let (machines, gaps) = self.machines_and_gaps(kind, options);
+        match (gaps.is_empty(), machines.is_empty()) {
+            (true, true) => Err(ChoiceError::NoVm),
+            (false, none) if none || !options.accepts_gaps => Err(ChoiceError::Gaps(gaps)),
+            _ => Ok(machines),
+        }
+    }
+
+    pub(super) fn machines_and_gaps(
+        self,
+        kind: RunKind,
+        options: &RunOptions,
+    ) -> (BTreeMap<ItemId, RunMachine>, Vec<Gap>) {
         let (state, site) = (self.state, self.site);
         let stays = kind == RunKind::Release || options.uses_old_disks;
         let ((points, gaps), hosts) = if stays {
@@ -255,6 +314,17 @@ impl<'s> SiteView<'s> {
         }
         let mut machines = BTreeMap::new();
         for (&item, member) in &site.record.members {
+            let reversal = site
+                .active_run()
+                .filter(|run| kind == RunKind::Release && run.goes_back());
+            let came = reversal.and_then(|run| run.machines.get(&item));
+            if let Some(came) = came.filter(|_| self.is_withdrawn(item)) {
+                match self.host_of(item) {
+                    None => _ = machines.insert(item, came.clone()),
+                    Some(host) => gaps.push(Gap::UnknownCopy(member.name.clone(), host.to_owned())),
+                }
+                continue;
+            }
             let seen = self.source_of(item);
             let old = site
                 .old_disks
@@ -286,8 +356,11 @@ impl<'s> SiteView<'s> {
                 continue;
             }
             let stays_off = match kind {
-                RunKind::Release => seen.is_some_and(|(_, power)| power == PowerState::Off),
-                RunKind::Failover => options.is_planned && site.record.were_off.contains(&item),
+                // A VM that has failed here is meant to run again at the other site.
+                RunKind::Release => {
+                    seen.is_some_and(|(_, power)| power == PowerState::Off) && came.is_none_or(|came| came.stays_off)
+                }
+                RunKind::Failover => self.stays_off(item, options),
                 RunKind::Restart | RunKind::Drill => false,
             };
             machines.insert(
@@ -301,10 +374,6 @@ impl<'s> SiteView<'s> {
                 },
             );
         }
-        match (gaps.is_empty(), machines.is_empty()) {
-            (true, true) => Err(ChoiceError::NoVm),
-            (false, none) if none || !options.accepts_gaps => Err(ChoiceError::Gaps(gaps)),
-            _ => Ok(machines),
-        }
+        (machines, gaps)
     }
 }

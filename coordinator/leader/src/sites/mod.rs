@@ -2,13 +2,19 @@
 //!
 //! `runs` advances failovers, releases and drills. `replication` makes and expires short points.
 //! `periodic` queues all other jobs, `choice` picks points and hosts, and `readiness` says what would hinder a failover.
+//! `preflight` holds a release until both sites are ready, and `reports` tells the other site. `preview` describes what a run does to each VM.
 
 mod choice;
 mod periodic;
+mod power;
+mod preflight;
+mod preview;
 mod readiness;
 mod replication;
+mod reports;
 mod runs;
 mod steps;
+mod warnings;
 
 use std::collections::BTreeMap;
 
@@ -16,7 +22,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, JobSpec, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
-use tresor_coordinator_state::site::{Action, Plan, Progress, Site, SiteChange, SiteTask, StepSlot};
+use tresor_coordinator_state::site::{Action, Plan, Run, Site, SiteChange, SiteEvidence, SiteTask, StepSlot};
 use tresor_coordinator_state::work::SiteJob;
 use tresor_proto::site::SiteOperation;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
@@ -27,6 +33,8 @@ use crate::placement::{machine_of, unreached_store};
 use crate::sources::{VmCopies, awaits_fence};
 
 pub use choice::{ChoiceError, Gap};
+#[doc(hidden)]
+pub use readiness::PlanCondition;
 pub use readiness::Readiness;
 pub(crate) use replication::is_needed;
 
@@ -41,6 +49,9 @@ type Machines = Vec<(ItemId, Option<PointId>)>;
 pub struct Scans {
     upkeep: BTreeMap<VaultId, u64>,
     expiry: BTreeMap<VaultId, u64>,
+    slow: BTreeMap<VaultId, replication::SlowVms>,
+    /// Since when this leader has seen VMs off.
+    seen_off: BTreeMap<VaultId, BTreeMap<ItemId, Time>>,
 }
 
 /// One plan as the leader sees it now.
@@ -71,6 +82,10 @@ pub fn due(state: &State, presence: &mut Presence, now: Time, now_ms: u64) -> Ve
         if presence.lacks_key(state, vault) {
             continue;
         }
+        if scans {
+            presence.scans.slow.entry(vault).or_default().update(state, vault);
+        }
+        let mut seen_off = presence.scans.seen_off.remove(&vault).unwrap_or_default();
         let view = SiteView {
             state,
             presence,
@@ -83,18 +98,21 @@ pub fn due(state: &State, presence: &mut Presence, now: Time, now_ms: u64) -> Ve
         commands.extend(site.run.iter().chain(&site.drill).flat_map(|run| view.advance(run)));
         if scans {
             commands.extend(view.periodic());
+            commands.extend(view.track_power(&mut seen_off));
         }
+        let replicates = !presence.is_of_one_command() || view.run_at(Action::Replicate).is_some();
         if let Some(plan) = site
             .record
             .plan
             .as_ref()
-            .filter(|_| scans && view.is_primary() && !presence.is_of_one_command())
+            .filter(|_| scans && view.is_primary() && replicates)
         {
             commands.extend(view.replicate(plan));
             if expires {
                 commands.extend(view.expire(plan));
             }
         }
+        presence.scans.seen_off.insert(vault, seen_off);
     }
     commands
 }
@@ -132,6 +150,25 @@ impl<'s> SiteView<'s> {
             .vaults()
             .get(&self.vault)
             .is_some_and(|row| matches!(row.state, VaultState::Ready(_)))
+    }
+
+    fn evidence(self) -> &'s SiteEvidence {
+        self.state.site_evidence(self.vault)
+    }
+
+    /// The run, if it is running this action now.
+    fn run_at(self, action: Action) -> Option<&'s Run> {
+        self.site.run.as_ref().filter(|run| run.is_at(action))
+    }
+
+    /// Whether the open run takes a failover back, or cancels that, and the VM has not run here.
+    fn is_withdrawn(self, item: ItemId) -> bool {
+        self.site.active_run().is_some() && self.evidence().withdrawn.contains(&item)
+    }
+
+    /// The heartbeat interval, ten seconds. Short pauses are multiples of it.
+    fn beat(self) -> i64 {
+        self.presence.timing().beat_ms as i64
     }
 
     pub fn name(self, item: ItemId) -> &'s str {
@@ -280,11 +317,7 @@ impl<'s> SiteView<'s> {
 
     /// Writes a changed record at once.
     fn catalogue(self) -> Option<Command> {
-        let is_of_run = self
-            .site
-            .active_run()
-            .is_some_and(|run| (run.state, run.action()) == (Progress::Running, Some(Action::Record)));
-        let is_due = !is_of_run
+        let is_due = self.run_at(Action::Record).is_none()
             && self.is_primary()
             && !self.is_recorded()
             && self.state.open_upkeep(self.vault, false).is_none();
@@ -308,22 +341,13 @@ impl<'s> SiteView<'s> {
 
     /// The open starts, whose VMs still read from the store.
     pub fn streaming(self) -> usize {
-        self.open_tasks().filter(|task| *task == SiteTask::Start).count()
+        self.open_jobs().filter(|job| job.task == SiteTask::Start).count()
     }
 
-    fn open_tasks(self) -> impl Iterator<Item = SiteTask> {
-        self.state.open_jobs().filter_map(move |id| {
-            Some(
-                self.state
-                    .jobs()
-                    .get(&id)
-                    .filter(|job| job.spec.vault == self.vault)?
-                    .spec
-                    .work
-                    .site()?
-                    .task,
-            )
-        })
+    fn open_jobs(self) -> impl Iterator<Item = &'s SiteJob> {
+        let jobs = self.state.open_jobs().filter_map(move |id| self.state.jobs().get(&id));
+        jobs.filter(move |job| job.spec.vault == self.vault)
+            .filter_map(|job| job.spec.work.site())
     }
 }
 

@@ -8,6 +8,7 @@ use tresor_coordinator_state::rows::JobState;
 use tresor_coordinator_state::site::{Action, MEMBERS_MAX, Plan, RunKind, RunOptions, SiteChange, SiteTask, StepKind};
 use tresor_coordinator_state::work::SiteJob;
 use tresor_proto::site::SiteOperation;
+use tresor_vocabulary::failure::Kind;
 
 use super::{HOUR, MINUTE, Machines, SECOND, SiteView, by_host, members};
 
@@ -23,6 +24,7 @@ impl<'s> SiteView<'s> {
             self.inspections(),
             self.replicas(),
             self.saves(),
+            Vec::from_iter(self.reports()),
         ]
         .into_iter()
         .flatten();
@@ -56,9 +58,29 @@ impl<'s> SiteView<'s> {
         commands
     }
 
-    /// The heartbeat interval, ten seconds. Short pauses are multiples of it.
-    fn beat(self) -> i64 {
-        self.presence.timing().beat_ms as i64
+    /// Whether this is a standby that checks its hosts. A failover that only waits for the release does not end that.
+    pub(super) fn inspects_hosts(self) -> bool {
+        let run = self.site.active_run();
+        self.is_standby() && run.is_none_or(|run| run.action() == Some(Action::AwaitRelease))
+    }
+
+    /// Whether a check has a VM that was not in its host's last one, or that another host has checked since.
+    pub(super) fn has_unchecked_vm(self, job: &SiteJob) -> bool {
+        let last = self.site.jobs.get(&job.slot());
+        let Some((last, before)) = last
+            .filter(|_| matches!(job.task, SiteTask::Autostart | SiteTask::Inspect))
+            .and_then(|last| Some((last.job, self.state.jobs().get(&last.job)?.spec.work.site()?)))
+        else {
+            return false;
+        };
+        let has_moved = |item| {
+            let found = self.evidence().starts.get(item);
+            job.task == SiteTask::Inspect
+                && self.failure(last).is_none()
+                && found.is_some_and(|found| found.host != job.host)
+        };
+        let is_new = |item| before.machines.iter().all(|(known, _)| known != item);
+        job.machines.iter().any(|(item, _)| is_new(item) || has_moved(item))
     }
 
     pub(super) fn is_due(self, job: &SiteJob, pause: i64) -> bool {
@@ -68,32 +90,24 @@ impl<'s> SiteView<'s> {
         let Some(last) = self.site.jobs.get(&job.slot()) else {
             return true;
         };
+        let failure = self.state.jobs().get(&last.job).and_then(|job| job.failure.as_ref());
+        let is_denied = failure.is_some_and(|failure| failure.kind == Kind::Denied);
         let pause = match self.failure(last.job) {
             Some(_) if job.task == SiteTask::Save => 60 * self.beat(),
+            // The credentials of a released pairing may allow no write.
+            Some(_) if job.task == SiteTask::Report && is_denied => 30 * self.beat(),
             Some(_) => pause.clamp(self.beat(), 6 * self.beat()),
             None => pause,
         };
         let has_restarted = job.task == SiteTask::Autostart && last.life != worker.life;
-        // A VM that has come to a host is checked at once.
-        let before = self
-            .state
-            .jobs()
-            .get(&last.job)
-            .and_then(|row| row.spec.work.site())
-            .filter(|_| matches!(job.task, SiteTask::Autostart | SiteTask::Inspect));
-        let has_news = before.is_some_and(|before| {
-            job.machines
-                .iter()
-                .any(|(item, _)| before.machines.iter().all(|(known, _)| known != item))
-        });
         !self.state.is_open(last.job)
             && (self.now.since(last.at) >= pause
                 || last.job.0 < self.site.recheck
                 || has_restarted
-                || has_news && self.now.since(last.at) >= self.beat() / 2)
+                || self.now.since(last.at) >= self.beat() / 2 && self.has_unchecked_vm(job))
     }
 
-    /// A standby follows its store. A primary looks for a higher term when a claim has fenced it, and for stores that return.
+    /// A standby follows its store. A primary looks for a higher term when a claim has fenced it, for stores that return, and for reports.
     pub(super) fn reads(self) -> Vec<(SiteJob, i64)> {
         let (state, site) = (self.state, self.site);
         let action = site
@@ -120,7 +134,7 @@ impl<'s> SiteView<'s> {
             () if is_fenced || !self.is_primary() || !site.detached.is_empty() => beat,
             () if site.hosts.values().any(|host| host.result.waits) => beat,
             () if site.record.plan.is_none() => return Vec::new(),
-            () => HOUR,
+            () => self.report_pause(),
         };
         let mut jobs = vec![(self.job_for(SiteOperation::Read, host, Vec::new()), pause)];
         // ◆ The old site may have claimed its own store again while it was cut off. Its term is lower, so this site outranks that claim.
@@ -180,6 +194,7 @@ impl<'s> SiteView<'s> {
                 site.record
                     .members
                     .keys()
+                    .filter(|item| !self.is_withdrawn(**item))
                     .filter_map(|item| Some((self.source_of(*item)?.0, *item, None))),
             );
             site.used.iter().for_each(|host| _ = hosts.entry(host).or_default());
@@ -211,12 +226,7 @@ impl<'s> SiteView<'s> {
                 .map(job)
                 .collect();
         }
-        let Some(plan) = site
-            .record
-            .plan
-            .as_ref()
-            .filter(|_| self.is_standby() && site.active_run().is_none())
-        else {
+        let Some(plan) = site.record.plan.as_ref().filter(|_| self.inspects_hosts()) else {
             return Vec::new();
         };
         let mut hosts: BTreeMap<&str, (Machines, BTreeSet<String>)> = BTreeMap::new();

@@ -1,16 +1,20 @@
-//! Says what would hinder a failover now. An unplanned failover never waits for this.
+//! Says what would hinder a failover now, as conditions with their evidence. A release and a preview judge the same conditions.
+//! An unplanned failover never waits for them.
+
+use std::collections::BTreeSet;
 
 use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::site::{MEMBERS_MAX, Plan, Progress, SiteTask, StepKind};
+use tresor_coordinator_state::site::{MEMBERS_MAX, Plan, Progress, RunKind, RunOptions, SiteTask, StepKind};
 use tresor_vocabulary::human;
-use tresor_vocabulary::key_manager::is_standby_slot;
+use tresor_vocabulary::values::{ConditionState, PlanConditionKind};
 
 use super::choice::peer;
-use super::{SiteView, members};
+use super::{Gap, HOUR, SiteView, members};
 use crate::inventory::PowerState;
 
 #[derive(Debug, Default)]
 pub struct Readiness {
+    /// The problems of all conditions.
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
     /// The standby site lacks a first point of some VM.
@@ -21,203 +25,263 @@ pub struct Readiness {
     pub rpo: Option<i64>,
     pub running: u32,
     pub duplicates: u32,
+    /// One of each kind.
+    #[doc(hidden)]
+    pub conditions: Vec<PlanCondition>,
 }
 
-fn span(ms: i64) -> String {
+/// A condition that is unknown and has no problem does not count. That keeps released pairings and plans for a bare host ready.
+#[derive(Debug)]
+pub struct PlanCondition {
+    pub kind: PlanConditionKind,
+    pub state: ConditionState,
+    pub evidence: Option<Time>,
+    pub problems: Vec<String>,
+}
+
+impl PlanCondition {
+    pub(super) fn new(kind: PlanConditionKind, evidence: Option<Time>, problems: Vec<String>) -> Self {
+        let state = match (problems.is_empty(), evidence) {
+            (false, _) => ConditionState::False,
+            (true, Some(_)) => ConditionState::True,
+            (true, None) => ConditionState::Unknown,
+        };
+        Self {
+            state,
+            ..Self::unknown(kind, evidence, problems)
+        }
+    }
+
+    pub(super) fn unknown(kind: PlanConditionKind, evidence: Option<Time>, problems: Vec<String>) -> Self {
+        Self {
+            kind,
+            state: ConditionState::Unknown,
+            evidence,
+            problems,
+        }
+    }
+}
+
+impl Readiness {
+    pub(super) fn condition(&self, kind: PlanConditionKind) -> &PlanCondition {
+        let found = self.conditions.iter().find(|condition| condition.kind == kind);
+        found.expect("readiness has a condition of each kind")
+    }
+}
+
+pub(super) fn span(ms: i64) -> String {
     human::age(ms / 1000)
 }
 
 impl SiteView<'_> {
     pub fn readiness(self, plan: &Plan) -> Readiness {
-        let (state, site) = (self.state, self.site);
-        let (points, gaps) = self.replicated();
-        let ages = points
-            .values()
-            .filter_map(|id| state.points().get(id))
-            .map(|point| self.now.since(point.time));
-        let mut found = Readiness {
-            is_seeding: points.len() < site.record.members.len(),
-            problems: gaps,
-            rpo: ages
-                .max()
-                .map(|age| if site.record.release.is_some() { 0 } else { age }),
-            ..Readiness::default()
+        let mut found = Readiness::default();
+        let of_hosts = self.check_hosts(&mut found);
+        let (last_points, start) = match self.is_standby() {
+            true => (
+                self.primary_condition(),
+                self.check_start(plan, found.checked, of_hosts),
+            ),
+            false => (self.check_last_points(of_hosts), self.standby_condition()),
         };
-        if let Some(rpo) = found.rpo.filter(|rpo| *rpo > plan.rpo) {
-            found
-                .problems
-                .push(format!("the RPO is {}, and its goal is {}", span(rpo), span(plan.rpo)));
+        found.conditions = vec![
+            self.check_runs(&mut found),
+            self.check_points(plan, &mut found),
+            last_points,
+            start,
+        ];
+        let mut known = BTreeSet::new();
+        let problems = found.conditions.iter().flat_map(|condition| &condition.problems);
+        found.problems = problems.filter(|problem| known.insert(*problem)).cloned().collect();
+        found.warnings.extend(self.warnings(plan));
+        found
+    }
+
+    fn check_points(self, plan: &Plan, found: &mut Readiness) -> PlanCondition {
+        let (state, site) = (self.state, self.site);
+        let (points, mut problems) = self.replicated();
+        let mut times = Vec::from_iter(
+            points
+                .iter()
+                .filter_map(|(item, id)| Some((state.rank(*id)?.1, self.name(*item)))),
+        );
+        times.sort_unstable();
+        let age = |time: Time| {
+            if site.record.release.is_some() {
+                0
+            } else {
+                self.now.since(time)
+            }
+        };
+        found.is_seeding = points.len() < site.record.members.len();
+        found.rpo = times.first().map(|(time, _)| age(*time));
+        for (time, name) in times.iter().take_while(|(time, _)| age(*time) > plan.rpo) {
+            let [rpo, goal] = [age(*time), plan.rpo].map(|ms| human::elapsed(ms.unsigned_abs().div_ceil(1000) * 1000));
+            problems.push(format!("the RPO of {name} is {rpo}, and its goal is {goal}"));
         }
         if site.record.members.is_empty() {
-            found.problems.push(String::from("the plan has no VM"));
+            problems.push(String::from("the plan has no VM"));
         }
-        if self.is_standby() {
-            self.check_standby(plan, &mut found);
-        } else {
-            self.check_primary(plan, &mut found);
+        if !self.is_standby() {
+            if let Some(problem) = self.missing_peer() {
+                problems = vec![problem];
+            }
+            if state.quota(self.vault).is_some_and(|(quota, used)| used >= quota) {
+                problems.push(String::from(
+                    "the vault has reached its quota, so replication has stopped; `tresor vault quota` raises it",
+                ));
+            }
+            if members(state, self.vault, plan).len() > MEMBERS_MAX {
+                problems.push(format!(
+                    "the plan names more than {MEMBERS_MAX} VMs, so it takes no new ones"
+                ));
+            }
         }
-        self.check_hosts(&mut found);
-        for (item, member) in &site.record.members {
-            let hosts: Vec<&str> = self
+        PlanCondition::new(
+            PlanConditionKind::Points,
+            times.first().map(|(time, _)| *time),
+            problems,
+        )
+    }
+
+    fn missing_peer(self) -> Option<String> {
+        let (site, vault) = (
+            self.site.other_site()?,
+            &self.state.vaults().get(&self.vault)?.spec.name,
+        );
+        peer(self.state, self.vault, self.site).is_none().then(|| {
+            format!(
+                "no store of site {site} is in the vault; one that still has its data rejoins when it answers, \
+                 and an empty one needs `tresor vault store add {vault} URL --region {site}`"
+            )
+        })
+    }
+
+    fn check_last_points(self, mut problems: Vec<String>) -> PlanCondition {
+        let preflight = self.state.primary_preflight(self.vault);
+        problems.extend(preflight.problems);
+        problems.extend(
+            self.state
+                .check_not_fenced(self.vault)
+                .err()
+                .map(|fence| fence.to_string()),
+        );
+        problems.extend(self.failed_jobs(&[SiteTask::Autostart]));
+        // During a run, VMs are expected to be missing. The node of one command may not have seen them yet.
+        let is_settled = self.site.active_run().is_none() && !self.site.is_moving();
+        let knows_vms = self.presence.knows_machines(self.now_ms) && !self.presence.machines().is_empty();
+        for gap in self.machines_and_gaps(RunKind::Release, &RunOptions::default()).1 {
+            match gap {
+                Gap::PeerBehind => problems.push(self.missing_peer().unwrap_or_else(|| gap.to_string())),
+                Gap::NoHostHas(name) if is_settled && knows_vms => {
+                    problems.push(format!(
+                        "no host has {name}; if it is deleted, run `tresor item unprotect {name}`"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        PlanCondition::new(PlanConditionKind::LastPoints, preflight.checked, problems)
+    }
+
+    fn check_start(self, plan: &Plan, checked: Option<Time>, mut problems: Vec<String>) -> PlanCondition {
+        let (site, hosts) = (self.site, self.placement());
+        if !plan.sites.contains(&site.name) {
+            problems.push(format!("the plan does not name this site, {}", site.name));
+        }
+        for (_, member) in site.record.members.iter().filter(|(item, _)| !hosts.contains_key(item)) {
+            problems.push(format!(
+                "no host with libvirt and the step's label can run {}",
+                member.name
+            ));
+        }
+        let hooks = plan
+            .steps
+            .iter()
+            .filter(|step| matches!(step.kind, StepKind::Hook { .. }) && self.hook_host(Some(step)).is_none());
+        problems.extend(hooks.map(|step| format!("no worker can {}", step.kind)));
+        problems.extend(site.replica_problems.values().flatten().cloned());
+        problems.extend(self.failed_drill());
+        problems.extend(self.failed_jobs(&[SiteTask::Read, SiteTask::Inspect, SiteTask::Replicate]));
+        PlanCondition::new(PlanConditionKind::Start, checked, problems)
+    }
+
+    fn check_runs(self, found: &mut Readiness) -> PlanCondition {
+        let mut problems = Vec::new();
+        if let Some(run) = self.site.run.as_ref().filter(|run| run.state == Progress::Halted) {
+            let step = &run.steps[run.at];
+            let why = if step.note.is_empty() {
+                run.describe(step.action)
+            } else {
+                step.note.clone()
+            };
+            problems.push(format!("a {} is halted at step {}: {why}", run.kind.word(), run.at + 1));
+        }
+        let may_run = usize::from(!self.is_standby() && self.state.check_not_fenced(self.vault).is_ok());
+        for (item, member) in &self.site.record.members {
+            let running = self
                 .sightings(*item)
                 .into_iter()
-                .filter(|(_, power)| *power == PowerState::Running)
-                .map(|(host, _)| host)
-                .collect();
+                .filter(|(_, power)| *power == PowerState::Running);
+            let hosts = Vec::from_iter(running.map(|(host, _)| host));
             found.running += u32::from(!hosts.is_empty());
-            if hosts.len() > usize::from(!self.is_standby() && state.check_not_fenced(self.vault).is_ok()) {
+            if hosts.len() > may_run {
                 found.duplicates += 1;
-                found.problems.push(format!(
+                problems.push(format!(
                     "{} runs on {}, and another copy may run",
                     member.name,
                     hosts.join(" and ")
                 ));
             }
         }
-        found.warnings.extend(
-            site.unfenced
-                .iter()
-                .filter(|host| state.worker_named(host).is_some())
-                .map(|host| format!("host {host} is not fenced yet")),
-        );
-        for ((item, _, host), _) in site.old_disks.iter().filter(|(_, old)| !old.is_saved) {
-            found.warnings.push(format!("only the old disks of {} on {host} have its last writes; keep them until this site, as the primary, has saved them", self.name(*item)));
+        problems.extend(self.failed_jobs(&[SiteTask::Claim, SiteTask::Fence, SiteTask::Discard]));
+        if !self.is_standby() {
+            problems.extend(self.failed_drill());
+            problems.extend(self.failed_jobs(&[SiteTask::Read]));
         }
-        match &site.drill {
-            Some(drill) if drill.state == Progress::Failed => {
-                found.problems.push(String::from("the last drill has failed"));
-            }
-            Some(drill) if drill.state == Progress::Done && drill.rto() > plan.rto => found.warnings.push(format!(
-                "the last drill took {}, and the RTO goal is {}",
-                span(drill.rto()),
-                span(plan.rto)
-            )),
-            _ => {}
-        }
-        found
+        PlanCondition::new(PlanConditionKind::Runs, Some(self.state.now()), problems)
     }
 
-    fn check_standby(self, plan: &Plan, found: &mut Readiness) {
-        let (site, hosts) = (self.site, self.placement());
-        if !plan.sites.contains(&site.name) {
-            found
-                .problems
-                .push(format!("the plan does not name this site, {}", site.name));
-        }
-        for (item, member) in &site.record.members {
-            if !hosts.contains_key(item) {
-                found.problems.push(format!(
-                    "no host with libvirt and the step's label can run {}",
-                    member.name
-                ));
-            } else if plan.group(member.step).is_some_and(|group| group.has_replicas)
-                && !site.replicas.contains_key(item)
-            {
-                found.warnings.push(format!(
-                    "{} has no replica yet, and would start from the store",
-                    member.name
-                ));
-            }
-        }
-        let hooks = plan
-            .steps
-            .iter()
-            .filter(|step| matches!(step.kind, StepKind::Hook { .. }) && self.hook_host(Some(step)).is_none());
-        found
-            .problems
-            .extend(hooks.map(|step| format!("no worker can {}", step.kind)));
-        found.problems.extend(site.replica_problems.values().flatten().cloned());
-        if self
-            .state
-            .protections(self.vault)
-            .is_some_and(|row| row.inherited_delay.is_some())
-        {
-            found.warnings.push(String::from("the primary site has the two-person rule, and this site has only its delay; name two people here with `tresor approval require`"));
-        }
-        if site
-            .drill_passed
-            .is_none_or(|(_, version)| version != site.record.version)
-        {
-            found.warnings.push(format!(
-                "version {} of the plan has passed no drill",
-                site.record.version
-            ));
-        }
+    fn failed_drill(self) -> Option<String> {
+        let failed = self.site.drill.as_ref().filter(|drill| drill.state == Progress::Failed);
+        failed.map(|_| String::from("the last drill has failed"))
     }
 
-    fn check_primary(self, plan: &Plan, found: &mut Readiness) {
-        let (state, site) = (self.state, self.site);
-        if peer(state, self.vault, site).is_none() {
-            found.problems = vec![format!(
-                "no store of site {} is in the vault; a lost one rejoins when it answers",
-                site.other_site().unwrap_or_default()
-            )];
-        }
-        found
-            .problems
-            .extend(state.check_not_fenced(self.vault).err().map(|fence| fence.to_string()));
-        if members(state, self.vault, plan).len() > MEMBERS_MAX {
-            found.problems.push(format!(
-                "the plan names more than {MEMBERS_MAX} VMs, so it takes no new ones"
-            ));
-        }
-        let slots = state
-            .vault_keys()
-            .get(&self.vault)
-            .map_or(&[][..], |keys| &keys.listing.slots);
-        // After a failover, this site may itself have the standby's slot.
-        let is_first_primary = site.record.forks.is_empty() && !self.presence.is_of_home();
-        if is_first_primary && !slots.iter().any(|slot| is_standby_slot(&slot.name)) {
-            let cure = match state.managed_keys(self.vault) {
-                Some(_) => "tresor vault key add standby --key-manager NAME:KEY",
-                None => "tresor vault export-key VAULT FILE",
-            };
-            found.warnings.push(format!("the standby site has no key slot of its own, so a key rotation here would lock it out; run `{cure}`, and import that key there"));
-        }
-        let outside = state.items_of(self.vault).filter(|id| {
-            !site.record.members.contains_key(id) && state.items().get(id).is_some_and(|item| item.protected)
+    /// The recent periodic jobs of these tasks that have failed.
+    pub(super) fn failed_jobs(self, tasks: &[SiteTask]) -> Vec<String> {
+        let recent = self.site.jobs.iter().filter(|((task, _), last)| {
+            tasks.contains(task) && last.job.0 > self.site.recheck && self.now.since(last.at) < 2 * HOUR
         });
-        found.warnings.extend(outside.take(20).map(|item| {
-            format!(
-                "item {} is in no step, and gets no backups after a failover",
-                self.name(item)
-            )
-        }));
+        recent
+            .filter_map(|((task, _), last)| {
+                let why = self.failure(last.job)?;
+                Some(format!("job {} ({}) has failed: {why}", last.job, task.word()))
+            })
+            .collect()
     }
 
-    fn check_hosts(self, found: &mut Readiness) {
-        let site = self.site;
-        for (job, _) in self
-            .reads()
-            .into_iter()
-            .take(1)
-            .chain(self.inspections())
-            .filter(|(job, _)| self.worker(&job.host).is_some())
-        {
-            let last = site.jobs.get(&job.slot());
+    /// Returns the problems that the hosts of this site have found.
+    fn check_hosts(self, found: &mut Readiness) -> Vec<String> {
+        let (site, mut problems) = (self.site, Vec::new());
+        let checks = self.reads().into_iter().take(1).chain(self.inspections());
+        for (job, _) in checks.filter(|(job, _)| self.worker(&job.host).is_some()) {
+            let is_open = site
+                .jobs
+                .get(&job.slot())
+                .is_some_and(|last| self.state.is_open(last.job));
             let is_fresh = job.task == SiteTask::Read && site.read.is_some_and(|read| read.0 > site.recheck);
-            found.is_checking |=
-                !is_fresh && (self.is_due(&job, i64::MAX) || last.is_some_and(|last| self.state.is_open(last.job)));
+            found.is_checking |= !is_fresh && (is_open || self.is_due(&job, i64::MAX) || self.has_unchecked_vm(&job));
             match (job.task, site.hosts.get(&job.host)) {
                 (SiteTask::Read, _) => {}
-                (_, None) => found.problems.push(format!("host {} is not checked yet", job.host)),
+                (_, None) => problems.push(format!("host {} is not checked yet", job.host)),
                 (_, Some(host)) => {
                     let named = |text: &String| format!("{}: {text}", job.host);
-                    found.problems.extend(host.result.problems.iter().map(named));
+                    problems.extend(host.result.problems.iter().map(named));
                     found.warnings.extend(host.result.warnings.iter().map(named));
                     found.checked = found.checked.into_iter().chain([host.checked]).min();
                 }
             }
         }
-        for ((task, _), last) in site
-            .jobs
-            .iter()
-            .filter(|(_, last)| last.job.0 > site.recheck && self.now.since(last.at) < 2 * super::HOUR)
-        {
-            found.problems.extend(
-                self.failure(last.job)
-                    .map(|why| format!("job {} ({}) has failed: {why}", last.job, task.word())),
-            );
-        }
+        problems
     }
 }

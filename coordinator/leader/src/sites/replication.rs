@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_coordinator_state::command::{Command, JobSpec, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::groups::TOGETHER_MAX;
-use tresor_coordinator_state::site::{Plan, SiteChange};
+use tresor_coordinator_state::rows::JobState;
+use tresor_coordinator_state::site::{Action, Plan, SiteChange};
 use tresor_coordinator_state::work::GroupBackupJob;
 use tresor_coordinator_state::{BATCH_MAX, State};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
@@ -50,17 +51,72 @@ pub(crate) fn is_needed(state: &State, vault: VaultId, item: ItemId, point: Poin
         })
 }
 
+/// The VMs that have exceeded their time slice in a batch. Each gets its own jobs until one of those is fast again.
+/// A new leader learns them anew, which delays their neighbours by one time slice.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct SlowVms {
+    items: BTreeSet<ItemId>,
+    /// The jobs that ended before this time are counted.
+    read_until: Option<Time>,
+}
+
+impl SlowVms {
+    pub(super) fn update(&mut self, state: &State, vault: VaultId) {
+        let since = self.read_until.replace(state.now()).unwrap_or(state.now());
+        let mut ended = Vec::from_iter(state.ended_since(since.plus(-1)));
+        ended.sort_unstable();
+        for (at, id) in ended {
+            let Some(job) = state
+                .jobs()
+                .get(&id)
+                .filter(|job| job.spec.vault == vault && job.spec.is_replication())
+            else {
+                continue;
+            };
+            let took = job.attempts.last().map_or(0, |attempt| at.since(attempt.started));
+            match (job.state, job.spec.work.items()) {
+                // Only the VMs without a point are left in the job.
+                (JobState::Cancelled, items) if !job.cancel_requested => self.items.extend(items),
+                (JobState::Done { .. }, [item]) if took < GroupBackupJob::TIME_SLICE_MS.into() => {
+                    self.items.remove(item);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
 impl SiteView<'_> {
-    /// One job for each host and tick. A consistency group has its own jobs, which share a barrier.
+    /// Takes the slow VMs out of those that are due on a host, and returns the ones that get a job now. The oldest point goes first.
+    fn take_slow(self, host: &str, due: &mut Vec<ItemId>) -> Vec<ItemId> {
+        let Some(all) = self
+            .presence
+            .scans
+            .slow
+            .get(&self.vault)
+            .filter(|_| self.state.has_preflight())
+        else {
+            return Vec::new();
+        };
+        let mut slow = Vec::from_iter(due.extract_if(.., |item| all.items.contains(item)));
+        let is_busy = |item: &&ItemId| self.state.open_backup(**item).is_some() && self.host_of(**item) == Some(host);
+        // These jobs hold no permit, so this bounds them. One more than the permits lets a VM pass one that needs hours.
+        let most = self.worker(host).map_or(1, |worker| worker.facts.permits as usize + 1);
+        slow.sort_by_key(|item| self.state.newest_point(*item).and_then(|id| self.state.rank(id)));
+        slow.truncate(most.saturating_sub(all.items.iter().filter(is_busy).count()));
+        slow
+    }
+
+    /// One job for each host and tick, and one for each slow VM. A consistency group has its own jobs, which share a barrier.
     pub(super) fn replicate(self, plan: &Plan) -> Vec<Command> {
         let (state, site) = (self.state, self.site);
         if site.is_moving() || state.check_not_fenced(self.vault).is_err() {
             return Vec::new();
         }
-        let (tick, peer) = (
-            Time(self.now.0 - self.now.0 % plan.every),
-            peer(state, self.vault, site),
-        );
+        // A preflight does not wait for the next tick.
+        let asked = self.run_at(Action::Replicate).map(|run| run.since).unwrap_or_default();
+        let tick = Time(self.now.0 - self.now.0 % plan.every).max(asked);
+        let peer = peer(state, self.vault, site);
         let is_due = |item: ItemId, needs_short: bool| {
             let points = || state.points_of(item).filter(|id| state.is_current(*id));
             let is_short = |id: &PointId| state.tag(*id).lineage.is_short;
@@ -81,7 +137,7 @@ impl SiteView<'_> {
         let mut groups: BTreeMap<Option<usize>, Vec<ItemId>> = BTreeMap::new();
         for (item, member) in &site.record.members {
             let is_starting = site.active_run().is_some_and(|run| run.is_starting(member.step));
-            if !is_starting && state.items().get(item).is_some_and(|row| row.protected) {
+            if !is_starting && !self.is_withdrawn(*item) && state.items().get(item).is_some_and(|row| row.protected) {
                 groups
                     .entry(
                         plan.group(member.step)
@@ -92,7 +148,7 @@ impl SiteView<'_> {
                     .push(*item);
             }
         }
-        let mut commands = Vec::new();
+        let mut queued = Vec::new();
         for (step, mut items) in groups {
             let is_ready = |item: &ItemId| state.open_backup(*item).is_none() && is_due(*item, step.is_some());
             match step {
@@ -108,27 +164,37 @@ impl SiteView<'_> {
                     .iter()
                     .filter_map(|item| Some((self.source_of(*item)?.0, *item, None))),
             );
-            let jobs: Vec<_> = hosts
-                .values()
-                .flat_map(|machines| machines.chunks(TOGETHER_MAX))
-                .collect();
+            let mut jobs = Vec::new();
+            for (host, machines) in hosts {
+                let mut due = Vec::from_iter(machines.into_iter().map(|(item, _)| item));
+                if step.is_none() || items.len() == 1 {
+                    queued.extend(
+                        self.take_slow(host, &mut due)
+                            .into_iter()
+                            .map(GroupBackupJob::of_slow_vm),
+                    );
+                }
+                jobs.extend(due.chunks(TOGETHER_MAX).map(<[ItemId]>::to_vec));
+            }
             let moment = step
                 .filter(|_| items.len() > 1)
                 .map_or(0, |_| (self.nonce() ^ u128::from_le_bytes(items[0].0) as u64).max(1));
-            for machines in &jobs {
-                let job = GroupBackupJob {
-                    items: machines.iter().map(|(item, _)| *item).collect(),
+            for items in &jobs {
+                queued.push(GroupBackupJob {
+                    items: items.clone(),
                     moment,
                     jobs: if moment == 0 { 1 } else { jobs.len() as u32 },
                     made: Vec::new(),
-                };
-                commands.push(Command::Enqueue(JobSpec {
-                    priority: 1,
-                    ..JobSpec::at_once(self.vault, Work::Together(job), self.now)
-                }));
+                });
             }
         }
-        commands
+        let enqueue = |job| {
+            Command::Enqueue(JobSpec {
+                priority: 1,
+                ..JobSpec::at_once(self.vault, Work::Together(job), self.now)
+            })
+        };
+        queued.into_iter().map(enqueue).collect()
     }
 
     pub(super) fn expire(self, plan: &Plan) -> Vec<Command> {

@@ -64,6 +64,23 @@ impl SiteView<'_> {
         })]
     }
 
+    /// What the running step waits for.
+    #[doc(hidden)]
+    pub fn waits_for(self, run: &Run) -> Option<String> {
+        match self.step(run, run.action().filter(|_| run.state == Progress::Running)?) {
+            Err(Pending::Waits(what)) => Some(what),
+            _ => None,
+        }
+    }
+
+    /// Fails a step only after its first minute. Workers report their VMs twice a minute, and a failed copy job is soon repeated.
+    pub(super) fn after_grace(self, run: &Run, why: String) -> Pending {
+        match self.now.since(run.since) < MINUTE {
+            true => Pending::Waits(format!("a change, because {why}")),
+            false => Pending::Failed(why),
+        }
+    }
+
     /// Whether the other site's store has this site's newest record.
     pub(super) fn is_confirmed(self) -> bool {
         let (stamp, peer) = (self.site.record.stamp, peer(self.state, self.vault, self.site));

@@ -12,7 +12,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::choice::peer;
 use super::runs::{Pending, wait_for};
-use super::{HOUR, MINUTE, Machines, SiteView, by_host};
+use super::{Gap, HOUR, MINUTE, Machines, SiteView, by_host};
 
 /// The VMs of a run by host, with their points. `step` selects those of one step of the plan.
 fn machines_by_host(run: &Run, step: Option<usize>) -> BTreeMap<&str, Machines> {
@@ -42,9 +42,15 @@ impl SiteView<'_> {
             Action::Claim => self.claim_vault(run)?,
             Action::Record => self.record_term(run)?,
             Action::Settle => self.await_earlier_jobs(run)?,
-            Action::Stop(step) => self.on_each_host(run, &SiteOperation::Stop, machines_by_host(run, Some(step)))?,
+            Action::Withdraw => self.withdraw_starts(run)?,
+            Action::CheckPrimary => self.preflight_here(run)?,
+            Action::Replicate => self.await_fresh_points(run)?,
+            Action::CheckStandby => self.preflight_there(run)?,
+            Action::Stop(step) => {
+                self.on_each_host(run, &SiteOperation::Stop, self.present_machines(run, Some(step)))?;
+            }
             Action::Retire if run.kind == RunKind::Release => {
-                self.on_each_host(run, &SiteOperation::Retire, machines_by_host(run, None))?;
+                self.on_each_host(run, &SiteOperation::Retire, self.present_machines(run, None))?;
             }
             Action::Retire => self.evict_started_machines(run)?,
             Action::Copy => self.await_copy(run)?,
@@ -52,6 +58,28 @@ impl SiteView<'_> {
             Action::Survey => self.survey_other_site(run)?,
         }
         Ok(StepEvent::Done)
+    }
+
+    /// As [`machines_by_host`], without the withdrawn VMs.
+    fn present_machines(self, run: &Run, step: Option<usize>) -> BTreeMap<&str, Machines> {
+        let mut hosts = machines_by_host(run, step);
+        hosts.retain(|_, machines| {
+            machines.retain(|(item, _)| !self.is_withdrawn(*item));
+            !machines.is_empty()
+        });
+        hosts
+    }
+
+    /// ◆ Only a VM's host knows whether the VM has run there. Without its answer, going back could lose writes or start a second copy.
+    fn withdraw_starts(self, run: &Run) -> Result<(), Pending> {
+        let mut hosts = self.present_machines(run, None);
+        hosts.retain(|host, _| self.state.worker_named(host).is_some());
+        if let Some((host, machines)) = hosts.iter().find(|(host, _)| self.worker(host).is_none()) {
+            let names = Vec::from_iter(machines.iter().map(|(item, _)| self.name(*item))).join(", ");
+            let why = format!("host {host} does not answer, so nobody knows whether it has started {names}");
+            return Err(self.after_grace(run, why));
+        }
+        self.on_each_host(run, &SiteOperation::Withdraw, hosts)
     }
 
     /// A planned failover needs the other site's release, and all of its points.
@@ -92,20 +120,26 @@ impl SiteView<'_> {
             Ok(machines) => return Ok(StepEvent::Chosen(machines)),
             Err(error) => error,
         };
-        // Workers report their VMs twice a minute, and a failed copy job is soon repeated.
-        let may_pass = error.lacks_host() || run.kind == RunKind::Release;
-        match may_pass && self.now.since(run.since) < MINUTE {
-            true => Err(Pending::Waits(error.to_string())),
+        match error.lacks_host() || run.kind == RunKind::Release {
+            true => Err(self.after_grace(run, error.to_string())),
             false => Err(Pending::Failed(error.to_string())),
         }
     }
 
     fn await_earlier_jobs(self, run: &Run) -> Result<(), Pending> {
         let starts_nothing = run.kind == RunKind::Restart && run.machines.is_empty();
-        let is_busy = self
-            .open_tasks()
-            .any(|task| matches!(task, SiteTask::Start | SiteTask::Stop | SiteTask::Retire));
-        wait_for(starts_nothing || !is_busy, "earlier jobs of the plan")
+        let open = self
+            .open_jobs()
+            .filter(|job| matches!(job.task, SiteTask::Start | SiteTask::Stop | SiteTask::Retire));
+        let busy = open
+            .flat_map(|job| &job.machines)
+            .filter(|(item, _)| !self.is_withdrawn(*item));
+        let names = Vec::from_iter(busy.map(|(item, _)| self.name(*item)));
+        let what = format!(
+            "the jobs of {}; a VM completes its disks only while it runs",
+            names.join(", ")
+        );
+        wait_for(starts_nothing || names.is_empty(), &what)
     }
 
     /// ◆ A VM may have migrated since its start, so every host that had one is asked.
@@ -170,12 +204,21 @@ impl SiteView<'_> {
             for (item, point) in machines {
                 let name = self.name(item);
                 let is_queued = run.steps[run.at].jobs.contains_key(name);
-                if self.state.worker_named(host).is_none() && !run.options.uses_old_disks && !is_queued {
+                let has_disks = run.options.uses_old_disks && !self.is_withdrawn(item);
+                if let Some(other) = self
+                    .host_of(item)
+                    .filter(|other| self.is_withdrawn(item) && !is_queued && *other != host)
+                {
+                    return Err(Pending::Failed(
+                        Gap::UnknownCopy(name.to_owned(), other.to_owned()).to_string(),
+                    ));
+                }
+                if self.state.worker_named(host).is_none() && !has_disks && !is_queued {
                     return self.move_to_other_host(item);
                 }
                 let job = |operation| Work::Site(self.run_job(run, operation, host, vec![(item, point)]));
                 let power_on = !run.machines[&item].stays_off;
-                let start = match run.options.uses_old_disks {
+                let start = match has_disks {
                     true => SiteOperation::Restart { power_on },
                     false => SiteOperation::Start { power_on },
                 };
@@ -227,7 +270,7 @@ impl SiteView<'_> {
     }
 
     /// Runs an operation on one host. The job's key names no host, so that no second host gets the job.
-    fn once(self, run: &Run, operation: SiteOperation, host: Option<&str>) -> Result<(), Pending> {
+    pub(super) fn once(self, run: &Run, operation: SiteOperation, host: Option<&str>) -> Result<(), Pending> {
         // Only a hook needs to know the VMs.
         let is_hook = matches!(operation, SiteOperation::Hook { .. });
         let members = self.site.record.members.keys();
@@ -270,9 +313,10 @@ impl SiteView<'_> {
                 }),
             )
         };
-        self.finish(run, run.machines.keys().map(backup).collect())?;
+        let present = run.machines.keys().filter(|item| !self.is_withdrawn(**item));
+        self.finish(run, present.map(backup).collect())?;
         let mut machines = run.machines.clone();
-        for (item, machine) in &mut machines {
+        for (item, machine) in machines.iter_mut().filter(|(item, _)| !self.is_withdrawn(**item)) {
             let job = self.state.jobs().get(&run.steps[run.at].jobs[self.name(*item)]);
             let point = job.and_then(|job| match job.state {
                 JobState::Done { point } => point,

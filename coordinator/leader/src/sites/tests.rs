@@ -1,5 +1,7 @@
 //! Plans with the real state, played workers and a manual clock.
 
+mod evidence;
+
 use std::collections::BTreeSet;
 
 use tresor_coordinator_state::command::{
@@ -9,7 +11,7 @@ use tresor_coordinator_state::command::{
 };
 use tresor_coordinator_state::groups::{GroupBackupResult, MachinePoint, PointNote};
 use tresor_coordinator_state::site::{
-    Group, PlanStep, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind,
+    Group, PlanStep, Progress, Record, Replica, Run, RunKind, RunOptions, SiteResult, StepKind,
 };
 use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, examined, item_id, item_spec};
 use tresor_coordinator_state::work::{StoreJob, SweepJob};
@@ -159,7 +161,7 @@ impl Lead {
     fn work(&mut self) {
         for id in Vec::from_iter(self.story.state.open_jobs()) {
             let job = self.story.state.jobs().get(&id).unwrap();
-            if !(self.is_cut && job.copies_to().is_some()) {
+            if job.running().is_none() && !(self.is_cut && job.copies_to().is_some()) {
                 let (spec, host) = (job.spec.clone(), job.spec.work.host());
                 let worker = host.and_then(|host| self.story.state.worker_named(host));
                 let outcome = self.outcome(id, &spec);

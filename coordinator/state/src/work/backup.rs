@@ -79,10 +79,35 @@ pub struct GroupBackupJob {
     pub items: Vec<ItemId>,
     /// The number that all jobs of the group share.
     pub moment: u64,
-    /// How many jobs the group has.
+    /// How many jobs the group has. 0: the job replicates one slow VM.
     pub jobs: u32,
     /// The VMs that got their points in earlier attempts. They have left `items`.
     pub made: Vec<MemberBackupCounts>,
+}
+
+#[doc(hidden)]
+impl GroupBackupJob {
+    /// How long the VMs of a batch wait for the disks of one of them. An RPO may exceed its interval by 15 s in all.
+    pub const TIME_SLICE_MS: u32 = 4000;
+
+    /// The job of a VM that has exceeded its time slice. It starts on a free permit but does not hold it, so the other VMs go on.
+    pub fn of_slow_vm(item: ItemId) -> Self {
+        Self {
+            items: vec![item],
+            moment: 0,
+            jobs: 0,
+            made: Vec::new(),
+        }
+    }
+
+    pub fn is_of_slow_vm(&self) -> bool {
+        self.jobs == 0
+    }
+
+    /// Whether the VMs of a replication job share it only to save log entries and requests.
+    fn is_batch(&self) -> bool {
+        self.moment == 0 && !self.is_of_slow_vm()
+    }
 }
 
 impl JobKind for GroupBackupJob {
@@ -117,7 +142,14 @@ impl JobKind for GroupBackupJob {
             .items
             .iter()
             .map(|item| backup(grant.state, grant.session, *item, self.moment));
-        let mut works = works.collect::<Result<Vec<_>, _>>()?.into_iter();
+        let mut works = works.collect::<Result<Vec<_>, _>>()?;
+        let is_sliced =
+            self.is_batch() && grant.state.has_preflight() && grant.state.replicates(grant.session.job).is_some();
+        for machine in works.iter_mut().filter_map(|work| work.machine.as_mut()) {
+            machine.time_slice_ms = if is_sliced { Self::TIME_SLICE_MS } else { 0 };
+            machine.slow = self.is_of_slow_vm();
+        }
+        let mut works = works.into_iter();
         let first = works.next().ok_or(LeaseError::Missing("every machine"))?;
         Ok(Message::Machines(v1::BackupWork {
             together: works.collect(),

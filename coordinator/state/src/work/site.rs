@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
-use tresor_coordinator_site::{SITES_FORM, SiteTask};
+use tresor_coordinator_site::{Progress, Run, SITES_FORM, SiteTask};
 use tresor_proto::site::SiteOperation;
 use tresor_proto::v1::{self, lease::Work as Message};
-use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 use tresor_vocabulary::values;
 use tresor_vocabulary::values::AuditAction;
 
@@ -14,6 +14,7 @@ use super::{
 };
 use crate::State;
 use crate::command::{Outcome, StoreSpec};
+use crate::observations::OBSERVATIONS_FORM;
 
 /// See `SiteWork` in `agent.proto`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,10 +39,18 @@ impl SiteJob {
     /// The key of a periodic job.
     pub fn slot(&self) -> (SiteTask, String) {
         match self.task {
-            SiteTask::Read | SiteTask::Claim => (self.task, String::new()),
+            SiteTask::Read | SiteTask::Claim | SiteTask::Report => (self.task, String::new()),
             _ => (self.task, self.host.clone()),
         }
     }
+}
+
+/// ◆ Whether a job has failed before, and the run no longer waits for it. A person may have started its VM elsewhere meanwhile.
+fn is_unwanted_retry(state: &State, run: &Run, job: JobId) -> bool {
+    let step = run.steps.iter().find(|step| step.jobs.values().any(|id| *id == job));
+    let has_failed = |row: &crate::rows::Job| row.attempts.iter().any(|attempt| attempt.failure.is_some());
+    step.is_none_or(|step| !matches!(step.state, Progress::Running | Progress::Done))
+        && state.jobs.get(&job).is_some_and(has_failed)
 }
 
 impl JobKind for SiteJob {
@@ -49,7 +58,10 @@ impl JobKind for SiteJob {
         let first = self.machines.first().filter(|_| self.task == SiteTask::Start);
         JobProfile {
             word: values::JobKind::Recovery.word(),
-            log_version: SITES_FORM,
+            log_version: match self.task {
+                SiteTask::Report | SiteTask::Withdraw => OBSERVATIONS_FORM,
+                _ => SITES_FORM,
+            },
             mode: Mode::Detached,
             host: Some(&self.host),
             reach: StoreRequirement::Any,
@@ -131,10 +143,12 @@ impl JobKind for SiteJob {
             },
             nonce: self.nonce,
             lab: self.lab,
-            unconfirmed: site
-                .run
-                .as_ref()
-                .is_some_and(|run| run.is_unconfirmed(&self.host, state.now())),
+            unconfirmed: site.run.as_ref().is_some_and(|run| {
+                run.is_unconfirmed(&self.host, state.now()) || is_unwanted_retry(state, run, grant.session.job)
+            }),
+            site: site.name.clone(),
+            other_site: site.other_site().unwrap_or_default().to_owned(),
+            was_first_primary: site.site_of_term(0) == Some(&site.name),
             ..site.plan().map(|plan| plan.mappings(&site.name)).unwrap_or_default()
         }))
     }
@@ -216,6 +230,7 @@ impl JobKind for SiteJob {
                     }
                 }
             }
+            (SiteTask::Withdraw, Outcome::Site(result, None), _) => state.note_withdrawn(vault, result),
             (task, Outcome::Site(result, None), _) if task != SiteTask::Claim => {
                 site.note((task, &self.host), &items, result, state.clock.now);
             }

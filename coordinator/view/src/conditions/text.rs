@@ -64,7 +64,9 @@ fn why(vault: &str, condition: Condition) -> String {
         Reason::PlanReady => "the standby site has a point within the RPO goal".into(),
         Reason::PlanSeeding => "the standby site has no point yet".into(),
         Reason::PlanRpoMissed => "the standby site's point is older than the RPO goal".into(),
-        Reason::PlanNotReady => "the recovery plan has a halted run, a failed drill or a faulty host".into(),
+        Reason::PlanNotReady => {
+            "the recovery plan has a halted run, a failed drill, a faulty host or a silent standby".into()
+        }
     }
 }
 

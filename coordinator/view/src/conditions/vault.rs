@@ -230,7 +230,9 @@ fn plan_conditions(state: &State, id: VaultId, now: Time) -> Option<BTreeMap<Ite
     let (plan, no_reports) = (state.recovery_plan(id)?, Presence::default());
     let view = crate::sites::view(state, &no_reports, id, (now, 0))?;
     let (site, (replicated, _)) = (view.site, view.replicated());
-    let has_problem = site.run.as_ref().is_some_and(|run| run.state == Progress::Halted)
+    let report = state.site_evidence(id).report().filter(|_| !view.is_standby());
+    let has_problem = report.is_some_and(|last| last.is_stale(now) || !last.report.preflight.problems.is_empty())
+        || site.run.as_ref().is_some_and(|run| run.state == Progress::Halted)
         || site.drill.as_ref().is_some_and(|drill| drill.state == Progress::Failed)
         || site
             .hosts

@@ -5,9 +5,10 @@
 use bytes::Bytes;
 use tresor_coordinator_leader::capabilities::{self, Capabilities};
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, VaultOrigin, VaultSpec, Work};
-use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
 use tresor_coordinator_state::key_slots::{CHECK, KeyChange, SlotSecret};
 use tresor_coordinator_state::reply::Refusal;
+use tresor_coordinator_state::site::{Pairing, SiteObservation};
 use tresor_coordinator_state::work::KeysJob;
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::{fields, keys, resolve};
@@ -271,6 +272,7 @@ impl Services {
         caller: &Caller,
         vault: VaultId,
         name: &str,
+        deadline: Option<Time>,
     ) -> Answer<v1::VaultKeyFile> {
         self.look(|state| self.check_upgraded(state)).await?;
         let _turn = self.loans.turn(vault).await;
@@ -305,6 +307,9 @@ impl Services {
             }
             None => (Secret::new(random_bytes()), None),
         };
+        // The deadline enters the log before the slot exists, so that no crash leaves the slot without it.
+        let pairing = SiteObservation::Pairing(slot.clone(), deadline.map(Pairing::ConfirmBy));
+        self.observe_site(vault, pairing).await?;
         // The key leaves only after the audit trail has the entry.
         let note = Command::audit_note(AuditAction::ExportKey, format!("vault {name}, key slot {slot}"));
         self.handle.change(caller.actor.clone(), None, note).await?;
@@ -334,6 +339,7 @@ impl Services {
             text,
             slot,
             job: Some(self.job_of(job, "keys")?),
+            confirm_by: deadline.map(|at| at.to_string()).unwrap_or_default(),
         })
     }
 
@@ -408,7 +414,7 @@ impl Services {
         self.queue_key_job((actor, key), vault, work, None, opener).await
     }
 
-    async fn queue_key_job(
+    pub(super) async fn queue_key_job(
         &self,
         (actor, key): (Actor, IdempotencyKey),
         vault: VaultId,

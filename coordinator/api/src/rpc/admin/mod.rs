@@ -21,6 +21,7 @@ mod locks;
 mod machines;
 mod nodes;
 mod overview;
+mod pairings;
 mod plans;
 mod points;
 mod policies;

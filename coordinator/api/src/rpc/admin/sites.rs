@@ -3,8 +3,9 @@
 use tresor_coordinator_leader::sites::members;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind, VaultOrigin, VaultSpec, Work};
-use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::site::{RunKind, RunOptions, SiteChange};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::observations::Observation;
+use tresor_coordinator_state::site::{Progress, RunKind, RunOptions, SiteChange, SiteObservation};
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, drills, fields, plan_file, resolve, sites};
 use tresor_proto::site::SiteOperation;
@@ -27,7 +28,7 @@ fn options() -> RunOptions {
 }
 
 impl Services {
-    fn times(&self, state: &State) -> (Time, u64) {
+    pub(super) fn times(&self, state: &State) -> (Time, u64) {
         (self.now(state), self.clock.monotonic_ms())
     }
 
@@ -99,8 +100,9 @@ impl Services {
                 "`tresor vault key add` makes a key file",
             ));
         }
+        let deadline = self.pairing_deadline(spec.vault, &message)?;
         if message.own_slot {
-            return self.add_standby_slot(caller, spec.vault, &spec.name).await;
+            return self.add_standby_slot(caller, spec.vault, &spec.name, deadline).await;
         }
         if self.handle.read(|state| state.managed_keys(spec.vault).is_some()) {
             return Err(Refused::held(
@@ -231,6 +233,8 @@ impl Services {
         caller: &Caller,
         message: v1::RecoveryPlanRequest,
     ) -> Answer<v1::RecoveryPlan> {
+        // The same log version brings the preflight.
+        self.track_protections().await;
         let change = SiteChange::Start(
             RunKind::Release,
             RunOptions {
@@ -283,11 +287,118 @@ impl Services {
         )
     }
 
+    fn failover_options(&self, message: &v1::StartFailoverRequest) -> Answer<RunOptions> {
+        let mut options = RunOptions {
+            is_planned: !message.now,
+            is_confirmed: message.fenced,
+            uses_old_disks: message.old_disks,
+            ..options()
+        };
+        if !message.at.is_empty() {
+            let at = zone::find(&self.zone)
+                .ok()
+                .and_then(|zone| fields::parse_moment(&message.at, &zone));
+            options.at = Some(
+                at.ok_or_else(|| Refused::invalid("at", "must be a time such as 2026-11-20T14:30"))?
+                    .into(),
+            );
+        }
+        if !message.consistency.is_empty() {
+            options.consistency = Some(
+                Consistency::of(&message.consistency)
+                    .ok_or_else(|| Refused::invalid("consistency", "must be crash, filesystem or application"))?,
+            );
+        }
+        let chooses = options.at.is_some() || options.consistency.is_some();
+        if (chooses || message.old_disks) && !message.now || chooses && message.old_disks {
+            return Err(Refused::invalid(
+                "now",
+                "is needed to choose either points or old disks",
+            ));
+        }
+        Ok(options)
+    }
+
+    pub(crate) async fn preview_failover(
+        &self,
+        _: &Caller,
+        message: v1::PreviewFailoverRequest,
+    ) -> Answer<v1::FailoverPreview> {
+        let (message, presence) = (message.failover.unwrap_or_default(), self.presence());
+        let options = RunOptions {
+            is_confirmed: true,
+            ..self.failover_options(&message)?
+        };
+        self.look(|state| {
+            let vault = sites::resolve(state, &message.name)?;
+            let view = found(
+                sites::view(state, &presence, vault, self.times(state)),
+                "recovery plan",
+                vault,
+            )?;
+            // The preview is refused whenever the run would be.
+            let role = (view.is_standby(), state.check_not_fenced(vault).is_err());
+            let run = view.site.new_run((RunKind::Failover, options), role, (0, view.now))?;
+            let mut preview = view.preview(&run.plan, &options);
+            preview
+                .machines
+                .iter_mut()
+                .for_each(|vm| vm.stays_off &= !message.start_all);
+            Ok(preview)
+        })
+        .await
+    }
+
+    pub(crate) async fn forget_recovery_part(
+        &self,
+        caller: &Caller,
+        message: v1::ForgetRecoveryPartRequest,
+    ) -> Answer<v1::RecoveryPlan> {
+        let build = |state: &State| {
+            let vault = sites::resolve(state, &message.name)?;
+            let change = match (message.standby, message.old_disks.as_str()) {
+                (true, "") => SiteChange::ForgetStandby,
+                (false, name) if !name.is_empty() => {
+                    SiteChange::ForgetOldDisks(resolve::item(state, name, &vault.to_string())?)
+                }
+                _ => return Err(Refused::invalid("old_disks", "or `standby` must be set, but not both")),
+            };
+            Ok(Command::Site { vault, change })
+        };
+        let changed = self
+            .change(caller, CommandKind::Site, &message.idempotency_key, build)
+            .await?;
+        self.plan_now(changed!(Vault, changed)?)
+    }
+
+    pub(super) async fn observe_site(&self, vault: VaultId, observation: SiteObservation) -> Answer<()> {
+        if self.handle.read(|state| state.is_site_news(vault, &observation)) {
+            let command = Command::Observe(Observation::Site(vault, observation));
+            self.handle.change(Actor::Cluster, None, command).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn start_failover(
         &self,
         caller: &Caller,
         message: v1::StartFailoverRequest,
     ) -> Answer<v1::RecoveryPlan> {
+        let options = self.failover_options(&message)?;
+        if message.start_all {
+            let (vault, is_running) = self
+                .look(|state| {
+                    let vault = sites::resolve(state, &message.name)?;
+                    let run = state.sites().get(&vault).and_then(|site| site.run.as_ref());
+                    Ok((vault, run.is_some_and(|run| run.state == Progress::Running)))
+                })
+                .await?;
+            // A repeated request must not take the choice from the run that it has started.
+            if !is_running {
+                self.observe_site(vault, SiteObservation::StartsAll(options.nonce))
+                    .await?;
+            }
+        }
         let presence = self.presence();
         let build = |state: &State| {
             let vault = sites::resolve(state, &message.name)?;
@@ -296,34 +407,6 @@ impl Services {
                 "recovery plan",
                 vault,
             )?;
-            let mut options = RunOptions {
-                is_planned: !message.now,
-                is_confirmed: message.fenced,
-                uses_old_disks: message.old_disks,
-                ..options()
-            };
-            if !message.at.is_empty() {
-                let at = zone::find(&self.zone)
-                    .ok()
-                    .and_then(|zone| fields::parse_moment(&message.at, &zone));
-                options.at = Some(
-                    at.ok_or_else(|| Refused::invalid("at", "must be a time such as 2026-11-20T14:30"))?
-                        .into(),
-                );
-            }
-            if !message.consistency.is_empty() {
-                options.consistency = Some(
-                    Consistency::of(&message.consistency)
-                        .ok_or_else(|| Refused::invalid("consistency", "must be crash, filesystem or application"))?,
-                );
-            }
-            let chooses = options.at.is_some() || options.consistency.is_some();
-            if (chooses || message.old_disks) && !message.now || chooses && message.old_disks {
-                return Err(Refused::invalid(
-                    "now",
-                    "is needed to choose either points or old disks",
-                ));
-            }
             // The claim fences the other site, so a failover that can start nothing is refused before it.
             if message.now
                 && let Err(why) = view.choose_machines(

@@ -74,9 +74,9 @@ impl AgentService {
         });
         let messages = undated_messages(undated).chain(catalogue_messages(catalogue, list, stores));
         let record = handle
-            .read(|state| state.site_record(vault))
-            .map(|record| v1::CataloguePiece {
-                site_record: record.encode().into(),
+            .read(|state| Some((state.site_record(vault)?, state.primary_report(vault))))
+            .map(|(record, report)| v1::CataloguePiece {
+                site_record: report.encode_after(&record).into(),
                 term: record.plan.map_or(0, |_| record.stamp.term),
                 ..Default::default()
             });

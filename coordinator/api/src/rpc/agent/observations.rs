@@ -42,7 +42,7 @@ pub(super) fn vm_copy(message: &v1::VmCopy) -> VmCopy {
 
 impl AgentService {
     /// The log refuses observations while a coordinator has an older version. Workers repeat their reports, so that is no error.
-    async fn observe(&self, observation: Observation) -> Answer<()> {
+    pub(super) async fn observe(&self, observation: Observation) -> Answer<()> {
         let command = Command::Observe(observation);
         Ok(self.services.handle.change_if_due(Actor::Cluster, command).await?)
     }

@@ -126,6 +126,10 @@ impl AgentService {
                 "cannot read some points of a vault that was taken over"
             );
         }
+        if let Some(v1::complete_request::Outcome::Site(found)) = &request.outcome {
+            let lease = report_parsing::lease_id(request.id.as_ref())?;
+            self.record_site_findings(worker, lease, found).await?;
+        }
         let report = request.report.clone();
         let placed = request.placed.as_ref().map(stores::placed).transpose()?;
         let (mut completion, harmed) = report_parsing::completion(request)?;
@@ -143,6 +147,9 @@ impl AgentService {
             self.leave_out(worker, lease, copied).await?;
         }
         if let Outcome::Machines(done) = &mut completion.outcome {
+            // The first failure decides how the job ends. A VM that has only left its batch must not count as failed.
+            done.failed
+                .sort_by_key(|(_, failure)| failure.kind != failure::Kind::Cancelled);
             let kinds = done.failed.iter().map(|(_, failure)| failure.kind);
             if kinds.clone().any(|kind| kind == failure::Kind::Full) {
                 self.note_full(lease.0);

@@ -1,18 +1,105 @@
 //! Converts the report of a recovery task to its result in the log.
 
-use tresor_coordinator_state::site::{HostResult, MachineResult, Record, SiteResult, StoreView};
+use std::collections::BTreeMap;
+
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::observations::Observation;
+use tresor_coordinator_state::site::{
+    HostResult, MachineResult, PrimaryReport, Record, SiteObservation, SiteResult, SiteTask, StandbyReport,
+    StartFindings, StoreView,
+};
+use tresor_coordinator_state::work::SiteJob;
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::report_parsing::fixed;
+use super::{AgentService, own_attempt};
+
+/// The most lines of one kind that the log keeps for a host or a VM.
+const LINES_MAX: usize = 16;
+/// The most VMs whose findings share a log entry.
+const VMS_AN_ENTRY: usize = 32;
+
+impl AgentService {
+    /// Logs what is new in a task's findings. That precedes the job's end, so no leader sees a finished check without them.
+    pub(super) async fn record_site_findings(
+        &self,
+        worker: WorkerId,
+        (job, epoch): (JobId, Epoch),
+        report: &v1::SiteReport,
+    ) -> Answer<()> {
+        let news = self.services.handle.read(|state| {
+            let spec = &own_attempt(state, worker, job, epoch).ok()?.0.spec;
+            let mut found = of_machines(spec.work.site()?, report);
+            found.extend(of_other_site(state, spec.vault, report));
+            found.retain(|observation| state.is_site_news(spec.vault, observation));
+            Some(Vec::from_iter(
+                found.into_iter().map(|found| Observation::Site(spec.vault, found)),
+            ))
+        });
+        for observation in news.unwrap_or_default() {
+            self.observe(observation).await?;
+        }
+        Ok(())
+    }
+}
+
+fn of_machines(job: &SiteJob, report: &v1::SiteReport) -> Vec<SiteObservation> {
+    let mut found = Vec::new();
+    for machines in report.machines.chunks(VMS_AN_ENTRY) {
+        let (mut starts, mut obstacles) = (BTreeMap::new(), BTreeMap::new());
+        for vm in machines {
+            let Ok(item) = ItemId::from_slice(&vm.item) else {
+                continue;
+            };
+            obstacles.extend(vm.obstacles.as_ref().map(|found| (item, lines(&found.lines))));
+            let lacks = match &vm.lacks {
+                Some(found) => sentences(&found.lines),
+                None if job.task == SiteTask::Inspect => {
+                    vec![String::from("its host could not list the devices that it lacks")]
+                }
+                None => continue,
+            };
+            let host = job.host.clone();
+            starts.insert(item, StartFindings { host, lacks });
+        }
+        found.extend((!starts.is_empty()).then_some(SiteObservation::Starts(starts)));
+        found.extend((!obstacles.is_empty()).then_some(SiteObservation::Obstacles(obstacles)));
+    }
+    found
+}
+
+fn of_other_site(state: &State, vault: VaultId, report: &v1::SiteReport) -> Option<SiteObservation> {
+    if state.is_standby(vault) {
+        let bytes = &report.stores.first()?.record;
+        let known = state.sites().get(&vault)?.record.stamp;
+        let record = Record::decode(bytes).filter(|record| record.stamp >= known)?;
+        return Some(SiteObservation::Primary(PrimaryReport::decode_after(&record, bytes)));
+    }
+    let standby = report.standby.as_ref()?;
+    Some(SiteObservation::Standby {
+        object: line(&standby.name),
+        slot: line(&standby.slot),
+        report: StandbyReport::decode(&standby.content)?,
+    })
+}
 
 fn line(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(400).collect()
 }
 
 fn lines(texts: &[String]) -> Vec<String> {
-    texts.iter().take(16).map(|text| line(text)).collect()
+    texts.iter().take(LINES_MAX).map(|text| line(text)).collect()
+}
+
+/// As [`lines`], and says how many it leaves out.
+fn sentences(texts: &[String]) -> Vec<String> {
+    let more = texts.len().checked_sub(LINES_MAX).filter(|more| *more > 0);
+    lines(texts)
+        .into_iter()
+        .chain(more.map(|more| format!("{more} more devices are missing")))
+        .collect()
 }
 
 pub(super) fn result(report: &v1::SiteReport) -> Answer<SiteResult> {

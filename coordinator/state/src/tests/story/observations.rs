@@ -129,6 +129,7 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
         Command::Observe(Observation::LockProof(FLEET, 0, Some("packs/1".into()))),
     );
     ephemeral_worker(&mut bench);
+    super::sites::observe_plan(&mut bench);
     let item = ItemId([79; 16]);
     let mut spec = item_spec("moved-disk", FLEET);
     bench.does(Command::Protect {

@@ -1,13 +1,14 @@
 //! The story goes on with site recovery, which came in log version 14. A primary site becomes the standby, and fails back.
 
 use tresor_coordinator_site::{
-    Action, MachineResult, Progress, RunKind, RunMachine, RunOptions, Site, SiteChange, SiteResult, SiteTask,
-    StepEvent, StepSlot,
+    Action, MachineResult, Pairing, Preflight, PrimaryReport, Progress, RunKind, RunMachine, RunOptions, Site,
+    SiteChange, SiteObservation, SiteResult, SiteTask, StandbyReport, StartFindings, StepEvent, StepSlot,
 };
 
 use super::super::samples::{site_job, site_plan, tagged};
 use super::super::stores::store_spec;
 use super::*;
+use crate::observations::Observation;
 
 const SHOP: VaultId = VaultId([14; 16]);
 const HOST: &str = "site";
@@ -19,6 +20,34 @@ fn site(bench: &Bench) -> &Site {
 
 fn change(bench: &mut Bench, actor: Actor, change: SiteChange) {
     bench.by(actor, Command::Site { vault: SHOP, change });
+}
+
+/// Log version 16 brought these observations.
+pub(super) fn observe_plan(bench: &mut Bench) {
+    let item = *site(bench).record.members.keys().next().unwrap();
+    let lines = vec![String::from("disk vdb")];
+    let preflight = Preflight::new(Some(Time(5)), &lines);
+    let off_since = BTreeMap::from([(item, Time(4))]);
+    let found = StartFindings {
+        host: HOST.to_owned(),
+        lacks: lines.clone(),
+    };
+    for observation in [
+        SiteObservation::Obstacles(BTreeMap::from([(item, lines)])),
+        SiteObservation::Starts(BTreeMap::from([(item, found)])),
+        SiteObservation::Off(off_since.clone()),
+        SiteObservation::Primary(Some(PrimaryReport { preflight, off_since })),
+        SiteObservation::Pairing(String::from("standby-2"), Some(Pairing::ConfirmBy(Time(9)))),
+        SiteObservation::Standby {
+            object: String::from("reports/1"),
+            slot: String::from("standby"),
+            report: StandbyReport::default(),
+        },
+        SiteObservation::StartsAll(NONCE),
+    ] {
+        bench.by(Actor::Cluster, Command::Observe(Observation::Site(SHOP, observation)));
+    }
+    change(bench, PERSON, SiteChange::ForgetStandby);
 }
 
 /// Reports an event of the run's current step.

@@ -123,6 +123,8 @@ fn an_operator_may_check_drill_and_continue_and_all_other_changes_need_an_admini
     for (method, expected) in [
         ("GetRecoveryPlan", all),
         ("ListRecoveryPlans", all),
+        ("PreviewFailover", all),
+        ("ForgetRecoveryPart", admin),
         ("CheckRecoveryPlan", operator),
         ("DrillRecoveryPlan", operator),
         ("ContinueRecoveryRun", operator),
