@@ -79,6 +79,8 @@ pub enum JobError {
     /// ◆ A VM reads its disks from the point, so its job must go on.
     #[error("{0}")]
     Streaming(String),
+    #[error("the VM needs longer than its neighbours should wait, so it gets a job of its own")]
+    TimeSliceOver,
     #[error("the job crashed: {0}")]
     Panicked(String),
 }
@@ -95,6 +97,7 @@ impl JobError {
             Self::LaterCatalogue { .. } => Kind::Fenced,
             Self::IndexBusy | Self::NoMap(_) | Self::Slow(_) | Self::Undecided(_) | Self::Server(_) => Kind::Retry,
             Self::Streaming(_) => Kind::Retry,
+            Self::TimeSliceOver => Kind::Cancelled,
             Self::DrillFailed(_) | Self::Recovery(_) => Kind::Invalid,
             Self::Panicked(_) => Kind::Bug,
         }

@@ -57,6 +57,8 @@ impl BackupSpec {
             hook: None,
             read_all: None,
             moment: None,
+            time_slice: None,
+            is_slow: false,
         };
         Self {
             work,

@@ -2,7 +2,7 @@
 //!
 //! It guarantees the following:
 //! 1. A lease is renewed from its arrival until its attempt was reported. The first renewal goes out at once.
-//! 2. Attempts that need a permit, and their reports, never exceed the permits. Maintenance does not count, but starts only on a free permit.
+//! 2. Attempts that need a permit, and their reports, never exceed the permits. Maintenance and slow VMs do not count, but start only on a free permit.
 //!    No job has two attempts.
 //! 3. An attempt that needs its lease stops when the lease expires by our own clock. Every attempt stops if the coordinator says that its
 //!    lease has ended or its job is cancelled.
@@ -319,14 +319,14 @@ impl Agent {
         }
         let running = self.running_count().saturating_add(self.desk.ranges());
         // The worker of a home runs one job at a time, whatever its kind.
-        let maintenance = self
+        let sharing = self
             .running
             .values()
-            .filter(|running| running.is_maintenance && self.slots.is_some());
+            .filter(|running| running.shares_permit && self.slots.is_some());
         let permits = self
             .config
             .permits
-            .saturating_add(u32::try_from(maintenance.count()).unwrap_or(0));
+            .saturating_add(u32::try_from(sharing.count()).unwrap_or(0));
         permits.min(self.config.jobs_max).saturating_sub(running)
     }
 

@@ -21,7 +21,7 @@ pub(super) struct RunningAttempt {
     /// Whether the attempt needs no permit.
     pub(super) is_detached: bool,
     /// Whether a backup or a restore may start on the attempt's permit.
-    pub(super) is_maintenance: bool,
+    pub(super) shares_permit: bool,
     pub(super) outlives_worker: bool,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
@@ -54,21 +54,23 @@ impl RunningAttempt {
         // An earlier attempt may have started the VM, so treat this one as needed until it finds out.
         let mode = work.map(|work| JobProfile::of(work).mode);
         let is_failover = matches!(work, Some(Work::Plain(Message::Site(_)))) && mode == Some(Mode::Detached);
+        let is_slow_vm = matches!(work, Some(Work::Backup(work)) if work.machine.as_ref().is_some_and(|vm| vm.is_slow));
         stop.set_needed(is_failover || matches!(work, Some(Work::Start(_))));
         Self {
             clock,
             vault: None,
             needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
             is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
-            is_maintenance: matches!(
-                work,
-                Some(
-                    Work::Verify(_)
-                        | Work::Sweep(_)
-                        | Work::Store(_)
-                        | Work::Plain(Message::Delete(_) | Message::Locks(_))
-                )
-            ),
+            shares_permit: is_slow_vm
+                || matches!(
+                    work,
+                    Some(
+                        Work::Verify(_)
+                            | Work::Sweep(_)
+                            | Work::Store(_)
+                            | Work::Plain(Message::Delete(_) | Message::Locks(_))
+                    )
+                ),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

@@ -49,6 +49,12 @@ pub struct MachineWork {
     pub read_all: Option<FullReadReason>,
     /// The instant that the VM's consistency group shares; `None` if the VM is backed up alone.
     pub moment: Option<u64>,
+    /// How long the VM may keep the other VMs of its host waiting.
+    #[doc(hidden)]
+    pub time_slice: Option<Duration>,
+    /// The VM has exceeded that before. Other jobs may start on this one's permit.
+    #[doc(hidden)]
+    pub is_slow: bool,
 }
 
 /// The results for the VMs of a lease.

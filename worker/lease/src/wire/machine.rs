@@ -42,6 +42,8 @@ pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String>
             _ => Some(FullReadReason::Due),
         },
         moment: Some(work.moment).filter(|moment| *moment != 0),
+        time_slice: (work.time_slice_ms > 0).then(|| Duration::from_millis(work.time_slice_ms.into())),
+        is_slow: work.slow,
     })
 }
 

@@ -7,13 +7,13 @@
 
 mod barrier;
 mod source_check;
+mod turn;
 
 use bytes::Bytes;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tresor_vocabulary::lineage::Lineage;
 use tresor_worker_disk::source::DiskSource;
-use tresor_worker_host::blocking::lock;
 use tresor_worker_host::extent;
 use tresor_worker_hypervisor::live::attached::{ADDRESSES, PAST, STAMPS};
 use tresor_worker_hypervisor::live::bare_qemu::BareQemu;
@@ -39,7 +39,7 @@ use tresor_worker_provider::trust::{RECORD, Record};
 
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::Tree;
@@ -50,6 +50,7 @@ use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
 
+use self::turn::{CLEANUP_MAX, SLICE_BYTES_MAX, Turn};
 use super::{AttemptSuccess, backup as of_files};
 use crate::agent::failure::Failure;
 use crate::agent::group_backup::{BitmapCheck, GroupCommit, MachineControl, how_read};
@@ -139,6 +140,9 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let made = join_all(backups).await;
         if made.iter().any(Result::is_ok) {
             return Ok(AttemptSuccess::Committed);
+        }
+        if made.iter().any(|made| matches!(made, Err(JobError::TimeSliceOver))) {
+            return Err(JobError::TimeSliceOver);
         }
         let mut errors = first_error.into_iter().chain(made.into_iter().filter_map(Result::err));
         Err(errors
@@ -291,6 +295,13 @@ fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
     (bare.machine(), MachineConfig { hypervisor, host })
 }
 
+fn bytes_to_read(disk: &BackupDisk) -> u64 {
+    match &disk.changes {
+        Changes::Only(extents) => extents.iter().map(|extent| extent.length).sum(),
+        Changes::Unknown => disk.source.size(),
+    }
+}
+
 /// The context that the backups of a lease share.
 struct GroupBackupContext<'a> {
     job: &'a Job,
@@ -305,13 +316,15 @@ struct GroupBackupContext<'a> {
 struct ReadCompletion {
     attended: Arc<JobSupervision>,
     snapshots: Vec<Arc<dyn Snapshot>>,
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
+    turn: Arc<Turn>,
 }
 
 #[async_trait]
 impl WhenRead for ReadCompletion {
     async fn all_read(&self) -> Result<Vec<(String, Bytes)>, WorkerError> {
-        drop(lock(&self.permit).take());
+        if !self.turn.end() {
+            return Err(WorkerError::Interrupted);
+        }
         self.attended.end().await;
         let mut files = Vec::new();
         for snapshot in &self.snapshots {
@@ -327,7 +340,21 @@ impl WhenRead for ReadCompletion {
 impl GroupBackupContext<'_> {
     fn back_up(&self, machine: Machine, live: LiveJob) -> BoxFuture<'_, Result<(), JobError>> {
         Box::pin(async move {
-            let made = self.read(&machine, &live).await;
+            let permit = Arc::clone(&self.reading).acquire_owned().await.ok();
+            let turn = Arc::new(Turn::new(permit, &self.job.stop.token()));
+            let made = turn
+                .limit(machine.how.time_slice, self.read(&machine, &live, &turn))
+                .await;
+            turn.end();
+            if let Err(error @ JobError::TimeSliceOver) = &made {
+                self.together
+                    .fail(machine.work.item, machine.failure(self.job, error))
+                    .await;
+                // QEMU ends a backup job only after its pending reads. The guard can wait for that without this job's permit.
+                if tokio::time::timeout(CLEANUP_MAX, live.attended.end()).await.is_err() {
+                    return made;
+                }
+            }
             live.attended.end().await;
             self.count(&live);
             let error: JobError = match (made, live.attended.early()) {
@@ -367,9 +394,13 @@ impl GroupBackupContext<'_> {
         }
     }
 
-    fn read<'a>(&'a self, machine: &'a Machine, live: &'a LiveJob) -> BoxFuture<'a, Result<(), JobError>> {
+    fn read<'a>(
+        &'a self,
+        machine: &'a Machine,
+        live: &'a LiveJob,
+        turn: &'a Arc<Turn>,
+    ) -> BoxFuture<'a, Result<(), JobError>> {
         Box::pin(async move {
-            let permit = Arc::clone(&self.reading).acquire_owned().await.ok();
             let (job, work) = (self.job, &machine.work);
             let pace = job.vaults.limits.disks();
             let (mut disks, mut read, mut checked) = (Vec::new(), Vec::new(), Vec::new());
@@ -386,8 +417,12 @@ impl GroupBackupContext<'_> {
                             _ if matches!(disk.record, Ok(TrackedChanges::OnlyReadable(_))) => None,
                             Some(_) => Some(FullReadReason::Due),
                             None => {
-                                self.sample(machine, source.as_ref(), (&changed, &parent), &mut bytes_sampled)
+                                let sample =
+                                    self.sample(machine, source.as_ref(), (&changed, &parent), &mut bytes_sampled);
+                                turn.cancel
+                                    .run_until_cancelled(sample)
                                     .await
+                                    .ok_or(WorkerError::Interrupted)?
                             }
                         };
                         let changes = changed.extents;
@@ -414,6 +449,9 @@ impl GroupBackupContext<'_> {
                     changes,
                     follows: machine.follows(disk),
                 });
+            }
+            if machine.how.time_slice.is_some() && disks.iter().map(bytes_to_read).sum::<u64>() > SLICE_BYTES_MAX {
+                return Err(JobError::TimeSliceOver);
             }
             let prefix = match self.are_several {
                 true => format!("{}/", work.item_name),
@@ -471,7 +509,7 @@ impl GroupBackupContext<'_> {
                 when_read: Some(Arc::new(ReadCompletion {
                     attended: Arc::clone(&live.attended),
                     snapshots: live.snapshots.clone(),
-                    permit: Mutex::new(permit),
+                    turn: Arc::clone(turn),
                 })),
                 item: work.item,
                 item_name: work.item_name.clone(),
@@ -486,7 +524,7 @@ impl GroupBackupContext<'_> {
             };
             let steering = Steering {
                 progress: job.activity.count(),
-                cancel: job.stop.token(),
+                cancel: turn.cancel.clone(),
             };
             of_files::log(&backup::run(&engine, request, steering).await?);
             Ok(())
