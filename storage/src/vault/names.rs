@@ -30,6 +30,9 @@ pub const LISTS: &str = "lists/";
 pub const MOVED: &str = "moved/";
 /// Folder of the results that one phase of a garbage collection run passes to later phases.
 pub const CYCLES: &str = "cycles/";
+/// Folder of a standby's reports. They belong to one store and not to the vault, so copies, locks and verify ignore them.
+#[doc(hidden)]
+pub const REPORTS: &str = "reports/";
 
 /// Whether this is a valid name for an object of a vault.
 pub fn is_known(name: &str) -> bool {

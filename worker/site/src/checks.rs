@@ -84,6 +84,12 @@ impl SiteHost<'_> {
             .iter()
             .map(|check| check.parse().map_err(SiteError::invalid))
             .collect::<Result<_>>()?;
+        for check in &checks {
+            // No wait would install a missing hook.
+            if let Check::Hook(name) = check {
+                hooks::program(self.hooks, name).map_err(SiteError::invalid)?;
+            }
+        }
         let mut known = v1::SiteMachine {
             name: vm.name.clone(),
             ..Default::default()
@@ -97,25 +103,39 @@ impl SiteHost<'_> {
         let checking = async {
             if only_addresses {
                 known.addresses = texts(&self.config.hypervisor.addresses(vm.uuid).await.unwrap_or_default());
-                return;
+                return Ok(());
             }
             while let Err(error) = self.try_checks(vm, &mut checks, &mut known).await {
                 why = error.0;
+                self.report_refusal(vm).await?;
                 sleep(Duration::from_millis(500)).await;
             }
+            Result::Ok(())
         };
-        if timeout(Duration::from_millis(self.work.timeout_ms), checking)
-            .await
-            .is_err()
-        {
-            return fail(format!("after {} s, {why}", self.work.timeout_ms / 1000));
+        match timeout(Duration::from_millis(self.work.timeout_ms), checking).await {
+            Ok(checked) => checked?,
+            Err(_) => return fail(format!("after {} s, {why}", self.work.timeout_ms / 1000)),
         }
-        let copy = self.report_copy(vm, &mut self.lock(vm.item).await?)?;
+        let mut locked = self.lock(vm.item).await?;
+        let lacks = locked.notes.start.as_ref().and_then(|start| start.lacks.clone());
         Ok(v1::SiteMachineReport {
             old_addresses: known.old_addresses,
             addresses: known.addresses,
-            ..copy
+            lacks: lacks.map(|lines| v1::SiteFindings { lines }),
+            ..self.report_copy(vm, &mut locked)?
         })
+    }
+
+    /// Fails once for each start that libvirt has refused.
+    async fn report_refusal(&self, vm: &Vm) -> Result<()> {
+        let start = notes::read(self.worker, vm.item)?.start;
+        if !start.is_some_and(|start| start.is_of(self.work.term) && start.refusal.is_some()) {
+            return Ok(());
+        }
+        let mut locked = self.lock(vm.item).await?;
+        let refusal = locked.notes.start.as_mut().and_then(|start| start.refusal.take());
+        locked.save()?;
+        refusal.map_or(Ok(()), fail)
     }
 
     async fn try_checks(&self, vm: &Vm, checks: &mut Vec<Check>, known: &mut v1::SiteMachine) -> Result<()> {

@@ -29,22 +29,27 @@ use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping, replica};
 /// How long a disconnected guest has to flush its writes.
 const FENCED_SHUTDOWN: Duration = Duration::from_secs(60);
 
+pub(crate) const SAVED_MEMORY: &str = "the VM has saved memory, which no point can have; start it first";
+
 /// A stopped copy's definition. If its VM was streaming, the job of that start completes the images.
 fn saved(folder: &Path, name: &str) -> Result<Element> {
     let path = folder.join(name);
     let mut definition = Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?;
     tresor_worker_hypervisor::live::instant_restore::definition::remove_points(&mut definition);
+    crate::devices::streaming::restore_policies(&mut definition);
     Ok(definition)
 }
 
-fn check_complete(copy: &StoppedCopy) -> Result<()> {
-    let is_partial = |path: &&String| match source::look_below(Path::new(path)) {
-        Ok(BackingState::Named(below)) => {
-            below.starts_with("json:") && mapping::is_ours(durable::folder_of(Path::new(path)))
-        }
+/// Whether an image still needs data from the store.
+pub(crate) fn is_partial(image: &Path) -> bool {
+    match source::look_below(image) {
+        Ok(BackingState::Named(below)) => below.starts_with("json:") && mapping::is_ours(durable::folder_of(image)),
         state => matches!(state, Ok(BackingState::Torn)),
-    };
-    match copy.paths.iter().find(is_partial) {
+    }
+}
+
+fn check_complete(copy: &StoppedCopy) -> Result<()> {
+    match copy.paths.iter().find(|path| is_partial(Path::new(path))) {
         Some(path) => fail(format!(
             "{path} still needs data from the store; wait for the job that started its VM"
         )),
@@ -52,7 +57,7 @@ fn check_complete(copy: &StoppedCopy) -> Result<()> {
     }
 }
 
-fn disks(domain: &Domain) -> Vec<&DomainDisk> {
+pub(crate) fn disks(domain: &Domain) -> Vec<&DomainDisk> {
     domain.disks.iter().filter(|disk| left_out(disk).is_none()).collect()
 }
 
@@ -91,6 +96,7 @@ impl SiteHost<'_> {
                     ..StoppedCopy::default()
                 },
             );
+            self.save_snapshots(vm, locked).await;
             locked.save()?;
         }
         Ok(self.config.hypervisor.manage(vm.uuid, VmAction::Undefine).await?)
@@ -213,7 +219,7 @@ impl SiteHost<'_> {
             return fail("the VM has left this host");
         }
         if self.config.hypervisor.saved().await?.contains(&vm.uuid) {
-            return fail("the VM has saved memory, which no point can have; start it first");
+            return fail(SAVED_MEMORY);
         }
         if !self.shut_down(vm, Duration::from_millis(self.work.timeout_ms)).await? {
             return fail("the guest does not shut down; shut it down yourself, and continue");
@@ -308,6 +314,7 @@ impl SiteHost<'_> {
             .map(|(term, _)| *term);
         // ◆ A cancelled release must not fall back to the copy of an earlier term.
         let last_start = locked.notes.start.as_ref().map_or(0, |start| start.term);
+        let mut lacks = Vec::new();
         match newest.filter(|term| *term >= last_start) {
             None if !is_defined => return fail("this host has no old disks of the VM"),
             None => {}
@@ -332,11 +339,14 @@ impl SiteHost<'_> {
                         .0,
                     )
                     .await?;
+                lacks = self.restore_snapshots(vm, &locked).await?;
                 locked.notes.copies.remove(&term);
             }
         }
         locked.notes.start = Some(Start {
             term: self.work.term,
+            has_run: true,
+            lacks: Some(lacks),
             ..Start::default()
         });
         locked.save()?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tresor_proto::v1;
@@ -11,13 +11,13 @@ use tresor_storage::recipe::Tree;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::{durable, human};
 use tresor_worker_disk::source::DiskFormat;
-use tresor_worker_hypervisor::live::plan::{LeftOut, left_out};
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
 use tresor_worker_hypervisor::live::{define, instant_restore};
 use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 
-use crate::{Result, SiteHost, Vm, at, mapping, notes};
+use crate::devices::host_paths;
+use crate::{Result, SiteHost, Vm, at, notes};
 
 /// A directory of each file system, and the bytes that VMs without a replica would need there.
 type Space = BTreeMap<u64, (PathBuf, u64)>;
@@ -33,10 +33,9 @@ impl SiteHost<'_> {
             let named = |text| format!("{}: {text}", vm.name);
             report.problems.extend(found.problems.into_iter().map(named));
             report.warnings.extend(found.warnings.into_iter().map(named));
-            report.machines.push(v1::SiteMachineReport {
-                memory: found.memory,
-                ..vm.report()
-            });
+            report
+                .machines
+                .push(found.machines.pop().unwrap_or_else(|| vm.report()));
         }
         let memory = (
             String::from("its memory"),
@@ -63,26 +62,26 @@ impl SiteHost<'_> {
         found: &mut v1::SiteReport,
     ) -> Result<()> {
         let point = vm.manifest(reader).await?;
-        let (mut definition, domain, _) = define::definition(reader, &point).await?;
-        found.memory = definition
+        let (definition, domain, differences) = define::definition(reader, &point).await?;
+        let adapted = self.adapt(&point, definition).await;
+        let (definition, lines) = (adapted.definition, [adapted.lacks, differences].concat());
+        found.warnings = [lines.clone(), adapted.warnings].concat();
+        let kibibytes = definition
             .child("memory")
-            .and_then(|memory| memory.text().parse::<u64>().ok())
-            .unwrap_or(0)
-            << 10;
-        let (networks, unmapped) = mapping::connect(&mut definition, self.work, point.lineage.term);
-        found.warnings.extend(
-            unmapped
-                .iter()
-                .map(|mac| format!("no mapping has the network of card {mac}, so it stays disconnected")),
-        );
+            .and_then(|memory| memory.text().parse::<u64>().ok());
+        found.machines.push(v1::SiteMachineReport {
+            memory: kibibytes.unwrap_or(0) << 10,
+            lacks: Some(v1::SiteFindings { lines }),
+            ..vm.report()
+        });
         found.problems = self.config.hypervisor.incompatibilities(&definition).await;
-        for file in ["os/loader", "os/kernel", "os/initrd"]
-            .iter()
-            .filter_map(|path| definition.at(path))
-            .map(|file| file.text())
-        {
-            if !file.is_empty() && !Path::new(&file).exists() && domain.firmware.as_deref() != Some(Path::new(&file)) {
-                found.problems.push(format!("the host lacks {file}"));
+        for (path, element) in host_paths::needed(&definition) {
+            // The point has a firmware that the guest writes to.
+            if matches!(path.try_exists(), Ok(false)) && domain.firmware.as_ref() != Some(&path) {
+                found.problems.push(format!(
+                    "the host lacks {}, which its <{element}> needs",
+                    path.display()
+                ));
             }
         }
         if definition.child("cpu").and_then(|cpu| cpu.attribute("mode")) == Some("host-passthrough") {
@@ -95,13 +94,6 @@ impl SiteHost<'_> {
             .filter(|kind| definition.at(&format!("devices/{kind}")).is_some())
         {
             found.warnings.push(format!("it needs the same <{kind}> on this host"));
-        }
-        for disk in &domain.disks {
-            found.warnings.extend(
-                left_out(disk)
-                    .filter(|why| *why != LeftOut::Removable)
-                    .map(|why| format!("disk {} is in no point, because {why}", disk.target)),
-            );
         }
         if domain.tpm.is_some() && point.attachments.iter().all(|file| !file.name.starts_with("tpm")) {
             found
@@ -143,7 +135,7 @@ impl SiteHost<'_> {
             &MachineTarget {
                 name: domain.name,
                 same_identity: true,
-                networks,
+                networks: BTreeMap::new(),
                 start: false,
             },
             true,

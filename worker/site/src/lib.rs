@@ -6,6 +6,7 @@
 
 mod autostart;
 mod checks;
+mod devices;
 mod error;
 mod fence;
 mod inspect;
@@ -13,6 +14,9 @@ mod mapping;
 mod notes;
 mod promote;
 mod replica;
+mod snapshots;
+mod sources;
+mod withdraw;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -109,6 +113,7 @@ impl SiteHost<'_> {
                     (SiteOperation::Stop, _) => self.stop(vm).await,
                     (SiteOperation::Restart { power_on }, _) => self.restart(vm, *power_on).await,
                     (SiteOperation::Discard { delete_images }, _) => self.discard(vm, *delete_images).await,
+                    (SiteOperation::Withdraw, _) => self.withdraw(vm).await,
                     (SiteOperation::Evict, _) => self.evict(vm).await,
                     (SiteOperation::Retire, Some(reader)) => self.retire(vm, reader).await,
                     (SiteOperation::Check { checks }, Some(reader)) => self.check(vm, reader, Some(checks)).await,
@@ -134,6 +139,22 @@ impl SiteHost<'_> {
             return fail(UNCONFIRMED);
         }
         Ok(())
+    }
+
+    /// The definition with which a point would start on this host.
+    async fn adapt(&self, point: &Manifest, definition: live::xml::Element) -> devices::Adapted {
+        let arrival = devices::Arrival {
+            work: self.work,
+            term: point.lineage.term,
+            disks: point.disks.iter().map(|disk| disk.name.as_str()).collect(),
+            networks: match definition.at("devices/interface") {
+                Some(_) => self.config.hypervisor.networks().await,
+                None => Vec::new(),
+            },
+            is_former_host: notes::has_had_copy(self.worker, point.item),
+            exists: |path| Path::new(path).exists(),
+        };
+        devices::adapt(definition, &arrival)
     }
 
     async fn is_defined(&self, vm: &Vm) -> Result<bool> {

@@ -1,56 +1,14 @@
-//! Maps a VM's networks and directories to those of this site. Pure.
+//! Maps a VM's directories to those of this site. Pure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use tresor_proto::v1::{HostNetwork, SiteWork};
 use tresor_worker_hypervisor::live::domain::Domain;
-use tresor_worker_hypervisor::live::xml::{Element, Node};
 
 use crate::{SiteHost, Vm};
 
 /// Marks the directories that failovers create.
 const MARK: &str = ".tresor-";
-
-/// Connects each card to its network here. Returns the networks in use, and the MAC addresses of unmapped cards, which lose their source.
-pub(crate) fn connect(domain: &mut Element, work: &SiteWork, term: u64) -> (BTreeMap<String, String>, Vec<String>) {
-    // Each site has every second term. A point of this site already names its networks.
-    let is_local = term > 0 && (term % 2 == work.term % 2) != work.standby;
-    let (mut used, mut unmapped) = (BTreeMap::new(), Vec::new());
-    for card in domain
-        .children_mut("devices")
-        .flat_map(|devices| devices.children_mut("interface"))
-    {
-        let value = |path, name: &str| card.at(path).and_then(|part| part.attribute(name));
-        let is_in = |network: &Option<HostNetwork>| {
-            network.as_ref().is_some_and(|network| {
-                value("source", &network.kind) == Some(&network.name)
-                    && value("vlan/tag", "id").unwrap_or("0") == network.vlan.to_string()
-            })
-        };
-        let there = work.networks.iter().find(|pair| !is_local && is_in(&pair.there));
-        let Some(here) = there
-            .or_else(|| work.networks.iter().find(|pair| is_in(&pair.here)))
-            .and_then(|pair| pair.here.as_ref())
-        else {
-            unmapped.push(value("mac", "address").unwrap_or_default().to_owned());
-            card.drop_children(&["source"]);
-            continue;
-        };
-        if card.attribute("type") != Some(&here.kind) {
-            card.drop_children(&["virtualport"]);
-        }
-        card.drop_children(&["source", "vlan", "target"]);
-        card.set("type", &here.kind);
-        card.nodes
-            .push(Node::Element(Element::new("source").with(&here.kind, &here.name)));
-        card.nodes.extend((here.vlan != 0).then(|| {
-            Node::Element(Element::new("vlan").holding(Element::new("tag").with("id", here.vlan.to_string())))
-        }));
-        used.insert(here.name.clone(), here.name.clone());
-    }
-    (used, unmapped)
-}
 
 pub(crate) fn is_ours(folder: &Path) -> bool {
     folder
@@ -97,39 +55,6 @@ impl SiteHost<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_card_needs_its_bridge_and_its_vlan_in_a_mapping() {
-        let network = |kind: &str, name: &str, vlan| {
-            Some(HostNetwork {
-                kind: kind.into(),
-                name: name.into(),
-                vlan,
-            })
-        };
-        let work = SiteWork {
-            networks: vec![tresor_proto::v1::NetworkMapping {
-                there: network("bridge", "br0", 10),
-                here: network("network", "shop", 0),
-            }],
-            ..Default::default()
-        };
-        let card = |vlan| {
-            format!(
-                "<interface type='bridge'><mac address='m{vlan}'/><source bridge='br0'/><vlan><tag id='{vlan}'/></vlan></interface>"
-            )
-        };
-        let mut domain =
-            Element::parse(&format!("<domain><devices>{}{}</devices></domain>", card(10), card(20))).expect("XML");
-        assert_eq!(connect(&mut domain, &work, 0).1, ["m20"]);
-        assert_eq!(
-            domain
-                .at("devices/interface/source")
-                .and_then(|source| source.attribute("network")),
-            Some("shop")
-        );
-        assert!(domain.at("devices/interface/vlan").is_none() && !domain.to_string().contains("br0"));
-    }
 
     #[test]
     fn the_longest_mapping_wins_and_our_directories_do_not_nest() {

@@ -2,7 +2,7 @@
 //!
 //! One synced rename replaces the file, so each change is atomic. A file lock orders the jobs that change the VM or its images.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,10 @@ pub(crate) struct Notes {
     pub(crate) start: Option<Start>,
     /// Undefined copies whose disks stay, by term. A directory of that name has their definitions and other files.
     pub(crate) copies: BTreeMap<u64, StoppedCopy>,
+    /// ◆ The nonces of the failovers that may no longer start the VM.
+    pub(crate) withdrawn: BTreeSet<u64>,
+    /// The snapshots that libvirt listed for the last undefined copy, and whether each was the current one.
+    pub(crate) snapshots: Vec<(String, bool)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,6 +64,7 @@ pub(crate) struct Image {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Start {
     pub(crate) term: u64,
     /// The promoted replica; `None`: the VM reads from the store.
@@ -68,6 +73,14 @@ pub(crate) struct Start {
     pub(crate) is_paused: bool,
     /// The point at which the VM's bitmaps start, and its definition then.
     pub(crate) tracked: Option<(PointId, String)>,
+    /// Until the VM has started: its images, with the stamps of their content when it was defined.
+    pub(crate) unwritten: Option<BTreeMap<PathBuf, Option<String>>>,
+    /// The VM is undefined again, and another run may start it anew.
+    pub(crate) is_withdrawn: bool,
+    /// Why libvirt refused a start whose job goes on. The step's check reports it.
+    pub(crate) refusal: Option<String>,
+    /// The devices that the VM was defined without.
+    pub(crate) lacks: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -106,6 +119,30 @@ pub(crate) fn stamp(path: &Path) -> Option<String> {
         file.ctime(),
         file.ctime_nsec()
     ))
+}
+
+/// As [`stamp`], but a new owner does not change it. libvirt changes the owner also in a start that fails.
+pub(crate) fn content_stamp(path: &Path) -> Option<String> {
+    let file = path.metadata().ok()?;
+    Some(format!(
+        "{}:{}:{}.{}",
+        file.ino(),
+        file.len(),
+        file.mtime(),
+        file.mtime_nsec()
+    ))
+}
+
+/// Whether this host has undefined the VM before. The directories of such copies stay.
+pub(crate) fn has_had_copy(worker: &Path, item: ItemId) -> bool {
+    let mut entries = std::fs::read_dir(folder(worker, item)).into_iter().flatten().flatten();
+    entries.any(|entry| entry.path().is_dir())
+}
+
+impl Start {
+    pub(crate) fn is_of(&self, term: u64) -> bool {
+        self.term == term && !self.is_withdrawn
+    }
 }
 
 impl Image {

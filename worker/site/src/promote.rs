@@ -1,5 +1,6 @@
 //! Starts a VM in a failover, from its replica or as an instant recovery. It keeps its UUID and MAC addresses.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +21,16 @@ use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::path_guard::{self, Write};
 
-use crate::notes::{self, Start};
-use crate::{Result, SiteHost, Vm, at, fail, mapping, replica};
+use crate::devices::{Adapted, streaming};
+use crate::notes::{self, Locked, Start};
+use crate::{Result, SiteHost, Vm, at, fail, replica};
 
 pub struct Promotion<'a> {
     host: SiteHost<'a>,
     vm: &'a Vm,
     point: Manifest,
     domain: Domain,
+    adapted: Adapted,
     /// This attempt has defined the VM, so nobody else has run it.
     is_fresh: AtomicBool,
 }
@@ -58,17 +61,20 @@ impl<'a> Promotion<'a> {
         streams: bool,
     ) -> Result<Option<(Self, RestoreWork)>> {
         let point = vm.manifest(reader).await?;
-        let (mut definition, domain, _) = define::definition(reader, &point).await?;
+        let (definition, domain, differences) = define::definition(reader, &point).await?;
         if domain.machine != vm.uuid {
             return fail(format!("the point is of another VM, {}", domain.machine));
         }
         let target = MachineTarget {
             name: domain.name.clone(),
             same_identity: true,
-            networks: mapping::connect(&mut definition, host.work, point.lineage.term).0,
+            networks: BTreeMap::new(),
             start: false,
         };
+        let mut adapted = host.adapt(&point, definition).await;
+        adapted.lacks.extend(differences);
         let this = Self {
+            adapted,
             host: host.clone(),
             vm,
             point,
@@ -79,7 +85,7 @@ impl<'a> Promotion<'a> {
             return fail("the point has no disk");
         };
         let start =
-            || notes::read(host.worker, vm.item).map(|notes| notes.start.filter(|start| start.term == host.work.term));
+            || notes::read(host.worker, vm.item).map(|notes| notes.start.filter(|start| start.is_of(host.work.term)));
         if start()?.is_none() && !streams {
             Box::pin(this.choose_disks(reader)).await?;
         }
@@ -100,7 +106,7 @@ impl<'a> Promotion<'a> {
                     true,
                 )
                 .await?;
-                this.adapt(&mut restore);
+                this.set_definition(&mut restore);
                 for (disk, image) in &replica.images {
                     restore.set_secret(disk, image.secret()?);
                 }
@@ -117,6 +123,8 @@ impl<'a> Promotion<'a> {
             }
             if host.powers_on() {
                 this.start().await?;
+            } else {
+                this.note_defined(&mut this.lock().await?).await?;
             }
             return Ok(None);
         }
@@ -145,12 +153,12 @@ impl<'a> Promotion<'a> {
     /// ◆ One rename promotes the replica, before libvirt knows it. No update or deletion finds it afterwards.
     async fn choose_disks(&self, reader: &Arc<VaultReader>) -> Result<()> {
         let (host, vm) = (&self.host, self.vm);
-        let mut locked = host.lock(vm.item).await?;
+        let mut locked = self.lock().await?;
         if locked
             .notes
             .start
             .as_ref()
-            .is_some_and(|start| start.term == host.work.term)
+            .is_some_and(|start| start.is_of(host.work.term))
         {
             return Ok(());
         }
@@ -221,9 +229,80 @@ impl<'a> Promotion<'a> {
         Ok(has_changed)
     }
 
+    /// Gives an instant recovery the definition for this site.
     pub fn adapt(&self, restore: &mut VmRestore) {
-        mapping::connect(restore.source_mut(), self.host.work, self.point.lineage.term);
+        self.set_definition(restore);
+        let targets = Vec::from_iter(self.point.disks.iter().map(|disk| disk.name.as_str()));
+        streaming::save_policies(restore.source_mut(), &targets);
+    }
+
+    fn set_definition(&self, restore: &mut VmRestore) {
+        restore.source_mut().clone_from(&self.adapted.definition);
+        restore.keep(self.adapted.kept.clone());
         self.is_fresh.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives the stored definition its own error policies back. If that fails, the next move does it.
+    #[doc(hidden)]
+    pub async fn end_streaming(&self) {
+        let hypervisor = &self.host.config.hypervisor;
+        let restore = async {
+            // ◆ The lock refuses an earlier term, so this never defines a fenced VM again.
+            let locked = self.lock().await?;
+            let mut definition = hypervisor.definition(self.vm.uuid).await?;
+            if !locked.notes.copies.contains_key(&self.host.work.term) && streaming::restore_policies(&mut definition) {
+                hypervisor.define(&definition).await?;
+            }
+            Result::Ok(())
+        };
+        if let Err(error) = restore.await {
+            tracing::info!(error = error.0, "the VM keeps the error policies that it streamed with");
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn is_withdrawn(&self) -> bool {
+        self.host.is_withdrawn(self.vm)
+    }
+
+    /// ◆ Refuses a withdrawn start. The other site may run the VM again.
+    async fn lock(&self) -> Result<Locked> {
+        let locked = self.host.lock(self.vm.item).await?;
+        if locked.notes.withdrawn.contains(&self.host.work.nonce) {
+            // The withdrawal may have come just before this attempt defined the VM.
+            let is_late = self.is_fresh.load(Ordering::Relaxed)
+                && locked.notes.start.as_ref().is_some_and(|start| start.is_withdrawn);
+            if is_late && self.host.is_defined(self.vm).await? && self.host.is_off(self.vm).await? {
+                self.host
+                    .config
+                    .hypervisor
+                    .manage(self.vm.uuid, VmAction::Undefine)
+                    .await?;
+            }
+            return fail("the failover was taken back");
+        }
+        Ok(locked)
+    }
+
+    /// Notes what a VM lacks that this attempt has defined, and that its images have no writes yet.
+    async fn note_defined(&self, locked: &mut Locked) -> Result<()> {
+        if !self.is_fresh.load(Ordering::Relaxed) || locked.notes.start.as_ref().is_some_and(|start| start.has_run) {
+            return Ok(());
+        }
+        let snapshots = self.host.restore_snapshots(self.vm, locked).await?;
+        let start = locked.notes.start.get_or_insert_default();
+        let images: Vec<PathBuf> = match &start.replica {
+            Some(replica) => replica.images.values().map(|image| image.path.clone()).collect(),
+            None => self.point.disks.iter().map(|disk| self.image(&disk.name)).collect(),
+        };
+        start.unwritten = Some(
+            images
+                .iter()
+                .map(|path| (path.clone(), notes::content_stamp(path)))
+                .collect(),
+        );
+        start.lacks = Some([self.adapted.lacks.clone(), snapshots].concat());
+        locked.save()
     }
 
     /// Starts the VM paused, and adds the point's bitmaps, so that the first backup here reads only changes.
@@ -231,14 +310,21 @@ impl<'a> Promotion<'a> {
     /// ◆ Only the very first start adds them. A later bitmap would miss the guest's earlier writes.
     pub async fn start(&self) -> Result<()> {
         let (hypervisor, vm) = (&self.host.config.hypervisor, self.vm);
-        let mut locked = self.host.lock(vm.item).await?;
+        let mut locked = self.lock().await?;
         if self.host.is_off(vm).await? {
+            self.note_defined(&mut locked).await?;
             self.host.check_confirmed()?;
             let start = locked.notes.start.get_or_insert_default();
             let is_first = self.is_fresh.load(Ordering::Relaxed) && !start.has_run;
-            (start.has_run, start.is_paused) = (true, true);
+            (start.has_run, start.is_paused, start.refusal) = (true, true, None);
             locked.save()?;
-            hypervisor.manage(vm.uuid, VmAction::StartPaused).await?;
+            if let Err(error) = hypervisor.manage(vm.uuid, VmAction::StartPaused).await {
+                // The job of a VM that streams never fails for good, so the run would wait for its timeout.
+                let start = locked.notes.start.get_or_insert_default();
+                start.refusal = start.replica.is_none().then(|| error.to_string());
+                locked.save()?;
+                return Err(error.into());
+            }
             if is_first {
                 locked.notes.start.get_or_insert_default().tracked = self
                     .track()
@@ -247,6 +333,7 @@ impl<'a> Promotion<'a> {
                     .ok();
             }
         }
+        locked.notes.start.get_or_insert_default().unwritten = None;
         if std::mem::take(&mut locked.notes.start.get_or_insert_default().is_paused)
             && matches!(hypervisor.state(vm.uuid).await?, VmRunState::Paused(_))
         {

@@ -336,6 +336,27 @@ impl SiteHost<'_> {
         reader: &Arc<VaultReader>,
         point: &Manifest,
     ) -> Result<Replica> {
+        let updated = self.write_and_merge(vm, locked, reader, point).await;
+        if updated.is_err() {
+            // A failed layer may have filled the disk that a start from the store needs. ◆ One that the saved notes name is a part of its disk.
+            let images = crate::notes::read(self.worker, vm.item)?
+                .replica
+                .unwrap_or_default()
+                .images;
+            for image in images.values().filter(|image| !image.has_layer) {
+                files::remove(&image.layer())?;
+            }
+        }
+        updated
+    }
+
+    async fn write_and_merge(
+        &self,
+        vm: &Vm,
+        locked: &mut Locked,
+        reader: &Arc<VaultReader>,
+        point: &Manifest,
+    ) -> Result<Replica> {
         // An earlier merge was interrupted, so the file's times say nothing about other writers.
         for image in layered(locked) {
             self.check_unused(&image.path).await?;

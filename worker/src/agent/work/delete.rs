@@ -14,7 +14,7 @@ use tresor_storage::vault::VaultError;
 use tresor_storage::vault::claim::{ListedClaim, check_standing};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::names::{
-    CATALOGUE, CLUSTER, CYCLES, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS, SLOTS,
+    CATALOGUE, CLUSTER, CYCLES, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS, REPORTS, SLOTS,
 };
 use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::counts::{Counts, Requests};
@@ -31,7 +31,9 @@ const DELETES_IN_FLIGHT: usize = 16;
 /// How many object names to keep in memory.
 const BATCH: usize = 10_000;
 /// All directories except the claims, in order of deletion.
-const FOLDERS: [&str; 9] = [POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, KEYS];
+const FOLDERS: [&str; 10] = [
+    REPORTS, POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, KEYS,
+];
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("delete", Mode::NeedsLease);
 

@@ -18,6 +18,7 @@ mod restore;
 mod serve;
 mod site;
 mod standby;
+mod standby_reports;
 mod start;
 mod store;
 mod sweep;

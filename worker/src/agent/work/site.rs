@@ -4,6 +4,7 @@ use futures::FutureExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use tresor_worker_hypervisor::live::{LiveError, hooks};
+use tresor_worker_hypervisor::processes::ProcessCommand;
 use tresor_worker_pipeline::backup::{self, Engine, Shares, Steering};
 use tresor_worker_site::{Promotion, SiteHost, Vm, run_hook};
 
@@ -11,7 +12,7 @@ use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_vocabulary::counts::Counts;
 
-use super::{AttemptSuccess, JobProfile, Mode, catalogue, standby, start};
+use super::{AttemptSuccess, JobProfile, Mode, catalogue, standby, standby_reports, start};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
@@ -68,7 +69,15 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
             let streams = process.is_some_and(|process| job.processes.need_of(&process).is_some());
             job.stop.set_needed(streams);
-            let (host, reader) = (host(job, work)?, job.open_vault().await?.reader(None));
+            let host = host(job, work)?;
+            if host.is_withdrawn(vm) {
+                if let Some(process) = process.filter(|_| streams) {
+                    job.processes.release(&process)?;
+                    job.processes.end(process, ProcessCommand::End).await;
+                }
+                return Ok(done(Outcome::Nothing));
+            }
+            let reader = job.open_vault().await?.reader(None);
             let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader, streams).boxed())).await;
             match begun.map_err(|error| match error {
                 JobError::Recovery(why) | JobError::Site { why, .. } if streams => JobError::Streaming(why),
@@ -95,7 +104,12 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             let report = job.unless_stopped(report(job, work, task, &vms).boxed()).await;
             if matches!(
                 task,
-                SiteTask::Check | SiteTask::Fence | SiteTask::Retire | SiteTask::Restart
+                SiteTask::Check
+                    | SiteTask::Fence
+                    | SiteTask::Retire
+                    | SiteTask::Restart
+                    | SiteTask::Withdraw
+                    | SiteTask::Autostart
             ) {
                 job.processes.vms_changed.notify_one();
             }
@@ -109,6 +123,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
     let reader = || async { Ok::<_, JobError>(job.open_vault().await?.reader(None)) };
     match work.operation(task) {
         SiteOperation::Read => return Box::pin(standby::read(job, work)).await,
+        SiteOperation::Report { content } => Box::pin(standby_reports::write(job, &content)).await?,
         SiteOperation::Hook { .. } if work.lab == 0 => run_hook(hook_folder(job), work).await?,
         SiteOperation::Hook { name, .. } => {
             let drills = job.drills.as_ref().ok_or(JobError::Unable("drill"))?;
@@ -147,6 +162,9 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                     store
                 });
                 host.autostart(&waiting, &Vec::from_iter(stores), &mut report).await?;
+            }
+            if !report.waits {
+                Box::pin(host.inspect_sources(vms, &mut report)).await;
             }
         }
         SiteOperation::Replicate { .. } => {

@@ -88,14 +88,27 @@ pub(super) async fn read(job: &Job, work: &v1::SiteWork) -> Result<v1::SiteRepor
         }
         return Ok(report);
     }
-    let stores = survey(job, &vault, &work.stores)
-        .await
-        .into_iter()
-        .map(|(store, _)| store);
+    let (stores, standby) = tokio::join!(
+        survey(job, &vault, &work.stores),
+        newest_report(job, &vault, &work.peers)
+    );
     Ok(v1::SiteReport {
-        stores: stores.collect(),
+        stores: stores.into_iter().map(|(store, _)| store).collect(),
+        standby,
         ..Default::default()
     })
+}
+
+/// The standby's report, from the first of its stores that has one. A failed read only lets the known report age.
+async fn newest_report(job: &Job, vault: &JobVault, urls: &[String]) -> Option<v1::StandbyReport> {
+    for url in urls {
+        match tokio::time::timeout(STORE_TIMEOUT, super::standby_reports::read(job, &vault.vault, url)).await {
+            Ok(Ok(Some(report))) => return Some(report),
+            Ok(Err(error)) => tracing::debug!(error = chain(&error), "could not read the standby's report"),
+            Ok(Ok(None)) | Err(_) => {}
+        }
+    }
+    None
 }
 
 /// Makes the standby's points equal those of its store.

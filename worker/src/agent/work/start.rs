@@ -93,6 +93,9 @@ pub(super) async fn run(
         }
         return Err(error);
     }
+    if let Some(failover) = failover {
+        failover.end_streaming().await;
+    }
     // ◆ Release the point only here. The notes stay until the log knows that the job has ended, or a retry would take the disks for foreign ones.
     job.processes.release(&process)?;
     job.processes.stop(&process, ProcessCommand::End).await;
@@ -354,6 +357,9 @@ impl<'a> InstantRecoveryJob<'a> {
         turn: &tokio::sync::Mutex<()>,
         warnings: &mut Vec<String>,
     ) -> Result<Step, JobError> {
+        if self.failover.is_some_and(Promotion::is_withdrawn) {
+            return Ok(Step::Done);
+        }
         let turn = turn.try_lock();
         let mut step = moving.next().await?;
         if let Some(failover) = self.failover

@@ -1,0 +1,72 @@
+//! The files, directories and devices of the host without which libvirt cannot start a VM.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use tresor_worker_hypervisor::live::definition::BOOT_FILES;
+use tresor_worker_hypervisor::live::xml::Element;
+
+/// libvirt makes the directories below these by itself.
+const OF_LIBVIRT: [&str; 3] = ["/var/lib/libvirt/qemu", "/run/libvirt", "/var/run/libvirt"];
+
+/// Each needed path, with the element that needs it. Disks are left out.
+pub(crate) fn needed(definition: &Element) -> BTreeMap<PathBuf, &str> {
+    let mut all = BTreeMap::new();
+    for file in BOOT_FILES.iter().filter_map(|path| definition.at(path)) {
+        all.insert(PathBuf::from(file.text()), file.name.as_str());
+    }
+    for device in definition.children("devices").flat_map(Element::elements) {
+        for path in of_device(device).into_iter().flatten() {
+            all.entry(path).or_insert(device.name.as_str());
+        }
+    }
+    all.retain(|path, _| path.is_absolute() && !OF_LIBVIRT.iter().any(|own| path.starts_with(own)));
+    all
+}
+
+fn of_device(device: &Element) -> Vec<Option<PathBuf>> {
+    let file = |path: &str, name: &str| device.at(path)?.attribute(name).map(PathBuf::from);
+    let text = |path: &str| device.at(path).map(|part| PathBuf::from(part.text()));
+    // QEMU creates such a file, but not its directory.
+    let folder = |file: Option<PathBuf>| file?.parent().map(Path::to_owned);
+    match device.name.as_str() {
+        "serial" | "console" | "parallel" | "channel" => {
+            let end = match (
+                device.attribute("type"),
+                device.child("source").and_then(|source| source.attribute("mode")),
+            ) {
+                (Some("file" | "pipe"), _) | (Some("unix"), Some("bind")) => folder(file("source", "path")),
+                (Some("dev" | "unix"), _) if device.at("source/reconnect").is_none() => file("source", "path"),
+                _ => None,
+            };
+            vec![end, folder(file("log", "file"))]
+        }
+        "filesystem" => vec![file("source", "dir"), file("source", "socket"), file("binary", "path")],
+        "hostdev" => vec![host_device(device), file("rom", "file")],
+        "interface" => vec![file("rom", "file"), file("script", "path")],
+        "input" => vec![file("source", "evdev"), file("source", "dev")],
+        "graphics" => vec![folder(file("listen", "socket")), file("gl", "rendernode")],
+        "audio" => vec![folder(device.attribute("path").map(PathBuf::from))],
+        "tpm" => vec![file("backend/device", "path")],
+        "rng" => vec![text("backend")],
+        "memory" => vec![text("source/path")],
+        _ => Vec::new(),
+    }
+}
+
+/// The entry in `/sys` of a PCI device or a mediated device.
+fn host_device(device: &Element) -> Option<PathBuf> {
+    let address = device.at("source/address")?;
+    let number = |name| u32::from_str_radix(address.attribute(name)?.strip_prefix("0x")?, 16).ok();
+    Some(PathBuf::from(match device.attribute("type")? {
+        "pci" => format!(
+            "/sys/bus/pci/devices/{:04x}:{:02x}:{:02x}.{:x}",
+            number("domain")?,
+            number("bus")?,
+            number("slot")?,
+            number("function")?
+        ),
+        "mdev" => format!("/sys/bus/mdev/devices/{}", address.attribute("uuid")?),
+        _ => return None,
+    }))
+}
