@@ -101,6 +101,19 @@ struct Page {
     policy_why: Option<String>,
 }
 
+/// A standby site protects no item of its own, and needs no first steps.
+fn standby_answer(vaults: &[v1::Vault]) -> Option<VerdictHeadline> {
+    let vault = vaults
+        .iter()
+        .find(|vault| vault.state() == Some(tresor_vocabulary::values::VaultState::Standby))?;
+    Some(VerdictHeadline {
+        icon: "never",
+        tone: "soft",
+        title: format!("This site is the standby of vault {}", vault.name),
+        text: String::from("The page Recovery shows whether it is ready."),
+    })
+}
+
 /// The cluster's verdict, with a sentence about the other items. None if nothing is protected and nothing is wrong.
 fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<VerdictHeadline> {
     let unscheduled = match counts.no_schedule {
@@ -302,8 +315,9 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         about: format!("{} {}", job.kind, place(job)),
         progress: progress(job, ask.now),
     });
+    let verdict = status.verdict.unwrap_or_else(|| by_counts(&counts));
     page(&Page {
-        answer: answer(&status.verdict.unwrap_or_else(|| by_counts(&counts)), &counts),
+        answer: answer(&verdict, &counts).or_else(|| standby_answer(&vaults.vaults)),
         share: draw::share(&protected),
         states: states
             .iter()

@@ -3,7 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
-use tresor_vocabulary::values::{PlanRole, PlanState, RunKind, RunState};
+use tresor_vocabulary::values::{ConditionState, PlanRole, PlanState, RunKind, RunState};
 
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
@@ -25,6 +25,49 @@ struct Page {
     /// The newest first.
     runs: Vec<v1::RecoveryRun>,
     is_idle: bool,
+    /// The primary first.
+    sites: [SiteCard; 2],
+    /// What an unplanned failover to this site would do.
+    preview: Option<v1::FailoverPreview>,
+}
+
+struct SiteCard {
+    name: String,
+    role: PlanRole,
+    is_here: bool,
+    conditions: Vec<v1::RecoveryCondition>,
+}
+
+fn site_cards(plan: &v1::RecoveryPlan) -> [SiteCard; 2] {
+    let card = |name: &String, role| SiteCard {
+        name: name.clone(),
+        role,
+        is_here: *name == plan.site,
+        conditions: Vec::from_iter(
+            plan.conditions
+                .iter()
+                .filter(|condition| condition.site == *name)
+                .cloned(),
+        ),
+    };
+    match plan.role().unwrap_or(PlanRole::Primary) {
+        PlanRole::Standby => [
+            card(&plan.other_site, PlanRole::Primary),
+            card(&plan.site, PlanRole::Standby),
+        ],
+        role @ (PlanRole::Primary | PlanRole::Released) => {
+            [card(&plan.site, role), card(&plan.other_site, PlanRole::Standby)]
+        }
+    }
+}
+
+/// The icon and tone of a condition.
+fn condition_sign(state: Option<ConditionState>) -> (&'static str, &'static str) {
+    match state {
+        Some(ConditionState::True) => ("ok", "good"),
+        Some(ConditionState::False) => ("failing", "bad"),
+        Some(ConditionState::Unknown) | None => ("late", "warn"),
+    }
 }
 
 /// The icon and tone of a plan's state.
@@ -79,7 +122,23 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let mut runs = Vec::from_iter(plan.run.iter().chain(&plan.drill).cloned());
     runs.sort_by_key(|run| std::cmp::Reverse(run.id));
     let is_idle = plan.run.as_ref().is_none_or(|run| !run.is_active());
+    let mut preview = None;
+    if is_idle && plan.role() == Some(PlanRole::Standby) {
+        let failover = Some(v1::StartFailoverRequest {
+            name: plan.vault_id.clone(),
+            now: true,
+            ..Default::default()
+        });
+        // The page must also open if a failover would be refused.
+        preview = ask
+            .api
+            .preview_failover(v1::PreviewFailoverRequest { failover })
+            .await
+            .ok();
+    }
     page(&Page {
+        sites: site_cards(&plan),
+        preview,
         frame: ask.frame.titled(&plan.name, Section::Recovery),
         plan,
         runs,
@@ -112,6 +171,7 @@ action!(resume, continue_recovery_run, |ask| v1::ContinueRecoveryRunRequest {
 action!(fail_over, start_failover, |ask| v1::StartFailoverRequest {
     now: ask.fields.is("now", "1"),
     fenced: ask.fields.is("fenced", "1"),
+    start_all: ask.fields.is("start_all", "1"),
     at: ask.fields.get("at").to_owned(),
     ..Default::default()
 });

@@ -109,6 +109,41 @@ fn an_operator_sees_why_the_failover_button_is_disabled() {
 }
 
 #[test]
+fn the_page_shows_both_sites_with_their_evidence_and_what_a_failover_would_do() {
+    let mut plan = standby("shop");
+    plan.machines[0].rpo_ms = Some(17_000);
+    plan.conditions = vec![v1::RecoveryCondition {
+        site: String::from("a"),
+        state: String::from("false"),
+        problems: vec![String::from("run `tresor status`")],
+        ..Default::default()
+    }];
+    let preview = v1::FailoverPreview {
+        machines: vec![v1::RecoveryRunMachine {
+            lost_ms: 41_500,
+            lacks: vec![String::from("disk vdb is missing")],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let html = drawn(async {
+        let cluster = Cluster::new().answers("GetRecoveryPlan", &plan);
+        show(cluster.answers("PreviewFailover", &preview).ask("name=0e0e")).await
+    });
+    let parts = [
+        "Site a: primary",
+        "<code>tresor status</code>",
+        "replicates to site b",
+        "Site b: standby",
+        ">17",
+        "disk vdb is missing",
+        "up to 42",
+    ];
+    let places = parts.map(|part| html.find(part).unwrap_or_else(|| panic!("{part}: {html}")));
+    assert!(places.is_sorted(), "{html}");
+}
+
+#[test]
 fn names_and_notes_are_escaped() {
     assert_harmless(|name| listed(vec![standby(name)]));
     assert_harmless(|name| shown(&halted(name, true)));
