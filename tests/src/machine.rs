@@ -123,6 +123,8 @@ pub struct Host {
     pub plays_all: AtomicBool,
     /// QEMU refuses to stream, so a VM keeps reading from its point.
     pub refuses_streams: AtomicBool,
+    /// The host says that it lacks a bridge, and starts no VM in a failover.
+    pub lacks_bridge: AtomicBool,
     /// Guests and guards run here, because they outlive a worker's runtime.
     runtime: tokio::runtime::Handle,
 }
@@ -178,6 +180,7 @@ impl Host {
             transient: Mutex::default(),
             plays_all: AtomicBool::new(false),
             refuses_streams: AtomicBool::new(false),
+            lacks_bridge: AtomicBool::new(false),
             runtime: tokio::runtime::Handle::current(),
         })
     }

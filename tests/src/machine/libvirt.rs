@@ -24,6 +24,7 @@ use super::{Agent, Disk, Host, Machine, Trouble};
 
 /// Bytes that QEMU moves into an image in a second. So a test has time to kill something meanwhile.
 const PULLED: u64 = 12 << 20;
+const NO_BRIDGE: &str = "the host has no bridge br0";
 
 /// Guards that are tasks of this process.
 #[derive(Debug)]
@@ -284,6 +285,9 @@ impl Hypervisor for Host {
         let mut machine = self.by_id(id).await?;
         self.note(&format!("{action:?} {}", machine.name));
         match action {
+            VmAction::StartPaused if self.lacks_bridge.load(Ordering::Relaxed) => {
+                return Err(refused("start the VM")(String::from(NO_BRIDGE)));
+            }
             VmAction::StartPaused => {
                 self.boot(machine, Some(PauseReason::Other(String::from("user")))).await;
                 return Ok(());
@@ -298,6 +302,14 @@ impl Hypervisor for Host {
         }
         self.reap(&machine).await;
         Ok(())
+    }
+
+    async fn incompatibilities(&self, _: &Element) -> Vec<String> {
+        Vec::from_iter(
+            self.lacks_bridge
+                .load(Ordering::Relaxed)
+                .then(|| String::from(NO_BRIDGE)),
+        )
     }
 
     async fn autostarts(&self) -> Result<Vec<MachineId>, HypervisorError> {

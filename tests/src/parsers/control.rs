@@ -14,7 +14,7 @@ use tresor_coordinator::state::command::{
     VmLocator, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
-use tresor_coordinator::state::site::Record;
+use tresor_coordinator::state::site::{PrimaryReport, Record, StandbyReport};
 use tresor_coordinator::state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_coordinator::store::memory::Memory;
@@ -408,7 +408,9 @@ fn plan_sample() -> String {
 }
 
 fn site_record(bytes: &[u8]) {
+    StandbyReport::decode(&String::from_utf8_lossy(bytes));
     if let Some(record) = Record::decode(bytes) {
+        PrimaryReport::decode_after(&record, bytes);
         assert_eq!(Record::decode(&record.encode()), Some(record));
     }
 }

@@ -90,6 +90,10 @@ async fn replica_stays_a_point() -> bool {
         if std::fs::read(&image).unwrap() != before {
             return false;
         }
+        assert!(
+            !host.folder().join("old.raw.tresor-layer").exists(),
+            "a failed layer stays"
+        );
     }
     std::fs::read(&image).unwrap() == disk.bytes
 }

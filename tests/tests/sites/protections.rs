@@ -6,7 +6,7 @@ use super::site::Site;
 use super::world::{A, B, World};
 use crate::in_process::key;
 
-async fn change_keys(site: &Site, action: &str) {
+pub(super) async fn change_keys(site: &Site, action: &str) {
     let change = Some(v1::SlotChange {
         action: action.into(),
         slot: "cluster".into(),
@@ -24,7 +24,7 @@ async fn change_keys(site: &Site, action: &str) {
     site.cluster.done(job.unwrap()).await;
 }
 
-async fn give_standby_its_slot(a: &Site, b: &Site) {
+pub(super) async fn give_standby_its_slot(a: &Site, b: &Site) {
     let has_warning = async || {
         a.plan()
             .await

@@ -67,13 +67,19 @@ pub(super) struct World {
 impl World {
     /// Site `a` runs the VM, and site `b` is ready.
     pub(super) async fn paired(has_replica: bool) -> Self {
-        FASTER.store(25, Ordering::Relaxed);
-        Box::pin(Self::paired_slowly(has_replica)).await
+        Self::paired_with(has_replica, &[], "").await
     }
 
-    /// As [`Self::paired`], with a leader that advances runs at the pace of production.
-    pub(super) async fn paired_slowly(has_replica: bool) -> Self {
-        let (a, b) = tokio::join!(Site::new(&[(VM, &[BLOCK * BLOCKS])]), Site::new(&[]));
+    /// The plan also has the VMs `others`, and the TOML of further `steps`.
+    pub(super) async fn paired_with(has_replica: bool, others: &[&str], steps: &str) -> Self {
+        FASTER.store(25, Ordering::Relaxed);
+        Box::pin(Self::paired_slowly(has_replica, others, steps)).await
+    }
+
+    /// As [`Self::paired_with`], with a leader that advances runs at the pace of production.
+    pub(super) async fn paired_slowly(has_replica: bool, others: &[&str], steps: &str) -> Self {
+        let vms = Vec::from_iter([VM].iter().chain(others).map(|name| (*name, &[BLOCK * BLOCKS][..])));
+        let (a, b) = tokio::join!(Site::new(&vms), Site::new(&[]));
         let [url, other] = ["store-a", "store-b"].map(|name| format!("file://{}", a.cluster.path(name).display()));
         let (name, region) = (String::from("main"), String::from("a"));
         let made = call!(
@@ -99,29 +105,31 @@ impl World {
             }
         )
         .unwrap();
-        let spec = Some(v1::ItemSpec {
-            name: VM.into(),
-            vault: "main".into(),
-            machine: Some(v1::MachineSpec {
-                name: VM.into(),
+        for (name, _) in vms {
+            let spec = Some(v1::ItemSpec {
+                name: name.into(),
+                vault: "main".into(),
+                machine: Some(v1::MachineSpec {
+                    name: name.into(),
+                    ..Default::default()
+                }),
                 ..Default::default()
-            }),
-            ..Default::default()
-        });
-        let wait = Wait::begin().every(PAUSE);
-        while let Err(status) = call!(
-            a,
-            protect_item,
-            ProtectItemRequest {
-                idempotency_key: key(),
-                spec: spec.clone()
+            });
+            let wait = Wait::begin().every(PAUSE);
+            while let Err(status) = call!(
+                a,
+                protect_item,
+                ProtectItemRequest {
+                    idempotency_key: key(),
+                    spec: spec.clone()
+                }
+            ) {
+                wait.tick(status).await;
             }
-        ) {
-            wait.tick(status).await;
         }
         let toml = format!(
             "name = 'shop'\nvault = 'main'\nsites = ['a', 'b']\nevery = '4h'\n[[storage]]\na = {:?}\nb = {:?}\n\
-             [[step]]\nstart = ['db']\nreplica = {has_replica}",
+             [[step]]\nstart = ['db']\nreplica = {has_replica}\n{steps}",
             a.host.folder(),
             b.host.folder()
         );
@@ -164,6 +172,17 @@ impl World {
         };
         world.sites[B].until("it is ready", is_ready).await;
         world
+    }
+
+    /// Waits until the primary has a report of its standby that shows this state.
+    pub(super) async fn until_reported(&self, primary: usize, state: &str) -> v1::RecoveryPlan {
+        let site = &self.sites[primary];
+        let has_report = async |_: &_| {
+            let mut conditions = site.check().await.conditions.into_iter();
+            conditions.any(|condition| condition.kind == "start" && condition.state == state)
+        };
+        site.until("it has the standby's report", has_report).await;
+        site.plan().await
     }
 
     pub(super) async fn runs(&self, site: usize) -> bool {

@@ -1,0 +1,232 @@
+#!/usr/bin/env bash
+# Runs one story of site recovery with two real clusters and libvirt daemons. It uses only its own namespaces.
+# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets. KEEP=folder keeps the files.
+set -euo pipefail
+[ "${3:-}" = isolated ] || exec unshare --net --pid --fork --kill-child --mount-proc "$0" "$(realpath "$1")" "$2" isolated
+
+TRESOR=$1
+WORK=$(mktemp -d -p "${KEEP:-/tmp}")
+chmod 755 "$WORK"
+# shellcheck source=scripts/machines/sites.sh
+. "$(dirname "$0")/machines/sites.sh"
+cd "$WORK"
+trap '[ $? = 0 ] || { echo "failed: $BASH_COMMAND"; tail -n 25 "$WORK"/?-worker.log; }; burn a; burn b; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
+
+at() { echo "\$ tresor --cluster site-$* ($SECONDS s)" && tresor --cluster "site-$1" "${@:2}"; }
+runs() { [ "$(inside "$1" virsh -q domstate "$2")" = running ]; }
+definition() { inside "$1" virsh dumpxml --inactive "$2"; }
+
+# fails TEXT COMMAND…: the command must fail, and say this.
+fails() {
+    if "${@:2}" >failed.log 2>&1; then cat failed.log && false; else cat failed.log && grep -q -- "$1" failed.log; fi
+}
+
+# define SITE NAME [DEVICES]: starts a VM whose only program, in its boot sector, powers it off at the ACPI power button.
+define() {
+    local image=$1/lib/libvirt/images/$2
+    # mov dx, 0x602; mov ax, 0x100; out dx, ax      enable the button
+    # mov dl, 0; sti; 1: hlt; in ax, dx; test ah, 1; jz 1b
+    # mov dl, 4; mov ax, 0x2000; out dx, ax; hlt    power off
+    printf '\xba\x02\x06\xb8\x00\x01\xef\xb2\x00\xfb\xf4\xed\xf6\xc4\x01\x74\xf9\xb2\x04\xb8\x00\x20\xef\xf4' >"$image.raw"
+    truncate -s 510 "$image.raw" && printf '\x55\xaa' >>"$image.raw" && truncate -s 64M "$image.raw"
+    qemu-img convert -f raw -O qcow2 "$image.raw" "$image.qcow2"
+    cat >"$1/lib/vm.xml" <<XML
+<domain type='qemu'><name>$2</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>
+<disk type='file'><driver type='qcow2'/><source file='$images/$2.qcow2'/><target dev='vda' bus='virtio'/><boot order='1'/></disk>${3:-}</devices></domain>
+XML
+    inside "$1" virsh -q "define /var/lib/vm.xml; start $2"
+}
+
+# io SITE VM COMMAND [DISK]: QEMU accesses a disk as its guest would.
+io() { inside "$1" virsh -q qemu-monitor-command --hmp "$2" "qemu-io -d /machine/peripheral/virtio-disk${4:-0}/virtio-backend \"$3\""; }
+
+# write SITE VM BYTE and has SITE VM BYTE: the guest writes one block, and its image has that block.
+write() { io "$1" "$2" "write -q -P $3 $3M 4k" && io "$1" "$2" flush; }
+has() {
+    local image
+    image=$(inside "$1" virsh -q domblklist "$2" | awk '$1 == "vda" { print $2 }')
+    await "$2 has block $3 at site $1" inside "$1" qemu-io -r -U -c "read -P $3 $3M 4k" "$image"
+}
+
+protect() { for vm in "${@:3}"; do await "the cluster sees $vm" at "$1" --vault "$2" item protect "$vm" --machine "$vm"; done; }
+
+# apply SITE NAME LINE…: applies a plan for the vault of the same name.
+apply() {
+    printf '%s\n' "name = '$2'" "vault = '$2'" "sites = ['a', 'b']" "every = '30s'" "rpo = '5m'" "${@:3}" >"$2.toml"
+    at "$1" recovery apply "$2.toml" --yes
+}
+
+# make_vault PRIMARY STANDBY NAME and pair PRIMARY STANDBY NAME, with directories as stores.
+make_vault() {
+    at "$1" vault create "$3" --store "file:///run/store-$1/$3" --region "$1"
+    at "$1" vault store add "$3" "file:///run/store-$2/$3" --region "$2" --yes
+}
+pair() {
+    at "$1" vault export-key "$3" "$3.key" --confirm-within 1h
+    at "$2" vault standby "$3" --store "file:///run/store-$2/$3" --key-file "$3.key"
+    await "site $2 has all points" holds "$2" '.state != "seeding"' recovery show "$3"
+}
+
+# is_shown PRIMARY NAME: both sites have shown that they are ready.
+is_shown() { sleep 2 && holds "$1" 'all(.conditions[]; .state == "true")' recovery check "$2"; }
+
+devices() {
+    local card="<model type='virtio'/><rom enabled='no'/></interface>" secret=0a81f5b2-8403-4b23-8d6d-21ccc2f80d6f
+    ip link add backup-a up type bridge
+    truncate -s 1M a/lib/libvirt/images/{read-only,shared,cd} {a,b}/lib/libvirt/images/tools
+    install -d -m 777 a/log/consoles
+    define a db "
+<disk type='file'><source file='$images/read-only'/><target dev='vdb' bus='virtio'/><readonly/></disk>
+<disk type='file'><source file='$images/shared'/><target dev='vdc' bus='virtio'/><shareable/><serial>quorum</serial></disk>
+<disk type='file'><source file='$images/tools'/><target dev='vdd' bus='virtio'/><readonly/></disk>
+<disk type='file' device='cdrom'><source file='$images/cd'/><target dev='hda'/></disk>
+<interface type='bridge'><source bridge='lan-a'/><target dev='db0'/>$card
+<interface type='bridge'><source bridge='backup-a'/><driver name='qemu'/><mtu size='1400'/>$card
+<interface type='user'>$card
+<graphics type='vnc' passwd='secret'/><video/><rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>
+<watchdog model='i6300esb'/><input type='tablet'/><controller type='scsi' model='virtio-scsi'/>"
+    define a web "<serial type='pty'><log file='/var/log/consoles/web.log'/></serial>"
+    inside a virsh -q "destroy web; snapshot-create-as web before; start web"
+    define b mail
+    start_cluster a 1
+    start_cluster b 1
+    make_vault a b shop
+    make_vault b a post
+    protect a shop db web
+    protect b post mail
+    apply a shop '[[network]]' "a = { bridge = 'lan-a' }" "b = { bridge = 'lan-b' }" '[[step]]' "start = ['db']" '[[step]]' "start = ['web']"
+    apply b post '[[step]]' "start = ['mail']" "checks = ['hook:answers']"
+    printf '#!/bin/sh\n' | install -D /dev/stdin a/etc/tresor/hooks/answers
+    pair a b shop
+    pair b a post
+    for vm in db web; do definition a $vm >$vm.xml; done
+
+    echo "The preflight finds a missing directory at the standby, and a secret that only QEMU has at the primary."
+    fails 'the host lacks /var/log/consoles' at b recovery failover shop --from site-a --yes
+    install -d -m 777 b/log/consoles
+    echo "<secret private='yes'><uuid>$secret</uuid></secret>" >a/lib/secret.xml
+    echo "<disk type='file'><source file='$images/cd'><encryption format='luks'><secret type='passphrase' uuid='$secret'/></encryption></source><target dev='vdz'/></disk>" >a/lib/disk.xml
+    inside a virsh -q "secret-define /var/lib/secret.xml; attach-device web /var/lib/disk.xml --config"
+    fails 'its secret is missing' at a recovery release shop --yes
+    at a recovery failback shop --from site-b --yes
+    inside a virsh -q detach-disk web vdz --config
+    at b recovery failover shop --from site-a --dry-run | tee preview.log
+    [ "$(grep -c 'db: .*\(is missing\|is disconnected\)' preview.log)" = 5 ]
+    runs a db
+    runs a web
+
+    echo "A new fault halts the move, and one command takes it back with all changes."
+    at a recovery release shop --yes
+    rmdir b/log/consoles
+    fails 'web.log' at b recovery failover shop --yes
+    write b db 1
+    inside b virsh -q desc db --config changed
+    at a recovery failback shop --from site-b --yes
+    runs a web
+    has a db 1
+    definition a web | diff web.xml -
+    definition a db | diff <(sed '/<uuid>/a\  <description>changed</description>' db.xml) -
+    [ "$(inside a virsh -q snapshot-current --name web)" = before ]
+
+    echo "The other plan has stayed where it was. Its VM is drilled, and then moves alone."
+    runs b mail
+    at a recovery drill mail
+    write b mail 2
+    at a recovery failover post --from site-b --yes
+    has a mail 2
+    holds a '.role == "primary" and .running == 2' recovery show shop
+}
+
+pace() {
+    truncate -s 64M a/lib/slow.raw
+    inside a qemu-nbd --fork -t -k /run/slow.nbd --object throttle-group,id=slow,x-bps-read=163840 \
+        --image-opts driver=throttle,throttle-group=slow,file.driver=file,file.filename=/var/lib/slow.raw
+    chmod 666 a/run/slow.nbd
+    define a first
+    define a slow "<disk type='network'><source protocol='nbd'><host transport='unix' socket='/run/slow.nbd'/></source><target dev='vdb'/></disk>"
+    define a third
+    start_cluster a 1
+    make_vault a b shop
+    protect a shop first slow third
+    apply a shop '[[step]]' "start = ['*']"
+    await "all VMs are replicated" holds a '.state != "seeding"' recovery show shop
+    # 48 MiB at 160 KiB/s take ten times the interval.
+    sleep $((45 - EPOCHSECONDS % 30))
+    io a slow 'write -q -P 7 4M 48M' 1
+    local end=$((SECONDS + 110))
+    while [ $SECONDS -lt $end ]; do
+        tresor --cluster site-a --json recovery show shop | jq '.machines[] | select(.name != "slow").rpo_ms' >>rpo
+        sleep 0.5
+    done
+    at a job list
+    echo "the worst RPO of the neighbours: $(jq -s max rpo) ms"
+    holds a '.machines[] | select(.name == "slow").rpo_ms > 100000' recovery show shop
+    jq -se 'max <= 45000' rpo
+}
+
+buckets() {
+    local servers=${XDG_CACHE_HOME:-$HOME/.cache}/tresor/servers/conda/bin key=transit:backups port
+    export MINIO_ROOT_USER=owner MINIO_ROOT_PASSWORD=not-a-secret MINIO_UPDATE=off MINIO_BROWSER=off MC_CONFIG_DIR=$WORK/mc
+    export VAULT_ADDR=http://127.0.0.1:8200 TRESOR_KEY_MANAGERS=$WORK/managers PATH=$WORK/bin:$PATH
+    install -D "$servers/vault" bin/vault
+    install -D "$here/../../deploy/key-managers/transit" managers/transit
+    echo VAULT_TOKEN=root >managers/transit.env
+    vault server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address=127.0.0.1:8200 >vault.log 2>&1 &
+    await "Vault answers" env VAULT_TOKEN=root vault secrets enable transit
+    VAULT_TOKEN=root vault write -f transit/keys/backups >/dev/null
+    for site in b a; do
+        port=900$(number $site)
+        "$servers/minio" server --address "127.0.0.1:$port" "minio-$site" >"minio-$site.log" 2>&1 &
+        export "MC_HOST_$site=http://owner:not-a-secret@127.0.0.1:$port"
+        await "MinIO answers" "$servers/mc" mb -p --with-lock "$site/site-$site"
+        printf '%s\n' "[stores.'s3://site-$site']" "endpoint = 'http://127.0.0.1:$port'" 'allow_http = true' "region = 'us-east-1'" \
+            "access_key_id = 'owner'" "secret_access_key_file = 'secret'" >>config.toml
+    done
+    local minio_of_a=$!
+    echo not-a-secret >secret
+    install -D -m 600 -t home config.toml secret
+    define a db
+    for site in a b; do
+        inside $site sh -ec "cd $WORK; install -d -o tresor -m 700 /var/lib/tresor/worker; install -o tresor -m 600 config.toml secret /var/lib/tresor/worker"
+        start_cluster $site 1
+    done
+    await "the vault exists" at a vault create shop --store s3://site-a/shop --region a --key-manager $key
+    at a vault recovery-kit shop --out kit.txt
+    at a vault store add shop s3://site-b/shop --region b --yes
+    for store in 0 1; do at a vault store set shop $store --lock 30d --yes; done
+    protect a shop db
+    apply a shop '[[step]]' "start = ['db']" 'replica = true'
+    at b vault standby shop --store s3://site-b/shop --key-manager $key
+    await "both sites are ready" is_shown a shop
+    at a --vault shop vault key rotate --yes
+
+    write a db 1
+    at b recovery failover shop --from site-a --yes
+    write b db 2
+    await "both sites are ready again" is_shown b shop
+    at a recovery failback shop --from site-b --yes
+    await "both sites are ready once more" is_shown a shop
+    at a vault verify shop --level all
+    at a vault verify shop --level locks
+    echo "Of many reports, no old version or marker is left."
+    [ "$("$servers/mc" ls --versions b/site-b/shop/reports/ | wc -l)" -le 2 ]
+
+    burn a
+    kill -KILL "$minio_of_a"
+    at b recovery failover shop --now --yes
+    has b db 1
+    has b db 2
+    at b --vault shop backup --item db
+    await "the new point is locked" holds b '.immutable_until | length > 0' point show db
+}
+
+boot a
+boot b
+connect a b
+connect b a
+case $2 in
+devices) devices ;;
+pace) pace ;;
+buckets) buckets ;;
+*) exit 2 ;;
+esac
