@@ -6,7 +6,7 @@ use tresor_coordinator::lead::pass::due_backups;
 use tresor_coordinator::lead::plans::Plans;
 use tresor_coordinator::lead::{Presence, SlotBalancer, choose};
 use tresor_coordinator::state::command::{
-    AdoptedPoint, BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, ItemSpec, MemberSpec, Outcome,
+    AdoptedPoint, BootstrapSpec, Command, CommittedPoint, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome,
     PolicySpec, VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, LOG_VERSION, Time};
@@ -89,7 +89,7 @@ impl Control {
             control.adds_worker(worker, inputs);
         }
         let points = inputs.points as usize;
-        let in_vault = (VAULT_POINTS_MAX as usize / points.max(1)).max(1);
+        let in_vault = ((VAULT_POINTS_MAX as usize - 1) / points.max(1)).max(1);
         for number in 0..disks.div_ceil(in_vault) {
             let claim = JobId(control.makes(Command::AddVault(VaultSpec {
                 vault: VaultId(id(number)),
@@ -126,6 +126,7 @@ impl Control {
             control.adopts(number, vault, points);
         }
         control.plans.refresh(&control.state);
+        control.stores_earlier_data(inputs.stored_bytes as u64);
         control.grants_slots();
         control.now = NIGHT;
         control
@@ -218,6 +219,31 @@ impl Control {
         self.disks.insert(item, number);
     }
 
+    /// Enters one backup that stands for all earlier uploads. The number of slot owners depends on them.
+    fn stores_earlier_data(&mut self, bytes_stored: u64) {
+        let work = Work::Backup(BackupJob {
+            item: ItemId(id(0)),
+            keep_until: None,
+        });
+        let job = JobId(self.makes(Command::Enqueue(JobSpec::at_once(VaultId(id(0)), work, self.now))));
+        let Reply::Leased { epoch, session } = self.lease(job, 0) else {
+            panic!("nothing else runs");
+        };
+        let lease = Lease {
+            disk: 0,
+            job,
+            epoch,
+            session,
+        };
+        self.completes(
+            &lease,
+            Counts {
+                bytes_stored,
+                ..Counts::default()
+            },
+        );
+    }
+
     /// As the leader does when all have joined.
     fn grants_slots(&mut self) {
         self.now = BEFORE.plus(60_000);
@@ -288,9 +314,15 @@ impl Control {
 
     /// A point counts.
     pub(crate) fn takes(&mut self, lease: &Lease) {
+        self.completes(lease, Counts::default());
+    }
+
+    fn completes(&mut self, lease: &Lease, counts: Counts) {
         self.points += 1;
         let point = PointId(id(usize::MAX - self.points as usize));
         let slot_map = self.state.marks().slot_map;
+        // A backup uses all slots, once they have owners.
+        let used = if slot_map == 0 { 0 } else { 0xff };
         self.does(Command::Complete(Completion {
             job: lease.job,
             epoch: lease.epoch,
@@ -300,18 +332,18 @@ impl Control {
                 time: self.now,
                 manifest: *blake3::hash(&point.0).as_bytes(),
                 consistency: Consistency::Crash,
-                slots: vec![0xff; usize::from(SLOTS) / 8],
+                slots: vec![used; usize::from(SLOTS) / 8],
                 slot_map,
                 slots_missing: Vec::new(),
                 findings_seen: 0,
-                counts: Counts::default(),
+                counts,
             }),
         }));
     }
 
-    /// Points that count.
+    /// Points that count, without the one that stands for earlier uploads.
     pub(crate) fn points(&self) -> usize {
-        self.state.points().len()
+        self.state.points().len() - 1
     }
 
     fn does(&mut self, command: Command) -> Reply {

@@ -65,6 +65,7 @@ inputs! {
     permits = 2.0, "jobs a worker", "assumption";
     points = 1.0, "of each disk", "setting: the points after this night; disks fill one vault after another";
     index_workers = 100.0, "at most", "setting: further workers have `--no-slots`";
+    stored_bytes = 110e12, "B", "assumption: what the vaults hold before this night; the leader chooses its slot owners by that";
     store_jobs = 4096.0, "at a time", "setting: the store's `--concurrency`";
     source_bytes_per_s = 2e9, "B/s a worker", "assumption: a local NVMe disk, or storage behind 25 Gbit/s";
     nic_bytes_per_s = 3.1e9, "B/s a worker", "assumption: 25 Gbit/s";

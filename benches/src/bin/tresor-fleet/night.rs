@@ -356,6 +356,7 @@ impl<'a> Night<'a> {
         let of = |resource: fn(&Worker) -> Resource| self.workers.iter().map(|worker| resource(worker).busy()).sum();
         Usage::new(
             self.workers.len(),
+            self.shares.len(),
             self.now,
             self.stored,
             self.inputs,

@@ -47,7 +47,7 @@ pub(crate) struct Full {
 }
 
 impl Usage {
-    pub(crate) fn new(workers: usize, took: f64, stored: f64, inputs: &Inputs, busy: &Busy) -> Self {
+    pub(crate) fn new(workers: usize, owners: usize, took: f64, stored: f64, inputs: &Inputs, busy: &Busy) -> Self {
         let count = workers as f64;
         let own = |what, seconds: f64| Used {
             what,
@@ -70,8 +70,8 @@ impl Usage {
                 own("workers' links", busy.nics),
                 Used {
                     what: "owners of slots: questions and inserts",
-                    share: busy.owners / took / count.min(inputs.index_workers),
-                    is_of_workers: count <= inputs.index_workers,
+                    share: busy.owners / took / owners as f64,
+                    is_of_workers: workers == owners,
                 },
                 shared("store: bytes", busy.store / took),
                 shared("store: requests", busy.requests / took),
@@ -143,6 +143,14 @@ mod tests {
             assert!(one / two >= 1.8, "{set:?}: {one} s and {two} s");
             assert!(one / ten >= 8.0, "{set:?}: {one} s and {ten} s");
         }
+    }
+
+    #[test]
+    fn the_few_owners_of_an_empty_vault_limit_its_first_backups() {
+        let usage = night(10, &inputs(&["changed_share=1", "shared_share=0.3", "stored_bytes=1"]));
+        let bottleneck = usage.bottleneck();
+        assert_eq!(bottleneck.what, "owners of slots: questions and inserts");
+        assert!(!bottleneck.is_of_workers);
     }
 
     #[test]
