@@ -109,7 +109,12 @@ devices() {
     inside a virsh -q "secret-define /var/lib/secret.xml; attach-device web /var/lib/disk.xml --config"
     fails 'its secret is missing' at a recovery release shop --yes
     at a recovery failback shop --from site-b --yes
-    inside a virsh -q detach-disk web vdz --config
+    inside a virsh -q "detach-disk web vdz --config; suspend web"
+    fails 'the VM is paused' at b recovery failover shop --from site-a --yes
+    inside a virsh -q resume web
+    at b recovery failover shop --yes --detach
+    at a recovery failback shop --from site-b --yes
+    holds b '.run.state == "cancelled"' recovery show shop
     at b recovery failover shop --from site-a --dry-run | tee preview.log
     [ "$(grep -c 'db: .*\(is missing\|is disconnected\)' preview.log)" = 5 ]
     runs a db
@@ -117,6 +122,7 @@ devices() {
 
     echo "A new fault halts the move, and one command takes it back with all changes."
     at a recovery release shop --yes
+    holds a 'any(.warnings[]; contains("its VMs are shut down"))' recovery show shop
     rmdir b/log/consoles
     fails 'web.log' at b recovery failover shop --yes
     write b db 1

@@ -27,14 +27,23 @@ pub struct SiteEvidence {
     pub standby: Option<ReceivedReport>,
     /// The pairings with a deadline that no report has confirmed, by key slot.
     pub pairings: BTreeMap<String, Pairing>,
-    /// The nonce of a failover that also starts the VMs that were off.
-    pub starts_all: Option<u64>,
+    /// The nonce of a failover, and its flags.
+    pub flags: Option<(u64, FailoverFlags)>,
     /// ◆ While a halted planned move goes back: the VMs that have not run here, and that no job will start.
     pub withdrawn: BTreeSet<ItemId>,
     /// Meanwhile: the first step of the plan that this move has not done.
     pub pending_from: Option<usize>,
     /// The names of the VMs that the last failover to this site did not move.
     pub left_behind: BTreeSet<String>,
+}
+
+/// The options of a failover that the released layout of [`crate::RunOptions`] lacks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverFlags {
+    /// The VMs that were off start, too.
+    pub starts_all: bool,
+    /// Each consistency group starts from its last common instant, however old that is.
+    pub uses_common_instant: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +92,7 @@ pub enum SiteObservation {
     },
     /// A key slot was exported, with or without a deadline, or has expired.
     Pairing(String, Option<Pairing>),
-    StartsAll(u64),
+    Flags(u64, FailoverFlags),
 }
 
 impl SiteEvidence {
@@ -100,6 +109,20 @@ impl SiteEvidence {
         })
     }
 
+    /// The flags of the failover with this nonce.
+    pub fn flags_of(&self, nonce: u64) -> FailoverFlags {
+        self.flags.filter(|(of, _)| *of == nonce).unwrap_or_default().1
+    }
+
+    /// Whether a report has missed the deadline of its key slot. Its standby loses that slot, so the report shows no readiness.
+    fn is_late(&self, slot: &str, written: Time) -> bool {
+        match self.pairings.get(slot) {
+            None => false,
+            Some(Pairing::ConfirmBy(deadline)) => written > *deadline,
+            Some(Pairing::Expired) => true,
+        }
+    }
+
     pub fn note(&mut self, observation: &SiteObservation, now: Time) {
         match observation.clone() {
             SiteObservation::Obstacles(found) => self.obstacles.extend(found),
@@ -111,6 +134,7 @@ impl SiteEvidence {
             }
             SiteObservation::Standby { object, .. }
                 if self.standby.as_ref().is_some_and(|known| known.object == object) => {}
+            SiteObservation::Standby { slot, report, .. } if self.is_late(&slot, report.written.min(now)) => {}
             SiteObservation::Standby { object, slot, report } => {
                 self.pairings
                     .retain(|name, pairing| *name != slot && *pairing != Pairing::Expired);
@@ -125,7 +149,14 @@ impl SiteEvidence {
                 self.pairings.remove(&slot);
                 self.pairings.extend(pairing.map(|pairing| (slot, pairing)));
             }
-            SiteObservation::StartsAll(nonce) => self.starts_all = Some(nonce),
+            SiteObservation::Flags(nonce, flags) => self.flags = Some((nonce, flags)),
+        }
+    }
+
+    /// Lets the standby's report age again, when the cluster's clock is set back.
+    pub fn turn_back(&mut self, to: Time) {
+        if let Some(received) = &mut self.standby {
+            received.at = received.at.min(to);
         }
     }
 

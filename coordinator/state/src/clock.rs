@@ -169,6 +169,7 @@ impl State {
         });
         self.turn_drills_back(to);
         self.sites.change_all(|site| site.turn_back(to));
+        self.site_evidence.change_all(|evidence| evidence.turn_back(to));
         self.sweeps.change_all(|row| row.turn_back(to));
         self.stores.change_all(|row| row.turn_back(to));
         self.owed.change_all(|row| back(&mut row.at));

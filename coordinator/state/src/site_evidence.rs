@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
-use tresor_coordinator_site::{Preflight, PrimaryReport, Site, SiteEvidence, SiteObservation};
+use tresor_coordinator_site::{Pairing, Preflight, PrimaryReport, Site, SiteEvidence, SiteObservation};
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
 use super::State;
@@ -23,9 +23,21 @@ impl State {
 
     /// Whether an observation would change anything, and so needs a log entry.
     pub fn is_site_news(&self, vault: VaultId, observation: &SiteObservation) -> bool {
+        self.evidence_after(vault, observation) != *self.site_evidence(vault)
+    }
+
+    fn evidence_after(&self, vault: VaultId, observation: &SiteObservation) -> SiteEvidence {
         let mut evidence = self.site_evidence(vault).clone();
+        // A new key slot may have the name of an expired one.
+        if let SiteObservation::Standby { slot, .. } = observation
+            && evidence.pairings.get(slot) == Some(&Pairing::Expired)
+            && let Some(keys) = self.vault_keys().get(&vault)
+            && keys.listing.slots.iter().any(|listed| listed.name == *slot)
+        {
+            evidence.pairings.remove(slot);
+        }
         evidence.note(observation, self.clock.now);
-        evidence != *self.site_evidence(vault)
+        evidence
     }
 
     /// What the hosts of the primary have found out about the last points.
@@ -69,9 +81,9 @@ impl State {
 
     pub(super) fn note_site(&mut self, vault: VaultId, observation: &SiteObservation) -> Result<Reply, Refusal> {
         let site = self.sites.known("plan of vault", &vault)?.clone();
-        let (now, index) = (self.clock.now, self.clock.applied);
+        let (noted, index) = (self.evidence_after(vault, observation), self.clock.applied);
         self.change_evidence(vault, |evidence| {
-            evidence.note(observation, now);
+            *evidence = noted;
             let is_member = |item: &ItemId| site.record.members.contains_key(item);
             evidence.obstacles.retain(|item, _| is_member(item));
             evidence.starts.retain(|item, _| is_member(item));
@@ -83,6 +95,16 @@ impl State {
             self.catalogue_falls_behind(vault);
         }
         Ok(Reply::Done)
+    }
+
+    /// Has the hosts checked again. A new record asks the same of a standby that reports.
+    pub(super) fn ask_for_check(&mut self, vault: VaultId, site: &mut Site) {
+        site.recheck = self.clock.applied;
+        let is_primary = !self.is_standby(vault) && self.check_not_fenced(vault).is_ok();
+        let is_idle = site.active_run().is_none() && !site.is_moving();
+        if is_primary && is_idle && self.site_evidence(vault).report().is_some() {
+            self.publish(vault, site);
+        }
     }
 
     pub(super) fn forget_standby(&mut self, vault: VaultId) -> Result<(), Refusal> {

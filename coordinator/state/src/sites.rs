@@ -97,7 +97,7 @@ impl State {
                 self.set_plan(vault, &mut site, Some(plan), steps)?;
             }
             SiteChange::Remove => self.set_plan(vault, &mut site, None, &BTreeMap::new())?,
-            SiteChange::Check => site.recheck = self.clock.applied,
+            SiteChange::Check => self.ask_for_check(vault, &mut site),
             SiteChange::Expire(points) => self.expire_short(vault, &mut site, points)?,
             SiteChange::ForgetOldDisks(item) => self.forget_old_disks(&mut site, *item)?,
             SiteChange::ForgetStandby => self.forget_standby(vault)?,

@@ -35,11 +35,13 @@ pub(crate) fn next_commands(view: SiteView<'_>, run: &Run) -> Vec<RecoveryComman
         add(here, recovery("cancel", ""), effect);
     }
     match (run.kind, action) {
-        (RunKind::Failover, Action::Choose) => {
-            if let Some(instant) = view.common_instant(&run.options) {
-                let command = recovery("failover", &format!(" --now --at {instant}"));
-                add(here, command, "starts all VMs from the group's last common instant");
-            }
+        (RunKind::Failover, Action::Choose) if view.has_old_instant(&run.options) => {
+            let effect = "starts the group from its last common instant, and all other VMs from their newest points";
+            add(
+                here,
+                recovery("failover", &options_for_common_instant(view, run)),
+                effect,
+            );
         }
         (RunKind::Failover, Action::AwaitRelease) => {
             add(
@@ -69,6 +71,26 @@ pub(crate) fn next_commands(view: SiteView<'_>, run: &Run) -> Vec<RecoveryComman
         add(there, recovery("failback", " --now"), effect);
     }
     commands
+}
+
+/// The options that repeat a halted failover with `--common-instant`.
+fn options_for_common_instant(view: SiteView<'_>, run: &Run) -> String {
+    let mut options = String::from(" --now --common-instant");
+    options.extend(run.options.at.map(|at| format!(" --at {at}")));
+    options.extend(
+        run.options
+            .consistency
+            .map(|least| format!(" --consistency {}", least.word())),
+    );
+    if view
+        .state
+        .site_evidence(view.vault)
+        .flags_of(run.options.nonce)
+        .starts_all
+    {
+        options.push_str(" --start-all");
+    }
+    options
 }
 
 fn effect_of_skip(action: Action) -> &'static str {

@@ -278,9 +278,14 @@ pub fn details(view: SiteView<'_>) -> Option<v1::RecoveryPlan> {
 
 /// The line of `tresor status` for a plan that needs a person.
 pub(crate) fn attention(seen: ClusterView<'_>, vault: VaultId) -> Option<String> {
-    let plan = summary(view(seen.state, seen.presence, vault, (seen.now, seen.now_ms))?)?;
-    let why = match plan.problems.first() {
-        Some(problem) => format!("is {}: {problem}", plan.state),
+    let view = view(seen.state, seen.presence, vault, (seen.now, seen.now_ms))?;
+    let plan = summary(view)?;
+    let problem = plan
+        .problems
+        .first()
+        .map(|problem| format!("is {}: {problem}", plan.state));
+    let why = match view.open_release().or(problem) {
+        Some(why) => why,
         None if plan.left_behind.is_empty() => return None,
         None => format!(
             "has left these VMs behind, without backups: {}",

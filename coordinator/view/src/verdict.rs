@@ -84,7 +84,7 @@ pub(crate) fn is_damaged(state: &State, id: VaultId) -> bool {
 /// The verdict on some vaults, and on their items.
 pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1::ItemCounts) -> v1::Verdict {
     let (mut points, mut damaged, mut stores, mut suspects) = (0, 0, 0, 0);
-    let mut standby_of = Vec::new();
+    let (mut standby_of, mut is_failing_over) = (Vec::new(), false);
     let suspect_in = Vec::from_iter(
         state
             .suspects()
@@ -95,6 +95,7 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
         points += state.points_in(id).harmed as usize;
         damaged += usize::from(is_damaged(state, id));
         stores += dangers(state, id).len();
+        is_failing_over |= state.sites().get(&id).is_some_and(|site| site.active_run().is_some());
         standby_of.extend(
             state
                 .recovery_plan(id)
@@ -142,6 +143,7 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
     let summary = match protected {
         _ if !parts.is_empty() => parts.join("; "),
         0 if !standby_of.is_empty() => format!("this site is the standby of plan {}", standby_of.join(" and ")),
+        0 if is_failing_over => String::from("a failover has not started its VMs yet"),
         0 => String::from("nothing is protected"),
         1 => String::from("your item is safe"),
         all => format!("all {} items are safe", human::count(all)),

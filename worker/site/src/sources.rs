@@ -1,15 +1,21 @@
 //! Checks at the primary whether a release could make each VM's last point. That backup reads the images without QEMU.
 
 use std::path::Path;
+use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_vocabulary::causes::chain;
 use tresor_worker_hypervisor::live::domain::{Domain, is_same_disk};
+use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 use tresor_worker_hypervisor::live::offline_backup::check_disk;
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
 
 use crate::fence::{SAVED_MEMORY, disks, is_partial};
 use crate::{Result, SiteHost, Vm};
+
+/// A backup pauses a VM briefly. So a pause counts only if each of these polls sees it.
+const PAUSE_POLLS: usize = 12;
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl SiteHost<'_> {
     #[doc(hidden)]
@@ -23,6 +29,11 @@ impl SiteHost<'_> {
                 Err(_) if matches!(self.is_defined(vm).await, Ok(false)) => continue,
                 Err(error) => vec![error.0],
             };
+            if self.stays_paused(vm).await {
+                lines.push(String::from(
+                    "the VM is paused, so its guest cannot shut down; resume it or stop it",
+                ));
+            }
             for (list, why) in [
                 (&saved, SAVED_MEMORY),
                 (
@@ -46,6 +57,16 @@ impl SiteHost<'_> {
                 ..vm.report()
             });
         }
+    }
+
+    async fn stays_paused(&self, vm: &Vm) -> bool {
+        for _ in 0..PAUSE_POLLS {
+            if !matches!(self.config.hypervisor.state(vm.uuid).await, Ok(VmRunState::Paused(_))) {
+                return false;
+            }
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+        true
     }
 
     async fn unreadable_disks(&self, vm: &Vm) -> Result<Vec<String>> {

@@ -205,6 +205,9 @@ pub struct FailoverArgs {
     /// Start the disks that this site had when it was fenced; the other site's points become branch points
     #[arg(long, requires = "now", conflicts_with_all = ["at", "consistency"])]
     pub old_disks: bool,
+    /// Start each consistency group from its last common instant, however old that is
+    #[arg(long, requires = "now", conflicts_with = "old_disks")]
+    pub common_instant: bool,
     /// Also start the VMs that were off or deleted at the other site
     #[arg(long)]
     pub start_all: bool,

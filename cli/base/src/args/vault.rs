@@ -52,7 +52,7 @@ pub enum VaultVerb {
     },
     /// Follows a vault of another site, so that its recovery plan can fail over to here
     ///
-    /// --store names this site's store of the vault, and --key-file, --recovery-kit or --key-manager opens it. A standby writes nothing to the store.
+    /// --store names this site's store of the vault, and --key-file, --recovery-kit or --key-manager opens it. A standby writes only its reports there.
     Standby {
         /// The vault's name here
         #[arg(value_name = "NAME")]

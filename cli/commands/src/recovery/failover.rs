@@ -36,6 +36,15 @@ impl Site<'_> {
         self.is(PlanRole::Released) || self.active_run(RunKind::Release).is_some()
     }
 
+    /// Continues the site's halted run.
+    async fn repeat_step(&self) -> Result<RecoveryPlan, CliError> {
+        let request = v1::ContinueRecoveryRunRequest {
+            name: self.plan.vault_id.clone(),
+            ..Default::default()
+        };
+        Ok(self.cluster.continue_recovery_run(request).await?)
+    }
+
     async fn check(&mut self, app: &App) -> Result<(), CliError> {
         self.plan = checked(app, self.cluster, &self.plan.vault_id).await?;
         Ok(())
@@ -64,7 +73,8 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
         let plan = cluster.get_recovery_plan(&here.plan.vault_id).await;
         let plan = plan.doing(|| format!("could not read the plan at site {}", plain(&here.plan.other_site)))?;
         let there = there.insert(Site { cluster, plan });
-        if here.releases() && there.is(PlanRole::Standby) {
+        let is_awaited = there.active_run(RunKind::Failover).is_some_and(|run| run.planned);
+        if there.is(PlanRole::Standby) && (here.releases() || is_awaited && here.is(PlanRole::Primary)) {
             return Box::pin(cancel_release(app, &args, &here, there)).await;
         }
         check_roles(&here, there)?;
@@ -81,6 +91,7 @@ pub async fn fail_over(app: &App, cluster: &Cluster, args: FailoverArgs) -> Repl
         consistency: args.consistency.clone().unwrap_or_default(),
         old_disks: args.old_disks,
         start_all: args.start_all,
+        common_instant: args.common_instant,
         ..Default::default()
     };
     let preview = preview(&args, &request, &here, there.as_ref()).await?;
@@ -141,7 +152,7 @@ async fn preview(
 ) -> Result<v1::FailoverPreview, CliError> {
     // A released cluster has neither conditions nor previews, and would ignore the new options.
     if here.plan.conditions.is_empty() {
-        if args.dry_run || args.start_all {
+        if args.dry_run || args.start_all || args.common_instant {
             return Err(CliError::usage_hint(
                 "the cluster does not know this option",
                 "upgrade its coordinators",
@@ -189,9 +200,11 @@ fn question(plan: &RecoveryPlan, args: &FailoverArgs) -> String {
     }
 }
 
-/// Has the other site release the plan, or follows the release that it has begun.
+/// Has the other site release the plan, or continues the release that it has begun.
 async fn release(app: &App, there: Site<'_>) -> Reply {
+    let is_halted = there.active_run(RunKind::Release).and_then(RecoveryRun::state) == Some(RunState::Halted);
     let plan = match there.releases() {
+        true if is_halted => there.repeat_step().await?,
         true => there.plan,
         false => there.cluster.release_recovery_plan(&there.plan.vault_id).await?,
     };
@@ -212,16 +225,14 @@ async fn cancel_release(app: &App, args: &FailoverArgs, here: &Site<'_>, there: 
         let cancelled = there.cluster.cancel_recovery_run(&there.plan.vault_id).await;
         cancelled.doing(|| format!("could not cancel the failover at site {other}"))?;
     }
+    if !here.releases() {
+        let text = || format!("the move is cancelled, and site {site} is still the primary");
+        return Ok(app.screen.answer(&here.plan, text));
+    }
     let name = here.plan.vault_id.clone();
     let plan = match here.active_run(RunKind::Restart).map(RecoveryRun::state) {
         None => here.cluster.cancel_recovery_run(&name).await?,
-        Some(Some(RunState::Halted)) => {
-            let request = v1::ContinueRecoveryRunRequest {
-                name,
-                ..Default::default()
-            };
-            here.cluster.continue_recovery_run(request).await?
-        }
+        Some(Some(RunState::Halted)) => here.repeat_step().await?,
         Some(_) => here.plan.clone(),
     };
     follow(app, here.cluster, plan, |plan| &plan.run, args.run.detach).await

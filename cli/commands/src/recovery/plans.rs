@@ -162,6 +162,10 @@ pub(super) async fn check(app: &App, cluster: &Cluster, name: &str) -> Reply {
         !plan.awaits_report || begun.elapsed() > REPORT_TIMEOUT
     })
     .await?;
+    if plan.awaits_report {
+        app.screen
+            .note("no new report has arrived, so this result uses the last one");
+    }
     Ok(app
         .screen
         .answer(&plan, || output::readiness(&plan))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::rows::Worker;
-use tresor_coordinator_state::site::{PlanStep, RunKind, RunMachine, RunOptions, Site};
+use tresor_coordinator_state::site::{FailoverFlags, PlanStep, RunKind, RunMachine, RunOptions, Site};
 use tresor_coordinator_state::stores::Store;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
@@ -63,13 +63,23 @@ pub(super) fn peer<'s>(state: &'s State, vault: VaultId, site: &Site) -> Option<
         .find(|(_, store)| Some(store.region.as_str()) == site.other_site())
 }
 
+/// What to do with a consistency group whose last common instant is too old.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OldInstant {
+    /// Choose it, and report a gap.
+    Report,
+    /// A person has chosen it.
+    Accept,
+    /// Choose a later instant, without the VMs that hold the group back.
+    Skip,
+}
+
 /// The newest points among the `usable` ones, and what is wrong with that set.
-/// `accepts_mixed`: a consistency group whose common instant is too old goes on without the VMs that hold it back.
-pub(super) fn newest_set(
+fn newest_set(
     state: &State,
     site: &Site,
     usable: &dyn Fn(PointId) -> bool,
-    accepts_mixed: bool,
+    old_instant: OldInstant,
 ) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
     let (mut chosen, mut gaps) = (BTreeMap::new(), Vec::new());
     let points = |item: ItemId| {
@@ -122,7 +132,7 @@ pub(super) fn newest_set(
         let time = |id: PointId| state.rank(id).unwrap_or_default().1;
         let newest = items.iter().map(|item| time(chosen[item])).max().unwrap_or_default();
         let is_late = |id: PointId| site.plan().is_ok_and(|plan| newest.since(time(id)) > plan.rpo);
-        if !is_late(whole[0].1) {
+        if !is_late(whole[0].1) || old_instant == OldInstant::Accept {
             chosen.extend(whole);
             continue;
         }
@@ -137,13 +147,13 @@ pub(super) fn newest_set(
                 names.join(" and ")
             }
         ));
-        match accepts_mixed {
-            true => chosen.extend(
+        match old_instant {
+            OldInstant::Skip => chosen.extend(
                 of_one_instant(&current)
                     .filter(|rest| !is_late(rest[0].1))
                     .unwrap_or_default(),
             ),
-            false => chosen.extend(whole),
+            OldInstant::Report | OldInstant::Accept => chosen.extend(whole),
         }
     }
     (chosen, gaps)
@@ -170,6 +180,10 @@ impl<'s> SiteView<'s> {
 
     /// The points that a failover with these options would use here.
     pub fn points(self, options: &RunOptions) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
+        self.points_with(options, self.evidence().flags_of(options.nonce))
+    }
+
+    fn points_with(self, options: &RunOptions, flags: FailoverFlags) -> (BTreeMap<ItemId, PointId>, Vec<String>) {
         let (state, site) = (self.state, self.site);
         if let Some(release) = self.released_points(options) {
             return (release.clone(), Vec::new());
@@ -192,7 +206,12 @@ impl<'s> SiteView<'s> {
                     && options.consistency.is_none_or(|least| row.consistency >= least)
             })
         };
-        newest_set(state, site, &usable, options.accepts_gaps)
+        let old_instant = match (flags.uses_common_instant, options.accepts_gaps) {
+            (true, _) => OldInstant::Accept,
+            (false, true) => OldInstant::Skip,
+            (false, false) => OldInstant::Report,
+        };
+        newest_set(state, site, &usable, old_instant)
     }
 
     /// The points that the standby site has, as far as this site knows.
@@ -203,7 +222,7 @@ impl<'s> SiteView<'s> {
         let (state, peer) = (self.state, peer(self.state, self.vault, self.site));
         let is_there =
             |id| state.is_current(id) && peer.is_some_and(|(store, _)| state.restores(self.vault, store, id));
-        newest_set(state, self.site, &is_there, false)
+        newest_set(state, self.site, &is_there, OldInstant::Report)
     }
 
     pub(super) fn has_label(self, step: &PlanStep, worker: &Worker) -> bool {
@@ -280,7 +299,7 @@ impl<'s> SiteView<'s> {
         kind: RunKind,
         options: &RunOptions,
     ) -> Result<BTreeMap<ItemId, RunMachine>, ChoiceError> {
-        let (machines, gaps) = self.machines_and_gaps(kind, options);
+        let (machines, gaps) = self.machines_and_gaps(kind, options, self.evidence().flags_of(options.nonce));
         match (gaps.is_empty(), machines.is_empty()) {
             (true, true) => Err(ChoiceError::NoVm),
             (false, none) if none || !options.accepts_gaps => Err(ChoiceError::Gaps(gaps)),
@@ -292,13 +311,14 @@ impl<'s> SiteView<'s> {
         self,
         kind: RunKind,
         options: &RunOptions,
+        flags: FailoverFlags,
     ) -> (BTreeMap<ItemId, RunMachine>, Vec<Gap>) {
         let (state, site) = (self.state, self.site);
         let stays = kind == RunKind::Release || options.uses_old_disks;
         let ((points, gaps), hosts) = if stays {
             Default::default()
         } else {
-            (self.points(options), self.placement())
+            (self.points_with(options, flags), self.placement())
         };
         let mut gaps = Vec::from_iter(gaps.into_iter().map(Gap::Points));
         if kind == RunKind::Release
@@ -360,7 +380,7 @@ impl<'s> SiteView<'s> {
                 RunKind::Release => {
                     seen.is_some_and(|(_, power)| power == PowerState::Off) && came.is_none_or(|came| came.stays_off)
                 }
-                RunKind::Failover => self.stays_off(item, options),
+                RunKind::Failover => self.stays_off(item, options, flags),
                 RunKind::Restart | RunKind::Drill => false,
             };
             machines.insert(

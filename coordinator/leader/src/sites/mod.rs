@@ -107,6 +107,7 @@ pub fn due(state: &State, presence: &mut Presence, now: Time, now_ms: u64) -> Ve
             .as_ref()
             .filter(|_| scans && view.is_primary() && replicates)
         {
+            commands.extend(view.cancel_split_batches());
             commands.extend(view.replicate(plan));
             if expires {
                 commands.extend(view.expire(plan));

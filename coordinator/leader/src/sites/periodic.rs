@@ -186,7 +186,23 @@ impl<'s> SiteView<'s> {
             .collect()
     }
 
-    /// The hourly checks of hosts.
+    /// The time between two checks of a host. A finding is checked again soon, so that it does not outlast its cause.
+    fn inspection_pause(self, host: &str, machines: &Machines) -> i64 {
+        let has_problem = self
+            .site
+            .hosts
+            .get(host)
+            .is_some_and(|known| !known.result.problems.is_empty());
+        let mut obstacles = machines
+            .iter()
+            .filter_map(|(item, _)| self.evidence().obstacles.get(item));
+        match has_problem || obstacles.any(|found| !found.is_empty()) {
+            true => 6 * self.beat(),
+            false => HOUR,
+        }
+    }
+
+    /// The periodic checks of hosts.
     pub(super) fn inspections(self) -> Vec<(SiteJob, i64)> {
         let site = self.site;
         if self.is_primary() && !site.is_moving() {
@@ -208,15 +224,16 @@ impl<'s> SiteView<'s> {
                             .zip(limit)
                             .is_some_and(|(since, limit)| self.now.since(since) >= limit)
                 });
+                let pause = if known.is_some() {
+                    self.beat()
+                } else if site.record.plan.is_some() {
+                    self.inspection_pause(host, &machines)
+                } else {
+                    i64::MAX
+                };
                 (
                     self.job_for(SiteOperation::Autostart { despite_silence }, host, machines),
-                    if known.is_some() {
-                        self.beat()
-                    } else if site.record.plan.is_some() {
-                        HOUR
-                    } else {
-                        i64::MAX
-                    },
+                    pause,
                 )
             };
             // ◆ A host that was never fenced may have a stale copy.
@@ -255,8 +272,8 @@ impl<'s> SiteView<'s> {
             }
         }
         let job = |(host, (machines, checks))| {
-            let checks = Vec::from_iter(checks);
-            (self.job_for(SiteOperation::Inspect { checks }, host, machines), HOUR)
+            let (checks, pause) = (Vec::from_iter(checks), self.inspection_pause(host, &machines));
+            (self.job_for(SiteOperation::Inspect { checks }, host, machines), pause)
         };
         hosts.into_iter().map(job).collect()
     }

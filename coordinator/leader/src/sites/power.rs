@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use tresor_coordinator_state::command::Command;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::observations::Observation;
-use tresor_coordinator_state::site::{RunOptions, SiteObservation};
+use tresor_coordinator_state::site::{FailoverFlags, RunOptions, SiteObservation};
 use tresor_vocabulary::ids::ItemId;
 
 use super::SiteView;
@@ -62,8 +62,8 @@ impl SiteView<'_> {
     }
 
     /// Whether a failover with these options leaves a VM off.
-    pub(super) fn stays_off(self, item: ItemId, options: &RunOptions) -> bool {
-        if self.evidence().starts_all == Some(options.nonce) {
+    pub(super) fn stays_off(self, item: ItemId, options: &RunOptions, flags: FailoverFlags) -> bool {
+        if flags.starts_all {
             return false;
         }
         if self.released_points(options).is_some() {

@@ -2,7 +2,7 @@
 
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::JobState;
-use tresor_coordinator_state::site::{Action, Plan, Run, RunKind, RunMachine, RunOptions};
+use tresor_coordinator_state::site::{Action, FailoverFlags, Plan, Run, RunKind, RunMachine, RunOptions};
 use tresor_proto::v1;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, PointId};
@@ -13,8 +13,8 @@ use super::{Gap, SiteView};
 #[doc(hidden)]
 impl SiteView<'_> {
     /// What a failover with these options would do now.
-    pub fn preview(self, plan: &Plan, options: &RunOptions) -> v1::FailoverPreview {
-        let (mut machines, mut gaps) = self.machines_and_gaps(RunKind::Failover, options);
+    pub fn preview(self, plan: &Plan, options: &RunOptions, flags: FailoverFlags) -> v1::FailoverPreview {
+        let (mut machines, mut gaps) = self.machines_and_gaps(RunKind::Failover, options, flags);
         if options.is_planned && self.released_points(options).is_none() {
             // The release makes new points, also for a VM that has none yet.
             gaps.retain(|gap| !matches!(gap, Gap::Points(_)));
@@ -22,7 +22,7 @@ impl SiteView<'_> {
                 let machine = RunMachine {
                     step: self.site.record.members[&item].step,
                     host: host.to_owned(),
-                    stays_off: self.stays_off(item, options),
+                    stays_off: self.stays_off(item, options, flags),
                     ..RunMachine::default()
                 };
                 (item, machine)
@@ -133,19 +133,12 @@ impl SiteView<'_> {
         Some(format!("it does not use its newer point of {time}{damaged}"))
     }
 
-    /// The time for `--at` that starts all consistency groups from their last common instants, if one of those is too old.
-    pub fn common_instant(self, options: &RunOptions) -> Option<Time> {
+    /// Whether the last common instant of a consistency group is so old that a person must choose.
+    pub fn has_old_instant(self, options: &RunOptions) -> bool {
         let mixed = RunOptions {
             accepts_gaps: true,
             ..*options
         };
-        let ((common, _), (newest, _)) = (self.points(options), self.points(&mixed));
-        let step_of = |item: &ItemId| self.site.record.members.get(item).map(|member| member.step);
-        let end_of_group = |item: &ItemId| {
-            let group = common.iter().filter(|(other, _)| step_of(other) == step_of(item));
-            group.filter_map(|(_, id)| Some(self.state.rank(*id)?.1)).max()
-        };
-        let held_back = common.iter().filter(|(item, point)| newest.get(item) != Some(point));
-        held_back.filter_map(|(item, _)| end_of_group(item)).min()
+        self.points(options).0 != self.points(&mixed).0
     }
 }

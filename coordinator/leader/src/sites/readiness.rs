@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::site::{MEMBERS_MAX, Plan, Progress, RunKind, RunOptions, SiteTask, StepKind};
+use tresor_coordinator_state::site::{
+    FailoverFlags, MEMBERS_MAX, Plan, Progress, RunKind, RunOptions, SiteTask, StepKind,
+};
 use tresor_vocabulary::human;
 use tresor_vocabulary::values::{ConditionState, PlanConditionKind};
 
@@ -170,7 +172,8 @@ impl SiteView<'_> {
         // During a run, VMs are expected to be missing. The node of one command may not have seen them yet.
         let is_settled = self.site.active_run().is_none() && !self.site.is_moving();
         let knows_vms = self.presence.knows_machines(self.now_ms) && !self.presence.machines().is_empty();
-        for gap in self.machines_and_gaps(RunKind::Release, &RunOptions::default()).1 {
+        let (_, gaps) = self.machines_and_gaps(RunKind::Release, &RunOptions::default(), FailoverFlags::default());
+        for gap in gaps {
             match gap {
                 Gap::PeerBehind => problems.push(self.missing_peer().unwrap_or_else(|| gap.to_string())),
                 Gap::NoHostHas(name) if is_settled && knows_vms => {

@@ -9,7 +9,7 @@ use tresor_coordinator_state::rows::JobState;
 use tresor_coordinator_state::site::{Action, Plan, SiteChange};
 use tresor_coordinator_state::work::GroupBackupJob;
 use tresor_coordinator_state::{BATCH_MAX, State};
-use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::SiteView;
@@ -76,7 +76,9 @@ impl SlowVms {
             let took = job.attempts.last().map_or(0, |attempt| at.since(attempt.started));
             match (job.state, job.spec.work.items()) {
                 // Only the VMs without a point are left in the job.
-                (JobState::Cancelled, items) if !job.cancel_requested => self.items.extend(items),
+                (JobState::Cancelled, items) if !job.cancel_requested && !job.attempts.is_empty() => {
+                    self.items.extend(items);
+                }
                 (JobState::Done { .. }, [item]) if took < GroupBackupJob::TIME_SLICE_MS.into() => {
                     self.items.remove(item);
                 }
@@ -105,6 +107,20 @@ impl SiteView<'_> {
         slow.sort_by_key(|item| self.state.newest_point(*item).and_then(|id| self.state.rank(id)));
         slow.truncate(most.saturating_sub(all.items.iter().filter(is_busy).count()));
         slow
+    }
+
+    /// Cancels the queued jobs whose VMs no longer share a host. No worker could take them, so they would block the remaining VMs.
+    pub(super) fn cancel_split_batches(self) -> impl Iterator<Item = Command> {
+        let is_split = move |id: &JobId| {
+            let job = self.state.jobs().get(id).filter(|job| job.spec.is_replication());
+            let queued = job.filter(|job| matches!(job.state, JobState::Queued { .. }));
+            let items = queued.into_iter().flat_map(|job| job.spec.work.items());
+            let hosts = items.map(|item| self.source_of(*item).map(|(host, _)| host));
+            BTreeSet::from_iter(hosts).len() > 1
+        };
+        let members = self.site.record.members.keys();
+        let open = BTreeSet::from_iter(members.filter_map(|item| self.state.open_backup(*item)));
+        open.into_iter().filter(is_split).map(|job| Command::Cancel { job })
     }
 
     /// One job for each host and tick, and one for each slow VM. A consistency group has its own jobs, which share a barrier.

@@ -63,9 +63,16 @@ impl SiteView<'_> {
         }
     }
 
-    /// Whether a standby that reports has yet to check this version of the plan, in this term.
+    /// Whether a standby that reports has yet to answer the newest record.
     #[doc(hidden)]
     pub fn awaits_report(self) -> bool {
+        let received = self.evidence().report().filter(|received| !received.is_stale(self.now));
+        let is_behind = received.is_some_and(|received| received.report.stamp.serial < self.site.record.stamp.serial);
+        self.has_unchecked_version() || is_behind && self.is_primary() && !self.site.is_moving()
+    }
+
+    /// Whether a standby that reports has yet to check this version of the plan, in this term.
+    fn has_unchecked_version(self) -> bool {
         let received = self.evidence().report().filter(|received| !received.is_stale(self.now));
         let checked = received.map(|received| (received.report.stamp.term, received.report.version));
         !self.is_standby() && checked.is_some_and(|checked| checked != (self.site.term(), self.site.record.version))
@@ -85,7 +92,7 @@ impl SiteView<'_> {
                 "site {site} has not reported for {}; if it is gone for good, run `tresor recovery forget {plan} --standby`",
                 span(self.now.since(received.at))
             )
-        } else if self.awaits_report() {
+        } else if self.has_unchecked_version() {
             format!("site {site} has not checked the plan since its last change")
         } else {
             let mut condition = self.reported(kind, &received.report.preflight);

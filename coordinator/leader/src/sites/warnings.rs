@@ -23,8 +23,16 @@ impl<'s> SiteView<'s> {
     pub fn left_behind(self, plan: &Plan) -> Vec<&'s str> {
         let (site, record) = (self.site, &self.site.record);
         if !self.is_standby() {
-            let is_back =
-                |name: &&str| site.active_run().is_none() && record.members.values().any(|vm| vm.name == *name);
+            let is_backed_up = |item: ItemId| {
+                let newest = self.state.newest_point(item).and_then(|id| self.state.rank(id));
+                newest.is_some_and(|(term, _)| term == site.term())
+            };
+            let is_back = |name: &&str| {
+                record
+                    .members
+                    .iter()
+                    .any(|(item, vm)| vm.name == *name && is_backed_up(*item))
+            };
             let names = self.evidence().left_behind.iter().map(String::as_str);
             return names.filter(|name| !is_back(name)).collect();
         }
@@ -41,12 +49,26 @@ impl<'s> SiteView<'s> {
         vms.map(|item| self.name(*item)).filter(is_named).collect()
     }
 
+    /// Describes a finished release that no failover has taken up, as far as this site knows.
+    #[doc(hidden)]
+    pub fn open_release(self) -> Option<String> {
+        let site = self.site;
+        let standby = if self.is_standby() {
+            &site.name
+        } else {
+            site.other_site()?
+        };
+        (site.record.release.is_some() && site.active_run().is_none())
+            .then(|| format!("is released, and its VMs are shut down until site {standby} starts its failover"))
+    }
+
     pub(super) fn warnings(self, plan: &Plan) -> Vec<String> {
         let site = self.site;
         let mut warnings = match self.is_standby() {
             true => self.standby_warnings(plan),
             false => self.primary_warnings(),
         };
+        warnings.extend(self.open_release().map(|state| format!("the plan {state}")));
         let left = self.left_behind(plan);
         if !left.is_empty() {
             let at = if self.is_standby() {
@@ -139,7 +161,7 @@ impl<'s> SiteView<'s> {
             .get(&self.vault)
             .map_or(&[][..], |keys| &keys.listing.slots);
         // After a failover, this site may itself have the standby's slot.
-        let is_first_primary = site.record.forks.is_empty() && !self.presence.is_of_home();
+        let is_first_primary = site.record.forks.is_empty() && !site.is_moving() && !self.presence.is_of_home();
         if is_first_primary && !slots.iter().any(|slot| is_standby_slot(&slot.name)) {
             let cure = match state.managed_keys(self.vault) {
                 Some(_) => "tresor vault key add standby --key-manager NAME:KEY",

@@ -5,7 +5,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind, VaultOrigin, VaultSpec, Work};
 use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::observations::Observation;
-use tresor_coordinator_state::site::{Progress, RunKind, RunOptions, SiteChange, SiteObservation};
+use tresor_coordinator_state::site::{FailoverFlags, Progress, RunKind, RunOptions, SiteChange, SiteObservation};
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{convert, drills, fields, plan_file, resolve, sites};
 use tresor_proto::site::SiteOperation;
@@ -309,7 +309,7 @@ impl Services {
                     .ok_or_else(|| Refused::invalid("consistency", "must be crash, filesystem or application"))?,
             );
         }
-        let chooses = options.at.is_some() || options.consistency.is_some();
+        let chooses = options.at.is_some() || options.consistency.is_some() || message.common_instant;
         if (chooses || message.old_disks) && !message.now || chooses && message.old_disks {
             return Err(Refused::invalid(
                 "now",
@@ -339,12 +339,7 @@ impl Services {
             // The preview is refused whenever the run would be.
             let role = (view.is_standby(), state.check_not_fenced(vault).is_err());
             let run = view.site.new_run((RunKind::Failover, options), role, (0, view.now))?;
-            let mut preview = view.preview(&run.plan, &options);
-            preview
-                .machines
-                .iter_mut()
-                .for_each(|vm| vm.stays_off &= !message.start_all);
-            Ok(preview)
+            Ok(view.preview(&run.plan, &options, failover_flags(&message)))
         })
         .await
     }
@@ -385,7 +380,8 @@ impl Services {
         message: v1::StartFailoverRequest,
     ) -> Answer<v1::RecoveryPlan> {
         let options = self.failover_options(&message)?;
-        if message.start_all {
+        let flags = failover_flags(&message);
+        if flags != FailoverFlags::default() {
             let (vault, is_running) = self
                 .look(|state| {
                     let vault = sites::resolve(state, &message.name)?;
@@ -395,7 +391,7 @@ impl Services {
                 .await?;
             // A repeated request must not take the choice from the run that it has started.
             if !is_running {
-                self.observe_site(vault, SiteObservation::StartsAll(options.nonce))
+                self.observe_site(vault, SiteObservation::Flags(options.nonce, flags))
                     .await?;
             }
         }
@@ -464,5 +460,12 @@ impl Services {
             ))
         };
         self.job_of(self.enqueue(caller, key, None, 0, build).await?, "recovery")
+    }
+}
+
+fn failover_flags(message: &v1::StartFailoverRequest) -> FailoverFlags {
+    FailoverFlags {
+        starts_all: message.start_all,
+        uses_common_instant: message.common_instant,
     }
 }

@@ -1,7 +1,7 @@
 //! What the leader concludes from reports, power states, old instants and slow VMs.
 
 use tresor_coordinator_state::observations::{OBSERVATIONS_FORM, Observation};
-use tresor_coordinator_state::site::{Preflight, SiteObservation, StandbyReport};
+use tresor_coordinator_state::site::{FailoverFlags, Pairing, Preflight, SiteObservation, StandbyReport};
 use tresor_vocabulary::values::{ConditionState, PlanConditionKind};
 
 use super::*;
@@ -35,7 +35,7 @@ impl Lead {
         let (record, now) = (self.story.state.site_record(MAIN).unwrap(), self.story.now);
         let observation = SiteObservation::Standby {
             object: format!("reports/{}", self.story.state.marks().applied),
-            slot: String::new(),
+            slot: String::from("standby"),
             report: StandbyReport {
                 stamp: record.stamp,
                 version: record.version,
@@ -161,7 +161,7 @@ fn a_vm_counts_as_off_after_a_minute_but_not_while_its_host_is_silent() {
             at,
             ..RunOptions::default()
         };
-        [off, deleted, running].map(|item| lead.view(MAIN).stays_off(item, &options))
+        [off, deleted, running].map(|item| lead.view(MAIN).stays_off(item, &options, FailoverFlags::default()))
     };
     lead.ticks(5, 10 * SECOND);
     assert_eq!(stay_off(&lead, None), [false; 3]);
@@ -205,10 +205,17 @@ fn halted_by_an_old_instant() -> Lead {
 fn an_instant_that_misses_the_rpo_halts_a_failover_and_a_person_has_both_choices() {
     for wants_newest in [true, false] {
         let mut lead = halted_by_an_old_instant();
+        assert!(lead.view(SHOP).has_old_instant(&run(&lead).options));
         let options = RunOptions {
-            at: lead.view(SHOP).common_instant(&run(&lead).options),
+            nonce: 7,
             ..run(&lead).options
         };
+        let flags = FailoverFlags {
+            uses_common_instant: true,
+            starts_all: false,
+        };
+        let observation = SiteObservation::Flags(options.nonce, flags);
+        lead.story.does(Command::Observe(Observation::Site(SHOP, observation)));
         let change = match wants_newest {
             true => SiteChange::Continue {
                 step: None,
@@ -280,4 +287,41 @@ fn the_neighbours_of_a_slow_vm_get_a_point_at_every_tick() {
         }
     }
     assert!(lead.readiness(MAIN).problems[0].starts_with("the RPO of vm-1 is"));
+}
+
+#[test]
+fn a_vm_that_is_deleted_while_its_batch_is_queued_does_not_block_its_neighbours() {
+    let mut lead = Lead::primary();
+    lead.pass(30 * SECOND);
+    assert_eq!(lead.replications()[0].1.len(), 3);
+    let seen = ["vm-0", "vm-2"].map(|name| (MachineId(item_id(name, MAIN).0), reported(name.to_owned())));
+    lead.presence
+        .note_machines(&lead.story.state, lead.hosts[1], seen.into());
+    (0..2).for_each(|_| lead.pass(SECOND));
+    let sizes = Vec::from_iter(lead.replications().iter().map(|(_, items)| items.len()));
+    assert_eq!(sizes, [2]);
+}
+
+#[test]
+fn a_report_after_the_deadline_confirms_no_pairing() {
+    for (left, is_confirmed) in [(MINUTE, true), (-MINUTE, false)] {
+        let mut lead = Lead::primary();
+        let deadline = Pairing::ConfirmBy(lead.story.now.plus(left));
+        let observation = SiteObservation::Pairing(String::from("standby"), Some(deadline));
+        lead.story.does(Command::Observe(Observation::Site(MAIN, observation)));
+        lead.reads_report(&[]);
+        assert_eq!(lead.view(MAIN).evidence().pairings.is_empty(), is_confirmed);
+        assert_eq!(lead.verdict().1, is_confirmed);
+    }
+}
+
+#[test]
+fn a_check_at_the_primary_asks_for_a_new_report_and_keeps_the_plan_ready() {
+    let mut lead = Lead::primary();
+    lead.reads_report(&[]);
+    lead.changes(MAIN, SiteChange::Check);
+    assert!(lead.view(MAIN).awaits_report());
+    assert_eq!(lead.verdict(), (ConditionState::True, true));
+    lead.reads_report(&[]);
+    assert!(!lead.view(MAIN).awaits_report());
 }

@@ -1,8 +1,8 @@
 //! The story goes on with site recovery, which came in log version 14. A primary site becomes the standby, and fails back.
 
 use tresor_coordinator_site::{
-    Action, MachineResult, Pairing, Preflight, PrimaryReport, Progress, RunKind, RunMachine, RunOptions, Site,
-    SiteChange, SiteObservation, SiteResult, SiteTask, StandbyReport, StartFindings, StepEvent, StepSlot,
+    Action, FailoverFlags, MachineResult, Pairing, Preflight, PrimaryReport, Progress, RunKind, RunMachine, RunOptions,
+    Site, SiteChange, SiteObservation, SiteResult, SiteTask, StandbyReport, StartFindings, StepEvent, StepSlot,
 };
 
 use super::super::samples::{site_job, site_plan, tagged};
@@ -43,7 +43,13 @@ pub(super) fn observe_plan(bench: &mut Bench) {
             slot: String::from("standby"),
             report: StandbyReport::default(),
         },
-        SiteObservation::StartsAll(NONCE),
+        SiteObservation::Flags(
+            NONCE,
+            FailoverFlags {
+                starts_all: true,
+                uses_common_instant: false,
+            },
+        ),
     ] {
         bench.by(Actor::Cluster, Command::Observe(Observation::Site(SHOP, observation)));
     }
