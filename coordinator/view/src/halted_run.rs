@@ -9,7 +9,7 @@ pub(crate) fn next_commands(view: SiteView<'_>, run: &Run) -> Vec<RecoveryComman
         return Vec::new();
     };
     let (here, there) = (view.site.name.as_str(), view.site.other_site().unwrap_or_default());
-    let recovery = |verb: &str, options: &str| format!("tresor recovery {verb} {}{options}", run.plan.name);
+    let for_plan = |command: &str, options: &str| format!("{command} {}{options}", run.plan.name);
     let mut commands = Vec::new();
     let mut add = |site: &str, command: String, effect: &str| {
         commands.push(RecoveryCommand {
@@ -20,38 +20,46 @@ pub(crate) fn next_commands(view: SiteView<'_>, run: &Run) -> Vec<RecoveryComman
     };
 
     if matches!(action, Action::Plan(step) if matches!(run.plan.steps[step].kind, StepKind::Manual(_))) {
-        add(here, recovery("continue", ""), "confirms that the manual step is done");
+        add(
+            here,
+            for_plan("tresor recovery continue", ""),
+            "confirms that the manual step is done",
+        );
     } else {
         add(
             here,
-            recovery("continue", ""),
+            for_plan("tresor recovery continue", ""),
             "repeats the step, once you have mended its cause",
         );
         if run.is_skippable(action) {
-            add(here, recovery("continue", " --skip"), effect_of_skip(action));
+            add(
+                here,
+                for_plan("tresor recovery continue", " --skip"),
+                effect_of_skip(action),
+            );
         }
     }
     if let Some(effect) = effect_of_cancel(run, action) {
-        add(here, recovery("cancel", ""), effect);
+        add(here, for_plan("tresor recovery cancel", ""), effect);
     }
     match (run.kind, action) {
         (RunKind::Failover, Action::Choose) if view.has_old_instant(&run.options) => {
             let effect = "starts the group from its last common instant, and all other VMs from their newest points";
             add(
                 here,
-                recovery("failover", &options_for_common_instant(view, run)),
+                for_plan("tresor recovery failover", &options_for_common_instant(view, run)),
                 effect,
             );
         }
         (RunKind::Failover, Action::AwaitRelease) => {
             add(
                 there,
-                recovery("release", ""),
+                for_plan("tresor recovery release", ""),
                 "shuts the VMs down there; then continue here",
             );
             add(
                 here,
-                recovery("failover", " --now"),
+                for_plan("tresor recovery failover", " --now"),
                 "does not wait for the other site, and loses its last writes",
             );
         }
@@ -64,11 +72,11 @@ pub(crate) fn next_commands(view: SiteView<'_>, run: &Run) -> Vec<RecoveryComman
     let is_released = run.kind == RunKind::Failover && run.options.is_planned && run.has_passed(Action::AwaitRelease);
     if is_released || view.state.can_go_back(view.vault, run) {
         let effect = format!("takes the VMs back and loses no write; CLUSTER is the login of site {here}");
-        add(there, recovery("failback", " --from CLUSTER"), &effect);
+        add(there, for_plan("tresor recovery failback", " --from CLUSTER"), &effect);
     }
     if run.goes_back() {
         let effect = "does not wait for this site, whose VMs you must stop first, and loses their last writes";
-        add(there, recovery("failback", " --now"), effect);
+        add(there, for_plan("tresor recovery failback", " --now"), effect);
     }
     commands
 }

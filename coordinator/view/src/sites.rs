@@ -136,6 +136,9 @@ fn condition(view: SiteView<'_>, condition: PlanCondition) -> v1::RecoveryCondit
         (Kind::LastPoints, Is::Unknown) => "the primary's disks are not checked",
         (Kind::Start, Is::True) => "the standby can start the VMs",
         (Kind::Start, Is::False) => "the standby could not start all VMs",
+        (Kind::Start, Is::Unknown) if !is_here && view.state.site_evidence(view.vault).report().is_none() => {
+            "the standby is not checked, because it writes no reports"
+        }
         (Kind::Start, Is::Unknown) => "the standby is not checked",
     };
     v1::RecoveryCondition {

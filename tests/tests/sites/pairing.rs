@@ -11,7 +11,7 @@ use crate::in_process::key;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fault_of_the_standby_reaches_the_primary_in_a_sealed_report() {
-    let world = World::paired(false).await;
+    let mut world = World::paired(false).await;
     let [a, b] = &world.sites;
     let status = call!(b, get_status, GetStatusRequest {}).unwrap();
     assert_eq!(status.verdict.unwrap().summary, "this site is the standby of plan shop");
@@ -30,6 +30,23 @@ async fn a_fault_of_the_standby_reaches_the_primary_in_a_sealed_report() {
     b.host.lacks_bridge.store(false, Ordering::Relaxed);
     b.check().await;
     world.until_reported(A, "true").await;
+
+    world.sites[B].cut_power().await;
+    let a = &world.sites[A];
+    a.check().await;
+    let (name, standby, old_disks) = (PLAN.into(), true, String::new());
+    let plan = call!(
+        a,
+        forget_recovery_part,
+        ForgetRecoveryPartRequest {
+            idempotency_key: key(),
+            name,
+            standby,
+            old_disks
+        }
+    )
+    .unwrap();
+    assert!(plan.conditions[3].why.starts_with("the standby is not checked"));
 }
 
 async fn export(site: &Site, within: &str) -> v1::VaultKeyFile {

@@ -141,12 +141,6 @@ impl<'s> SiteView<'s> {
 
     fn primary_warnings(self) -> Vec<String> {
         let (state, site, mut warnings) = (self.state, self.site, Vec::new());
-        if self.evidence().report().is_none() {
-            warnings.push(format!(
-                "the standby is not checked, because site {} writes no reports; `tresor recovery check` there checks it",
-                site.other_site().unwrap_or_default()
-            ));
-        }
         warnings.extend(self.evidence().pairings.iter().map(|(slot, pairing)| match pairing {
             Pairing::ConfirmBy(deadline) => format!(
                 "key slot {slot} will be removed unless a report of the standby confirms it before {}",

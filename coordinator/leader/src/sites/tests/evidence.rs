@@ -82,7 +82,6 @@ impl Lead {
 fn a_standby_counts_once_it_has_reported_and_until_a_person_forgets_it() {
     let mut lead = Lead::primary();
     assert_eq!(lead.verdict(), (ConditionState::Unknown, true));
-    assert!(lead.readiness(MAIN).warnings[0].starts_with("the standby is not checked"));
     lead.reads_report(&[String::from("no space")]);
     assert_eq!(lead.verdict(), (ConditionState::False, false));
     lead.reads_report(&[]);
