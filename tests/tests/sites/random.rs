@@ -67,6 +67,9 @@ impl Story {
         println!("{} at site {from}", ["fire", "partition", "release"][kind as usize]);
         if kind == 2 {
             self.world.settle(from).await?;
+            // A new leader holds its report back until its workers have listed their VMs. This test shortens that wait, but not their scans.
+            let has_host = async |plan: &v1::RecoveryPlan| !plan.machines[0].host.is_empty();
+            self.world.sites[to].until("it knows its host", has_host).await;
             let wanted = self.world.disk(from).await.unwrap();
             self.world.sites[from].release().await;
             self.disturb_run(from).await;

@@ -171,6 +171,17 @@ fn a_vm_counts_as_off_after_a_minute_but_not_while_its_host_is_silent() {
     assert_eq!(stay_off(&lead, Some(before)), [false; 3]);
 }
 
+#[test]
+fn a_new_leader_of_a_standby_reports_no_missing_host_before_its_workers_have_listed_their_vms() {
+    let mut lead = standby().upgraded();
+    lead.presence = Presence::default();
+    lead.ticks(5, SECOND);
+    let view = lead.view(SHOP);
+    assert!(lead.readiness(SHOP).problems.concat().contains("no host with libvirt"));
+    let reports_after = |now_ms| SiteView { now_ms, ..view }.reports().is_some();
+    assert_eq!([30_000, 60_000].map(reports_after), [false, true]);
+}
+
 /// A failover in which `vm-1` has had no point for an hour, while `vm-0` of its group has a fresh one.
 fn halted_by_an_old_instant() -> Lead {
     let mut lead = standby().upgraded();
