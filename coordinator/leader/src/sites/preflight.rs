@@ -82,9 +82,7 @@ impl SiteView<'_> {
         };
         if received.report.answers(asked) {
             if received.report.is_seeding {
-                return fail_with(&[format!(
-                    "site {site} cannot read a point of each VM; `tresor recovery check` there names them"
-                )]);
+                return fail_with(&[self.unreadable_points()]);
             }
             let problems = received.report.preflight.problems.iter();
             return fail_with(&Vec::from_iter(

@@ -30,9 +30,12 @@ impl SiteView<'_> {
             is_seeding: found.is_seeding,
             preflight: Preflight::new(start.evidence, &start.problems),
         };
+        let says_the_same = |last: &StandbyReport| {
+            last.preflight.problems == report.preflight.problems && last.is_seeding == report.is_seeding
+        };
         let pause = match self.last_report() {
             Some(last) if last.stamp != report.stamp => 0,
-            Some(last) if last.preflight.problems == report.preflight.problems => REPORT_BEATS * self.beat(),
+            Some(last) if says_the_same(&last) => REPORT_BEATS * self.beat(),
             _ => self.beat(),
         };
         let content = report.encode();
@@ -94,12 +97,20 @@ impl SiteView<'_> {
             )
         } else if self.has_unchecked_version() {
             format!("site {site} has not checked the plan since its last change")
+        } else if received.report.is_seeding && received.report.preflight.problems.is_empty() {
+            self.unreadable_points()
         } else {
             let mut condition = self.reported(kind, &received.report.preflight);
             condition.evidence = condition.evidence.map(|checked| checked.min(received.at));
             return condition;
         };
         PlanCondition::unknown(kind, Some(received.at), vec![doubt])
+    }
+
+    /// The problem of a standby that lacks a point of some VM, and so could not check that VM.
+    pub(super) fn unreadable_points(self) -> String {
+        let site = self.site.other_site().unwrap_or_default();
+        format!("site {site} cannot read a point of each VM; `tresor recovery check` there names them")
     }
 
     /// At the standby: whether the primary could make the last points.

@@ -32,6 +32,10 @@ impl Lead {
 
     /// The primary reads a report on its newest record.
     fn reads_report(&mut self, problems: &[String]) {
+        self.reads_report_with(problems, false);
+    }
+
+    fn reads_report_with(&mut self, problems: &[String], is_seeding: bool) {
         let (record, now) = (self.story.state.site_record(MAIN).unwrap(), self.story.now);
         let observation = SiteObservation::Standby {
             object: format!("reports/{}", self.story.state.marks().applied),
@@ -40,7 +44,7 @@ impl Lead {
                 stamp: record.stamp,
                 version: record.version,
                 written: now,
-                is_seeding: false,
+                is_seeding,
                 preflight: Preflight::new(Some(now), problems),
             },
         };
@@ -91,6 +95,15 @@ fn a_standby_counts_once_it_has_reported_and_until_a_person_forgets_it() {
     assert_eq!(lead.verdict(), (ConditionState::Unknown, false));
     lead.changes(MAIN, SiteChange::ForgetStandby);
     assert_eq!(lead.verdict(), (ConditionState::Unknown, true));
+}
+
+#[test]
+fn a_standby_that_cannot_read_a_point_makes_the_plan_not_ready() {
+    let mut lead = Lead::primary();
+    lead.reads_report_with(&[], true);
+    assert_eq!(lead.verdict(), (ConditionState::Unknown, false));
+    lead.reads_report(&[]);
+    assert_eq!(lead.verdict(), (ConditionState::True, true));
 }
 
 #[test]
