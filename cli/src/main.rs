@@ -7,5 +7,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // The Makefile sets this variable.
+    tresor_vocabulary::build_info::set_commit(option_env!("TRESOR_COMMIT").unwrap_or_default());
     tresor::run()
 }

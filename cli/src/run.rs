@@ -16,6 +16,7 @@ use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::{Code, Failure};
 use tresor_cli_base::hint::hint;
 use tresor_cli_base::screen::{Answer, Screen};
+use tresor_vocabulary::build_info;
 
 use crate::logging::{self, Logging};
 use crate::verb;
@@ -41,7 +42,8 @@ struct ErrorParts<'a> {
 
 /// Runs the command line of this process.
 pub fn run() -> ExitCode {
-    let parsed = Cli::command().try_get_matches().and_then(|matches| {
+    let version: &str = build_info::describe().leak();
+    let parsed = Cli::command().version(version).try_get_matches().and_then(|matches| {
         let word = matches.subcommand_name().unwrap_or_default().to_owned();
         let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
         Ok((cli, word))

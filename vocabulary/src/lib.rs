@@ -33,6 +33,9 @@
 #![doc = "```"]
 
 pub mod address;
+// Only the program needs it.
+#[doc(hidden)]
+pub mod build_info;
 pub mod causes;
 pub mod consistency;
 pub mod counts;

@@ -176,16 +176,15 @@ pub async fn serve(
     let life = u64::from_le_bytes(random_bytes());
     // The node ends after its services, so it can still answer their last requests.
     let node_stop = CancellationToken::new();
-    let config = Config::new(life >> 8);
-    let running = {
-        let mut driver = Driver::open(config, store)?;
-        driver.set_upkeep(upkeep);
-        match is_embedded {
-            true => driver.set_embedded(),
-            false => driver.set_timing(settings.timing),
-        }
-        task::start(driver, dial(&identity), node_stop.clone())?
-    };
+    let timing = (!is_embedded).then_some(settings.timing);
+    let running = start_node(
+        Config::new(life >> 8),
+        store,
+        upkeep,
+        timing,
+        &identity,
+        node_stop.clone(),
+    )?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock {
         is_of_home: is_embedded,
     });
@@ -226,7 +225,7 @@ pub async fn serve(
     tokio::pin!(removal);
     ready(&bound, &running.handle);
     let mut ended = running.ended;
-    let serving = server::serve(listeners, served, serving_stop.clone());
+    let serving = server::serve_boxed(listeners, served, serving_stop.clone());
     tokio::pin!(serving);
     let result = tokio::select! {
         result = &mut serving => result.map_err(StartError::from),
@@ -255,6 +254,25 @@ pub async fn serve(
         Ok(ended) => Ok(ended?),
         Err(_) => Err(StartError::Panicked),
     }
+}
+
+/// An embedded node has no `timing`. This is not generic, so that this crate compiles the loading of the state, with full optimisation.
+#[inline(never)]
+fn start_node(
+    config: Config,
+    store: Store<Rocks>,
+    upkeep: Upkeep,
+    timing: Option<Timing>,
+    identity: &SharedIdentity,
+    stop: CancellationToken,
+) -> Result<task::RunningNode, StartError> {
+    let mut driver = Driver::open(config, store)?;
+    driver.set_upkeep(upkeep);
+    match timing {
+        None => driver.set_embedded(),
+        Some(timing) => driver.set_timing(timing),
+    }
+    Ok(task::start(driver, dial(identity), stop)?)
 }
 
 /// Returns a dialer that accepts only the expected member at an address.

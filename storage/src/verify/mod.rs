@@ -34,6 +34,7 @@ pub(crate) mod small;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
 use crate::backend::Backend;
@@ -219,6 +220,20 @@ impl Report {
 /// [`Kind::Denied`](tresor_vocabulary::failure::Kind::Denied) if the level needs missing keys, and other errors that
 /// are not damage, such as a missing permission or an unreachable store.
 pub async fn run(target: &Target, level: Level, options: &Options, progress: &Progress) -> Result<Report> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed<'a>(
+        target: &'a Target,
+        level: Level,
+        options: &'a Options,
+        progress: &'a Progress,
+    ) -> BoxFuture<'a, Result<Report>> {
+        Box::pin(run_all_phases(target, level, options, progress))
+    }
+    boxed(target, level, options, progress).await
+}
+
+async fn run_all_phases(target: &Target, level: Level, options: &Options, progress: &Progress) -> Result<Report> {
     let is_narrow = matches!(options.scope, Scope::Item(_) | Scope::Point(_));
     if target.vault.is_none() && (level.needs_keys() || is_narrow) {
         let why = if is_narrow {

@@ -89,7 +89,7 @@ const PARTS: [Part; 4] = [
     },
     Part {
         mark: "process",
-        is_in: |name| name.starts_with("process_") || name == "tresor_build_info",
+        is_in: |name| name.starts_with("process_") || matches!(name, "tresor_build_info" | "tresor_commit_info"),
     },
     Part {
         mark: "backup",

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -34,6 +35,7 @@ use super::gate::{Gate, GateLayer};
 use super::http::{self, Monitored};
 use super::join::JoinService;
 use super::metrics::{Metrics, MetricsCollector, MetricsContext};
+use super::peer::PeerService;
 use super::reflection;
 
 #[doc(hidden)]
@@ -124,6 +126,17 @@ pub async fn serve<P: Peer>(
     let routes = routes(served, &stopping);
     let handle = watching.services.handle.clone();
     run(listeners, &identity, handle, Arc::new(watching), gate, routes, stopping).await
+}
+
+/// As [`serve`]. Boxed, so that this crate compiles the services, and not each crate that awaits them.
+#[doc(hidden)]
+#[inline(never)]
+pub fn serve_boxed(
+    listeners: Listeners,
+    served: ServerParts<PeerService>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(serve(listeners, served, stop))
 }
 
 fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Routes {

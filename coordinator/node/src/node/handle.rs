@@ -210,10 +210,17 @@ impl Handle {
 
     /// Reads the state as far as this member has applied the log. Keep `look` short: it blocks the node's task.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        let (mut look, mut result) = (Some(look), None);
+        self.with_state(&mut |state| result = look.take().map(|look| look(state)));
+        result.expect("the closure has run once")
+    }
+
+    /// Not generic, so that hundreds of callers share the code of the locks.
+    #[inline(never)]
+    fn with_state(&self, look: &mut dyn FnMut(&State)) {
         // Only a broken invariant causes a panic while the lock is held for writing, and then the process must end.
         let state = Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner));
-        let state = state.read().unwrap_or_else(PoisonError::into_inner);
-        look(&state)
+        look(&state.read().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Reads rows that are only on disk, by table and key. Each has some kilobytes, and the node's task waits for the disk meanwhile.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::timeout;
 use tresor_proto::damage::Damage;
@@ -147,6 +148,15 @@ impl CopyError {
 
 /// Copies what a store lacks, and deletes what was dropped. Cancellation gives [`WorkerError::Interrupted`]; reported progress is kept.
 pub async fn run_copy(engine: &CopyEngine, steering: Steering) -> Result<CopyJobResult, WorkerError> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed(engine: &CopyEngine, steering: Steering) -> BoxFuture<'_, Result<CopyJobResult, WorkerError>> {
+        Box::pin(copy_until_cancelled(engine, steering))
+    }
+    boxed(engine, steering).await
+}
+
+async fn copy_until_cancelled(engine: &CopyEngine, steering: Steering) -> Result<CopyJobResult, WorkerError> {
     tokio::select! {
         copied = Box::pin(copy(engine, &steering)) => copied,
         () = steering.cancel.cancelled() => Err(WorkerError::Interrupted),

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tresor_proto::damage::Damage;
 use tresor_storage::ids::ListId;
@@ -188,6 +189,23 @@ impl SweepEngine {
 
 /// Runs one job of a garbage collection run. Returns [`WorkerError::Interrupted`] when cancelled; a later run deletes what the job wrote.
 pub async fn run_part(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    steering: Steering,
+) -> Result<SweepJobResult, WorkerError> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed<'a>(
+        engine: &'a SweepEngine,
+        work: &'a SweepWork,
+        steering: Steering,
+    ) -> BoxFuture<'a, Result<SweepJobResult, WorkerError>> {
+        Box::pin(part_until_cancelled(engine, work, steering))
+    }
+    boxed(engine, work, steering).await
+}
+
+async fn part_until_cancelled(
     engine: &SweepEngine,
     work: &SweepWork,
     steering: Steering,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use serde::de::IgnoredAny;
 use tokio::io::{AsyncBufRead, AsyncWrite, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -100,6 +101,19 @@ pub(super) struct Process {
 
 /// Reads orders from the worker behind `stream`, and serves. Returns when told to end, when it cannot start, or on `stop`. Fails if no orders arrive.
 pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: CancellationToken) -> io::Result<()> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed(
+        stream: UnixStream,
+        stores: Arc<dyn Stores>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(serve_orders(stream, stores, stop))
+    }
+    boxed(stream, stores, stop).await
+}
+
+async fn serve_orders(stream: UnixStream, stores: Arc<dyn Stores>, stop: CancellationToken) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
     let read = tokio::time::timeout(ORDERS_MAX, lines::read::<Orders>(&mut reader)).await;

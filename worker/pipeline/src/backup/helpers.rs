@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::Instrument as _;
@@ -94,6 +95,23 @@ pub struct RangeRequest {
 
 /// Reads a range and makes its data durable. An error or a cancellation leaves at most garbage, which later attempts reuse.
 pub async fn run_range(
+    engine: &RangeEngine,
+    request: RangeRequest,
+    steering: Steering,
+) -> Result<RangeResult, WorkerError> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed(
+        engine: &RangeEngine,
+        request: RangeRequest,
+        steering: Steering,
+    ) -> BoxFuture<'_, Result<RangeResult, WorkerError>> {
+        Box::pin(run_range_until_cancelled(engine, request, steering))
+    }
+    boxed(engine, request, steering).await
+}
+
+async fn run_range_until_cancelled(
     engine: &RangeEngine,
     request: RangeRequest,
     steering: Steering,

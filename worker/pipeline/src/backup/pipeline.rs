@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::try_join;
 use tresor_storage::ErrorContext;
 use tresor_storage::bounds::SEGMENT;
@@ -37,6 +38,23 @@ const MOVES_MAX: u32 = 8;
 /// Runs a backup. On success the point is durable and committed.
 /// An error or a cancellation leaves at most garbage, and the next attempt reuses the uploaded packs.
 pub async fn run(engine: &Engine, request: BackupRequest, steering: Steering) -> Result<BackupOutcome, WorkerError> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    #[inline(never)]
+    fn boxed(
+        engine: &Engine,
+        request: BackupRequest,
+        steering: Steering,
+    ) -> BoxFuture<'_, Result<BackupOutcome, WorkerError>> {
+        Box::pin(run_in_session(engine, request, steering))
+    }
+    boxed(engine, request, steering).await
+}
+
+async fn run_in_session(
+    engine: &Engine,
+    request: BackupRequest,
+    steering: Steering,
+) -> Result<BackupOutcome, WorkerError> {
     let pins = request.parent.iter().map(|parent| parent.point).collect();
     let session = engine.control.open_session(OpenSession { pins, writes: true }).await?;
     let number = session.session;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::bounds::{DISKS_AT_ONCE, GRAIN, SEGMENT};
 use tresor_storage::chunk::{Fingerprinter, IdKeys, is_zero};
@@ -71,7 +72,17 @@ enum SegmentMatch {
 }
 
 /// Compares the whole target, and counts equal segments as done. A segment with a damaged recipe differs, and its restore reports the damage.
-pub(super) async fn differences(
+// Boxed, so that this crate compiles it, and not each crate that awaits it.
+#[inline(never)]
+pub(super) fn differences<'a>(
+    reader: &'a Arc<VaultReader>,
+    request: &'a RestoreRequest,
+    cores: Arc<Cores>,
+) -> BoxFuture<'a, Result<Differences, WorkerError>> {
+    Box::pin(compare_all_segments(reader, request, cores))
+}
+
+async fn compare_all_segments(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
     cores: Arc<Cores>,

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
@@ -99,7 +100,19 @@ struct Job {
 
 /// Writes all readable data of a disk, or only the `known` differences, without finishing it. The progress total must already include its size.
 /// After an error or a drop of the future, writes may still reach the sink until it is abandoned.
-pub(super) async fn write(
+// Boxed, so that this crate compiles it, and not each crate that awaits it.
+#[inline(never)]
+pub(super) fn write<'a>(
+    reader: &'a Arc<VaultReader>,
+    request: &'a RestoreRequest,
+    cores: Arc<Cores>,
+    pending: &'a Arc<PendingFrames>,
+    known: Option<Arc<Differences>>,
+) -> BoxFuture<'a, Result<RestoreOutcome, WorkerError>> {
+    Box::pin(write_segments_of_disk(reader, request, cores, pending, known))
+}
+
+async fn write_segments_of_disk(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
     cores: Arc<Cores>,

@@ -1,6 +1,7 @@
 //! Process resource usage, under Prometheus' standard `process_*` names.
 
 use super::page::{Page, float};
+use tresor_vocabulary::build_info;
 
 const SELF: &str = "/proc/self";
 
@@ -28,7 +29,14 @@ pub(in crate::rpc) fn text() -> String {
         "tresor_build_info",
         "Always 1. The label has the program's version.",
         ["version"],
-        [([env!("CARGO_PKG_VERSION")], 1.0)],
+        [([build_info::VERSION], 1.0)],
+    );
+    // A released metric keeps its labels.
+    page.gauges(
+        "tresor_commit_info",
+        "Always 1. The labels have the program's version and commit.",
+        ["version", "commit"],
+        [([build_info::VERSION, build_info::commit()], 1.0)],
     );
     let memory = read("statm").and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok());
     if let Some(pages) = memory {
