@@ -68,6 +68,10 @@ pub struct WorkerCleanArgs {
     #[arg(long, value_name = "MACHINE")]
     pub machine: Option<String>,
 
+    /// All libvirt VMs of this host
+    #[arg(long, conflicts_with = "machine")]
+    pub all: bool,
+
     /// A QEMU without libvirt, by its QMP socket
     #[arg(long, value_name = "SOCKET")]
     pub qmp: Option<PathBuf>,

@@ -90,12 +90,30 @@ async fn protect(app: &App, cluster: &Cluster, mut spec: ItemSpec, also: bool) -
     ask(cluster, spec, also).await
 }
 
+/// How long the command waits for a VM that no worker has reported.
+const DISCOVERY_SECONDS: u32 = 5;
+
 async fn ask(cluster: &Cluster, spec: ItemSpec, also: bool) -> Result<Item, CliError> {
+    let is_discovered = spec.machine.as_ref().is_some_and(|machine| !machine.name.is_empty());
     let request = ProtectItemRequest {
         spec: Some(spec),
         also,
         ..Default::default()
     };
+    // A script may have defined the VM a moment ago, and its worker is about to report it.
+    let retries = if is_discovered && !cluster.is_of_home() {
+        DISCOVERY_SECONDS
+    } else {
+        0
+    };
+    for _ in 0..retries {
+        match cluster.protect_item(request.clone()).await {
+            Err(ClusterError::Refused(refusal)) if refusal.kind == Kind::Missing => {
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            }
+            answer => return Ok(answer?),
+        }
+    }
     Ok(cluster.protect_item(request).await?)
 }
 

@@ -20,9 +20,19 @@ use tresor_worker::provider::session::Session;
 
 pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> {
     let mut cleanup = Cleanup::default();
+    let libvirt = || {
+        app.settings
+            .machines
+            .or_system()
+            .hypervisor()
+            .ok_or(WorkerError::from(LiveError::Off))
+    };
+    if args.all {
+        let cleaned = cleanup.host(&libvirt()?).await;
+        cleaned.map_err(|error| WorkerError::from(LiveError::from(error)))?;
+    }
     if let Some(name) = &args.machine {
-        let libvirt = app.settings.machines.or_system().hypervisor();
-        let libvirt = libvirt.ok_or(WorkerError::from(LiveError::Off))?;
+        let libvirt = libvirt()?;
         let machine = super::here(&libvirt, name).await?;
         // Only QEMU knows all bitmaps, so query it regardless of the settings.
         cleanup

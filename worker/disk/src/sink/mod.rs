@@ -2,6 +2,7 @@
 //!
 //! Read [`DiskSink`], then `raw` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
 
+mod access;
 mod clone;
 mod dependent_images;
 mod direct;
@@ -25,6 +26,8 @@ use tresor_worker_host::blocking::blocking;
 use crate::qemu::Secret;
 use crate::source::device_users::{self, Users};
 use crate::source::{DiskAttributes, DiskFormat};
+#[doc(hidden)]
+pub use access::check_writable;
 pub use clone::{has_room, would_be as would_be_cloned};
 pub use error::SinkError;
 use image::ImageSink;

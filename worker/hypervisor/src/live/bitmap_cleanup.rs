@@ -74,6 +74,31 @@ impl Cleanup {
         }
     }
 
+    /// Removes all our bitmaps and checkpoints from every VM of a host.
+    #[doc(hidden)]
+    pub async fn host(&mut self, hypervisor: &dyn Hypervisor) -> Result<(), HypervisorError> {
+        for machine in hypervisor.machines().await? {
+            let domain = hypervisor
+                .domain(machine)
+                .await
+                .ok()
+                .and_then(|xml| Domain::of(&xml).ok());
+            let name = domain.map_or_else(|| machine.to_string(), |domain| domain.name);
+            // Asking QEMU would taint VMs that nobody has backed up. An untainted VM has only the bitmaps that its images list.
+            let bitmaps = match hypervisor.is_tainted(machine).await {
+                Ok(false) if !has_image_bitmap(hypervisor, machine).await => Bitmaps::Off,
+                _ => Bitmaps::Auto,
+            };
+            let mut one = Self::default();
+            one.machine(hypervisor, bitmaps, machine, BitmapSelector::All).await;
+            self.removed
+                .extend(one.removed.iter().map(|what| format!("{what} (VM {name})")));
+            self.failed
+                .extend(one.failed.iter().map(|why| format!("VM {name}: {why}")));
+        }
+        Ok(())
+    }
+
     async fn try_machine(
         &mut self,
         hypervisor: &dyn Hypervisor,
@@ -230,6 +255,23 @@ pub(super) async fn in_images(domain: &Domain) -> Vec<String> {
         found.extend(qemu::contents(&image).await.unwrap_or_default().bitmaps);
     }
     found
+}
+
+/// Whether a VM's images list one of our bitmaps, or cannot be asked.
+async fn has_image_bitmap(hypervisor: &dyn Hypervisor, machine: MachineId) -> bool {
+    let Some(domain) = hypervisor
+        .domain(machine)
+        .await
+        .ok()
+        .and_then(|xml| Domain::of(&xml).ok())
+    else {
+        return true;
+    };
+    qcow2_files(&domain).len() < qcow2_disks(&domain).len()
+        || in_images(&domain)
+            .await
+            .iter()
+            .any(|name| BitmapSelector::All.has(name))
 }
 
 fn qcow2_disks(domain: &Domain) -> Vec<&DomainDisk> {

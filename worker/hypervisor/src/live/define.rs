@@ -13,7 +13,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker_disk::qemu::Secret;
-use tresor_worker_disk::sink::SinkError;
+use tresor_worker_disk::sink::{self, SinkError};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::backup::attachments;
@@ -107,14 +107,12 @@ pub async fn look(
         &domain,
         &mut notes,
     )?;
+    let has = |name: &str| point.attachments.iter().any(|file| file.name == name);
+    if TPMS.iter().any(|(version, _)| has(version)) {
+        sink::check_writable(&config.host.tpm(machine)).map_err(LiveError::from)?;
+    }
     // No warning depends on where the files go.
-    let place = |name: &str| {
-        point
-            .attachments
-            .iter()
-            .any(|file| file.name == name)
-            .then_some(Path::new(""))
-    };
+    let place = |name: &str| has(name).then_some(Path::new(""));
     let wishes = RestoredVmSpec {
         name: &target.name,
         machine,
@@ -299,9 +297,12 @@ impl VmRestore {
         })?;
         if self.target.start {
             let started = hypervisor.start(self.machine).await;
-            started.map_err(|error| LiveError::NotStarted {
-                name: self.target.name.clone(),
-                why: chain(&error),
+            started.map_err(|error| {
+                let (name, why) = (self.target.name.clone(), chain(&error));
+                match error {
+                    HypervisorError::Silent { .. } => LiveError::StillStarting { name, why },
+                    _ => LiveError::NotStarted { name, why },
+                }
             })?;
         }
         Ok(self.notes)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tresor_proto::v1::VmCopy;
 use tresor_proto::v1::vm_copy::Activity;
@@ -25,6 +25,8 @@ use super::{Bitmaps, LiveError, bitmaps, janitor, name, origin, storage_id};
 const EVERY: Duration = Duration::from_secs(30);
 /// The pause is at least this multiple of the scan's duration, which matters on hosts with many VMs.
 const REST: u32 = 20;
+/// How often the worker looks for new definitions between scans. It costs one `stat`.
+const DEFINITIONS_POLL: Duration = Duration::from_millis(250);
 /// libvirt's reasons for a pause during a migration. The target's disks are incomplete then, and the migration may still fail.
 const IN_TRANSITION: [&str; 5] = ["migrating", "starting up", "post-copy", "post-copy failed", "unknown"];
 
@@ -60,7 +62,7 @@ pub async fn report_scans(
     let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
     loop {
-        let begun = Instant::now();
+        let (begun, defined_at) = (Instant::now(), hypervisor.definitions_changed_at());
         match look(&config, &mut known, &mut in_images).await {
             Ok(()) => {
                 scanned(Ok(known.values().map(|seen| word(&seen.state)).collect()));
@@ -83,9 +85,27 @@ pub async fn report_scans(
                     Err(error) => tracing::debug!(%error, "could not report the VMs of this host"),
                 }
             }
-            Err(error) => scanned(Err(&error)),
+            Err(error) => {
+                scanned(Err(&error));
+                // A timeout says nothing about the cost of a scan, and the worker counts as faulty until the next one.
+                let _ = tokio::time::timeout(EVERY.saturating_sub(begun.elapsed()), changed.notified()).await;
+                continue;
+            }
         }
-        let _ = tokio::time::timeout(EVERY.max(begun.elapsed() * REST), changed.notified()).await;
+        let took = begun.elapsed();
+        tokio::select! {
+            () = tokio::time::sleep(EVERY.max(took * REST)) => {}
+            () = changed.notified() => {}
+            () = new_definition(hypervisor, defined_at, took), if defined_at.is_some() => {}
+        }
+    }
+}
+
+/// Waits until a VM is defined, because its owner may want to protect it at once. The first `pause` keeps a busy host from scanning all the time.
+async fn new_definition(hypervisor: &dyn Hypervisor, known: Option<SystemTime>, pause: Duration) {
+    tokio::time::sleep(EVERY.min(pause * 5)).await;
+    while hypervisor.definitions_changed_at() == known {
+        tokio::time::sleep(DEFINITIONS_POLL).await;
     }
 }
 

@@ -6,9 +6,7 @@ use tresor_vocabulary::ids::MachineId;
 use super::LiveError;
 use super::domain::{DomainDisk, WriteErrorPolicy};
 use super::hypervisor::Hypervisor;
-
-/// The first QEMU version that a test has seen survive a backup of a disk with an I/O thread. Version 7.2.22 aborts when an NBD client disconnects.
-const IO_THREADS_SAFE: u64 = 10;
+use super::io_threads::{self, QemuBuild};
 
 /// ◆ No disconnect order avoids QEMU's abort, because a killed worker disconnects too. The running QEMU is asked: it may predate the installed one.
 pub(super) async fn refuse_io_threads(
@@ -19,12 +17,13 @@ pub(super) async fn refuse_io_threads(
     let Some(disk) = disks.iter().find(|disk| disk.has_io_thread) else {
         return Ok(());
     };
-    let version = &hypervisor.monitor(machine, "query-version", json!({})).await?["qemu"];
-    match version["major"].as_u64() {
-        Some(IO_THREADS_SAFE..) => Ok(()),
-        _ => Err(LiveError::IoThread {
+    let version = hypervisor.monitor(machine, "query-version", json!({})).await?;
+    let running: QemuBuild = serde_json::from_value(version).unwrap_or_default();
+    match Box::pin(io_threads::is_safe(&running)).await {
+        true => Ok(()),
+        false => Err(LiveError::IoThread {
             disk: disk.target.clone(),
-            version: format!("{}.{}.{}", version["major"], version["minor"], version["micro"]),
+            version: running.to_string(),
         }),
     }
 }

@@ -107,6 +107,10 @@ pub enum LiveError {
     NotStarted { name: String, why: String },
     #[error("this host's copy of the VM may be outdated: {why}")]
     NotSource { why: String, hint: String },
+    #[error("VM {name} is restored, and may still be starting: {why}")]
+    StillStarting { name: String, why: String },
+    #[error("the worker may not connect to QEMU's socket {}, which belongs to group {group}", socket.display())]
+    SocketDenied { socket: PathBuf, group: u32 },
 }
 
 impl From<LiveError> for WorkerError {
@@ -135,14 +139,17 @@ impl LiveError {
             | Self::Taken(_)
             | Self::NotQcow2
             | Self::HasDisks(_)
+            // Only a restart gives the worker another group.
+            | Self::SocketDenied { .. }
             // A retry would fail on the disks that are already restored.
             | Self::Undefined { .. }
+            | Self::StillStarting { .. }
             | Self::NotStarted { .. } => Kind::Invalid,
             Self::File(error) => error.kind(),
             Self::Provider { kind, .. } => *kind,
             // The next attempt runs where the VM is.
             Self::NotSource { .. } => Kind::Missing,
-Self::Room(_) => Kind::Full,
+            Self::Room(_) => Kind::Full,
             Self::Scratch { source, .. } | Self::Secret(source) => tresor_worker_disk::source::io_kind(source),
             // The machine was started a moment ago.
             Self::Export {
@@ -198,6 +205,10 @@ Self::Room(_) => Kind::Full,
             ),
             Self::Unwritten(_) => Some("look whether its directory is full"),
             Self::NotStarted { .. } => Some("correct its definition with `virsh edit`, then run `virsh start`"),
+            Self::StillStarting { .. } => Some("start no second copy before `virsh domstate` shows the result"),
+            Self::SocketDenied { .. } => {
+                Some("run `tresor setup hypervisor` on that host, or give the worker that group")
+            }
             Self::Unable => Some("update libvirt and QEMU, or stop the VM during its backups"),
             Self::Busy(_) => Some("`virsh domjobinfo` shows the job; the next try begins when it has ended"),
             Self::Room(_) => Some("free space there, or set `scratch` in [machines] to another directory"),
@@ -210,9 +221,9 @@ Self::Room(_) => Kind::Full,
                 Some("restore with --machine to new qcow2 or raw files, or write plain text with --decrypt")
             }
             Self::OnlyRunning { .. } => Some("start the VM; `virsh start --paused` is enough"),
-            Self::IoThread { .. } => {
-                Some("run the VM with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")
-            }
+            Self::IoThread { .. } => Some(
+                "use QEMU 10.0 or later, or no I/O threads; QEMU 8 and 9 must pass a trial (docs/machines.md), whose result is in the job log",
+            ),
             Self::Export {
                 source: SourceError::InUse { .. },
                 ..

@@ -122,6 +122,12 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// All machines, also those that are off. ◆ The VMs of drills are left out: their disks must never become a point.
     async fn machines(&self) -> Result<Vec<MachineId>, HypervisorError>;
 
+    /// When a VM was last defined or undefined, if that is cheap to learn.
+    #[doc(hidden)]
+    fn definitions_changed_at(&self) -> Option<std::time::SystemTime> {
+        None
+    }
+
     /// The live definition, or the persistent one if the VM is off.
     async fn domain(&self, machine: MachineId) -> Result<Element, HypervisorError>;
 

@@ -302,7 +302,10 @@ impl PreparedVmBackup {
         // The guard's reason is more exact. It tells that before it ends the job.
         match self.next().now_or_never() {
             Some(Err(told @ LiveError::Ended(_))) => told,
-            _ => end.map_or(error, LiveError::Ended),
+            _ => end
+                .map(LiveError::Ended)
+                .or_else(|| super::source::denial(Path::new(&self.socket)))
+                .unwrap_or(error),
         }
     }
 

@@ -22,6 +22,7 @@
 //! hypervisor        the port; virsh implements it for libvirt, and bare for QEMU alone
 //! look, discover    inspect one VM, and list all VMs
 //! storage_id        proves that two hosts share a VM's disks
+//! io_threads        tries whether a QEMU survives the backup of a disk with an I/O thread
 //! origin            marks a restored VM with its source item
 //! bitmaps, traces   add and read bitmaps, and remove them
 //! job, off, source  back up a running VM or one that is off, and read a disk's export
@@ -56,6 +57,7 @@ pub mod guard;
 pub mod hooks;
 pub mod hypervisor;
 pub mod instant_restore;
+mod io_threads;
 mod janitor;
 pub mod job;
 pub mod leftovers;

@@ -1,5 +1,6 @@
 //! A disk of a running machine as it was when the backup job began, read over the job's export.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,14 +10,15 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::chunk::Fingerprinter;
 use tresor_storage::recipe::{Child, Leaf, Tree, diff};
 use tresor_vocabulary::causes::chain;
+use tresor_worker_disk::sink::{self, SinkError};
 use tresor_worker_disk::source::{DiskSource, NbdSource, SourceError, buffer};
 use tresor_worker_host::blocking::{blocking, lock};
 use tresor_worker_host::extent::{self, Extent};
 use tresor_worker_nbd::{NbdClient, NbdError, NbdOptions};
 
 use super::guard::steps::HANG_UP_MAX;
-use super::name;
 use super::trust::{UntrustedRanges, last_clean, windows};
+use super::{LiveError, name};
 
 /// NBD request timeout. The guest competes for the same disk.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,6 +38,15 @@ pub async fn open(socket: &Path, target: &str, image: &str) -> Result<NbdSource,
         ..NbdOptions::default()
     };
     NbdSource::snapshot(socket, &options, Path::new(image)).await
+}
+
+/// The error for a socket that this process may not use. No retry helps then.
+pub(super) fn denial(socket: &Path) -> Option<LiveError> {
+    let group = socket.metadata().ok()?.gid();
+    matches!(sink::check_writable(socket), Err(SinkError::Denied { .. })).then(|| LiveError::SocketDenied {
+        socket: socket.to_owned(),
+        group,
+    })
 }
 
 /// Closes all connections, and waits until the server has done so, too.

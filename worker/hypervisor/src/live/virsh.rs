@@ -5,10 +5,11 @@
 mod compatibility;
 mod node_listing;
 mod shell;
+mod start;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -26,6 +27,8 @@ use super::plan::left_out;
 use super::xml::Element;
 use super::{addresses, pull};
 
+/// The system libvirt keeps a file here for each persistent VM.
+const DEFINITIONS: &str = "/etc/libvirt/qemu";
 const READING: &str = "read the VM's definition";
 const LOOKING: &str = "ask for the VM's job";
 
@@ -242,6 +245,10 @@ impl Hypervisor for Virsh {
         Ok(machines)
     }
 
+    fn definitions_changed_at(&self) -> Option<SystemTime> {
+        std::fs::metadata(DEFINITIONS).ok()?.modified().ok()
+    }
+
     async fn domain(&self, machine: MachineId) -> Result<Element, HypervisorError> {
         self.xml(READING, machine, "dumpxml", &[]).await
     }
@@ -439,7 +446,7 @@ impl Hypervisor for Virsh {
     }
 
     async fn start(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("start the VM", machine, "start").await
+        self.start_with(machine, &[]).await
     }
 
     async fn destroy(&self, machine: MachineId) -> Result<(), HypervisorError> {
@@ -488,7 +495,7 @@ impl Hypervisor for Virsh {
 
     async fn manage(&self, machine: MachineId, action: VmAction<'_>) -> Result<(), HypervisorError> {
         let (doing, command, options): (_, _, &[&str]) = match action {
-            VmAction::StartPaused => ("start the VM", "start", &["--paused"]),
+            VmAction::StartPaused => return self.start_with(machine, &["--paused"]).await,
             VmAction::Shutdown => ("shut the VM down", "shutdown", &[]),
             VmAction::Undefine if !self.list(&["--persistent"]).await?.contains(&machine) => return Ok(()),
             VmAction::Undefine => (

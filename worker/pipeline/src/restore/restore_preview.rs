@@ -13,6 +13,7 @@ use tresor_storage::ids::PackId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::durable;
 use tresor_vocabulary::values::RestoreWay;
 use tresor_worker_disk::sink::{self, SinkError};
 use tresor_worker_disk::source::in_use;
@@ -158,7 +159,7 @@ fn note_refusal(plan: &mut RestorePlan, error: Option<WorkerError>) {
 /// Inspects a target: its write mode, whether it is in use, and the free space.
 async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'_>, existing: Existing) {
     let (path, format, exists) = (placed.target.path.clone(), placed.target.format, placed.exists);
-    let (way, user, free) = blocking(move || {
+    let (way, obstacle, free) = blocking(move || {
         let is_device = sink::is_device(&path);
         let way = match existing {
             _ if is_device => RestoreWay::InPlace,
@@ -175,7 +176,15 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'
             path: path.clone(),
             why: why.into(),
         });
-        (way, user, space_check::free(&path, existing))
+        // A new file replaces an old one by a rename, so only its directory counts.
+        let resolved = path.canonicalize().unwrap_or_else(|_| path.clone());
+        let written = if way.writes_differences() {
+            &resolved
+        } else {
+            durable::folder_of(&resolved)
+        };
+        let obstacle = user.or(sink::check_writable(written).err());
+        (way, obstacle, space_check::free(&path, existing))
     })
     .await;
     disk.way = way.into();
@@ -190,7 +199,7 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'
             need: disk.bytes_needed,
             free,
         });
-    let error = user.or(lacks);
+    let error = obstacle.or(lacks);
     note_refusal(plan, error.map(|source| WorkerError::sink(&disk.name, source)));
 }
 

@@ -364,3 +364,25 @@ esac"#
         assert_eq!(copy.activity(), activity, "{state}");
     }
 }
+
+/// The clock jumps once the start hangs.
+#[tokio::test]
+async fn a_start_that_times_out_is_judged_by_the_state_of_the_vm() {
+    for (state, has_started) in [("running (booted)", true), ("paused (starting up)", false)] {
+        let played = Played::new(&format!("[ $1 != start ] || exec tail -f /dev/null\necho '{state}'"));
+        let jump = async {
+            while played.said().is_empty() {
+                tokio::task::yield_now().await;
+            }
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(3600)).await;
+            tokio::time::resume();
+        };
+        let (started, ()) = tokio::join!(played.virsh.start(web()), jump);
+        match started {
+            Ok(()) => assert!(has_started),
+            Err(HypervisorError::Silent { after, .. }) => assert!(!has_started && after.as_secs() > 300),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
