@@ -43,6 +43,7 @@ pub async fn join(folder: &Folder, joining: Joining) -> Result<MemberId, MakeErr
         address: joining.address,
         idempotency_key: random_bytes::<16>().to_vec().into(),
         ephemeral: false,
+        expected_role: Role::Coordinator.to_string(),
     };
     let answer = tokio::time::timeout(PATIENCE, async {
         loop {

@@ -252,6 +252,7 @@ impl Membership {
             csr: joining.key.request()?.into(),
             name: name.to_owned(),
             address: String::new(),
+            expected_role: Role::Worker.to_string(),
             idempotency_key: joining.number.to_vec().into(),
             ephemeral,
         };

@@ -207,6 +207,14 @@ impl JoinService {
                 return Err(JoinFailure::Token(hint));
             }
         };
+        if let Some(expected) = request
+            .expected_role
+            .parse::<Role>()
+            .ok()
+            .filter(|expected| *expected != role)
+        {
+            return Err(Refused::invalid("token", format!("is for a {role}; make one for a {expected}")).into());
+        }
         // Validate the CSR first, so that a bad one consumes no token. No node has id 0, and this certificate is discarded.
         self.issue(&request.csr, role, 0)?;
         let key = key(token.id, &request)?;

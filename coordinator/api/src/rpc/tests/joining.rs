@@ -67,6 +67,7 @@ fn request(token: &JoinToken, key: &PrivateKey, name: &str, drawn: u8) -> v1::Jo
         csr: key.request().unwrap().into(),
         name: name.to_owned(),
         address: String::new(),
+        expected_role: String::new(),
         idempotency_key: vec![drawn; 16].into(),
         ephemeral: false,
     }
@@ -252,6 +253,13 @@ async fn a_token_makes_no_other_node_than_it_is_for_and_a_bad_request_uses_none_
             v1::JoinRequest {
                 csr: vec![7; 300].into(),
                 ..request(&worker, &key, "w1", 1)
+            },
+        ),
+        (
+            "a token of another role",
+            v1::JoinRequest {
+                expected_role: String::from("coordinator"),
+                ..request(&worker, &key, "c2", 1)
             },
         ),
         ("no name", request(&worker, &key, "", 1)),
