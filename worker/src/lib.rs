@@ -39,6 +39,9 @@
 #![doc = "```"]
 
 pub mod agent;
+// Only the command line needs it.
+#[doc(hidden)]
+pub mod doctor;
 pub mod metrics;
 #[doc(hidden)]
 mod released;

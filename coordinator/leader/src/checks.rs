@@ -169,8 +169,7 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
         let stores = state.stores_of(*id);
         let is_alone = stores.len() < 2;
         for (number, url) in stores {
-            let row = state.stores().get(id).and_then(|row| row.stores.get(&number));
-            if row.is_some_and(|store| store.heard.is_none()) || !reaches_store(reader, url) {
+            if !has_claim(state, *id, number) || !reaches_store(reader, url) {
                 continue;
             }
             let key = (*id, number);
@@ -214,6 +213,40 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
         }
     }
     checks
+}
+
+/// All stores whose claims a worker should be able to read, whoever's turn it is.
+#[doc(hidden)]
+pub fn all_claim_checks(state: &State, worker: WorkerId) -> Vec<v1::ClaimCheck> {
+    let Some(reader) = state.workers().get(&worker) else {
+        return Vec::new();
+    };
+    let mut checks = Vec::new();
+    for (id, vault) in state.vaults().iter() {
+        let (claim, cluster) = match vault.state {
+            VaultState::Ready(claim) => (claim.n, claim.cluster),
+            VaultState::Claiming => (0, 0),
+            _ => continue,
+        };
+        for (number, url) in state.stores_of(*id) {
+            if has_claim(state, *id, number) && reaches_store(reader, url) {
+                checks.push(v1::ClaimCheck {
+                    vault: id.0.to_vec().into(),
+                    url: url.to_owned(),
+                    number: claim,
+                    cluster,
+                    known: String::new(),
+                });
+            }
+        }
+    }
+    checks
+}
+
+/// A new store lacks the cluster's claim until a worker has written it.
+fn has_claim(state: &State, vault: VaultId, store: u16) -> bool {
+    let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
+    row.is_none_or(|store| store.heard.is_some())
 }
 
 /// Whether it is a worker's turn to read a store's claims. If so, it becomes the store's reader.

@@ -408,6 +408,11 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_health(message))
     }
 
+    async fn check_targets(&self) -> Result<v1::CheckTargetsResponse, CallError> {
+        let message = v1::CheckTargetsRequest {};
+        one_try!(self, LOG, check_targets(message))
+    }
+
     async fn leave(&self, life: Life) -> Result<bool, CallError> {
         let message = v1::LeaveRequest {
             life: life.0.to_vec().into(),

@@ -603,6 +603,12 @@ pub trait Coordinator: Send + Sync + 'static {
         Ok(v1::ReportHealthResponse::default())
     }
 
+    /// What this worker must reach, for `tresor doctor`.
+    #[doc(hidden)]
+    async fn check_targets(&self) -> Result<v1::CheckTargetsResponse, CallError> {
+        Ok(v1::CheckTargetsResponse::default())
+    }
+
     /// Asks that other workers get this one's index slots. Returns whether it may exit; by default it may.
     async fn leave(&self, _life: Life) -> Result<bool, CallError> {
         Ok(true)

@@ -58,6 +58,9 @@ pub struct AgentConfig {
     pub hand_over: CancellationToken,
     /// Whether the worker has joined with [`Membership::join_ephemeral`](super::Membership::join_ephemeral).
     pub is_ephemeral: bool,
+    /// The socket at which the worker answers `tresor doctor`.
+    #[doc(hidden)]
+    pub doctor_socket: Option<PathBuf>,
 }
 
 impl AgentConfig {
@@ -66,7 +69,7 @@ impl AgentConfig {
         Self {
             folder: folder.into(),
             host: tresor_worker_pipeline::home::host_name(),
-            version: tresor_worker_pipeline::home::PROGRAM.to_owned(),
+            version: format!("tresor {}", tresor_vocabulary::build_info::describe()),
             labels: BTreeMap::new(),
             permits: 1,
             reaches: Vec::new(),
@@ -82,6 +85,7 @@ impl AgentConfig {
             jobs_max: u32::MAX,
             hand_over: CancellationToken::new(),
             is_ephemeral: false,
+            doctor_socket: None,
         }
     }
 

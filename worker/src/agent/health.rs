@@ -99,7 +99,7 @@ async fn judge_disk(
 }
 
 /// Writes one block to a file without a name, so that a crash leaves nothing behind.
-fn write_block(folder: &Path) -> io::Result<()> {
+pub(crate) fn write_block(folder: &Path) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(folder)?;
     file.write_all(&[1; 4096])?;
     file.sync_data()

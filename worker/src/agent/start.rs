@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,7 @@ use tresor_worker_pipeline::home::lock::{Holder, Lock};
 use tresor_worker_pipeline::limits::Limits;
 
 use super::config::{AgentConfig, PERMITS_MAX};
+use super::doctor::WorkerChecks;
 use super::error::AgentError;
 use super::port::Coordinator;
 use super::runner::Agent;
@@ -31,6 +33,26 @@ use crate::metrics::{Metrics, Sources};
 pub async fn run(
     config: AgentConfig,
     coordinator: impl Coordinator,
+    stores: Arc<dyn Stores>,
+    shutdown: CancellationToken,
+) -> Result<(), AgentError> {
+    run_boxed(config, Arc::new(coordinator), stores, shutdown).await
+}
+
+/// Compiles the agent here, and not again in each crate that awaits it.
+#[inline(never)]
+fn run_boxed(
+    config: AgentConfig,
+    coordinator: Arc<dyn Coordinator>,
+    stores: Arc<dyn Stores>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), AgentError>> {
+    Box::pin(run_agent(config, coordinator, stores, shutdown))
+}
+
+async fn run_agent(
+    config: AgentConfig,
+    coordinator: Arc<dyn Coordinator>,
     stores: Arc<dyn Stores>,
     shutdown: CancellationToken,
 ) -> Result<(), AgentError> {
@@ -62,7 +84,6 @@ pub async fn run(
         Arc::<Metrics>::clone(&metrics),
     );
     let vaults = Arc::new(vaults.map_err(unusable)?);
-    let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
     let desk = PermitPool::new(if config.jobs { config.permits } else { 0 });
     let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
     let open_points = guest_files::PointRegistry::default();
@@ -100,6 +121,15 @@ pub async fn run(
         version: config.version.clone(),
     });
     beside.spawn(Arc::clone(&metrics).look_at_disks(config.folder.clone(), stop.clone()));
+    let checking = config.doctor_socket.as_ref().and_then(|socket| {
+        let checks = WorkerChecks {
+            config: config.clone(),
+            coordinator: Arc::clone(&coordinator),
+            vaults: Arc::clone(&vaults),
+            slots: slots.clone(),
+        };
+        crate::doctor::listen(socket, |expected| checks.run(expected))
+    });
     let agent = Agent::new(
         config,
         coordinator,
@@ -110,8 +140,8 @@ pub async fn run(
         processes,
     );
     let result = Box::pin(agent.run(shutdown)).await;
-    // Detach the metrics from the vaults and slots, which they would keep open.
-    drop(attached);
+    // Detach the metrics and the checks from the vaults and slots, which they would keep open.
+    drop((attached, checking));
     // Serve other workers until the last job has ended. Then close the databases, and release the lock last.
     stop.cancel();
     while beside.join_next().await.is_some() {}

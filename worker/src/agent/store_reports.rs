@@ -142,7 +142,7 @@ fn lifecycle(seen: Lifecycle, is_complete: bool) -> Finding {
 }
 
 /// The state of our claim in a store, and the reason unless it is ours.
-async fn read_claim(vaults: &Vaults, vault: VaultId, url: &str, ours: ListedClaim) -> (ClaimState, String) {
+pub(super) async fn read_claim(vaults: &Vaults, vault: VaultId, url: &str, ours: ListedClaim) -> (ClaimState, String) {
     let reading = async {
         let store = vaults.opened_for_claims(vault, url).await?;
         Ok::<_, JobError>(check_standing(store.backend.as_ref(), vault, ours).await?)

@@ -15,7 +15,7 @@ use std::io;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
-use tresor_proto::v1::{LabMessage, LabReply, lab_message::Body};
+use tresor_proto::v1::{LabCard, LabJoin, LabMessage, LabReply, lab_message::Body};
 
 pub use hub::Labs;
 
@@ -28,6 +28,32 @@ const PACKET_MAX: usize = 128 << 10;
 pub(crate) struct Link {
     to_lab: mpsc::Sender<Body>,
     from_lab: mpsc::Receiver<Body>,
+}
+
+/// Starts a lab with one network card and no VM, to test that this host can.
+#[doc(hidden)]
+pub async fn probe(config: &crate::DrillConfig) -> Result<(), String> {
+    let join = LabJoin {
+        cards: vec![LabCard {
+            mac: String::from("52:54:00:00:00:01"),
+            network: String::from("probe"),
+        }],
+        ..LabJoin::default()
+    };
+    let replied = async {
+        let mut lab = config.labs.start().await?;
+        write_message(&mut lab, &message(0, Body::Join(join))).await?;
+        loop {
+            if let Some(Body::Reply(reply)) = read_message(&mut lab).await?.body {
+                return Ok::<_, io::Error>(reply);
+            }
+        }
+    };
+    match replied.await {
+        Ok(reply) if reply.error.is_empty() => Ok(()),
+        Ok(reply) => Err(reply.error),
+        Err(error) => Err(format!("the lab does not answer: {error}")),
+    }
 }
 
 /// Reads a big-endian length and that many bytes. QEMU's socket backend frames its packets in this way.

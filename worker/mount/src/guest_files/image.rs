@@ -3,10 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tresor_worker_disk::qemu::{QemuError, tool};
-
 use super::error::FilesError;
-use super::vm::PROGRAM;
+use super::vm;
 
 /// Where the package installs the image.
 const FOLDER: &str = "/usr/lib/tresor/files-image";
@@ -24,7 +22,7 @@ pub struct Image {
 pub fn image() -> Result<Image, FilesError> {
     let folder = std::env::var_os(VARIABLE).map_or_else(|| PathBuf::from(FOLDER), PathBuf::from);
     let image = Image::in_folder(&folder).ok_or(FilesError::NoImage)?;
-    tool::find(PROGRAM).ok_or(QemuError::NotInstalled { program: PROGRAM })?;
+    vm::program()?;
     Ok(image)
 }
 

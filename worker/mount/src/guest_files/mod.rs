@@ -45,6 +45,8 @@ pub use open_points::{AccessAudit, FileAccess};
 pub use path::{GuestPath, PathError};
 pub use remote::RemotePoint;
 pub use unpack::{UnpackOptions, Unpacked, check_room, unpack};
+#[doc(hidden)]
+pub use vm::probe;
 pub use wire::{FileKind, ProtocolError};
 
 pub use open_points::{BrowseSession, PointRegistry};

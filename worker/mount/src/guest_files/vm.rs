@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
-use tresor_worker_disk::qemu::{PrivateFolder, QemuError, SandboxUser, Server};
+use tresor_worker_disk::qemu::{PrivateFolder, QemuError, SandboxUser, Server, tool};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_host::blocking::{blocking, lock};
 use tresor_worker_nbd::server::{self, Export, Exported, Listener, ServerLimits};
@@ -26,7 +26,9 @@ use super::error::FilesError;
 use super::image::Image;
 use super::monitor::{Halt, halted};
 
-pub(super) const PROGRAM: &str = "qemu-system-x86_64";
+/// QEMU in `PATH`, and where RHEL and its relatives keep it.
+const PROGRAMS: [&str; 2] = ["qemu-system-x86_64", "/usr/libexec/qemu-kvm"];
+const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 const KVM: &str = "/dev/kvm";
 /// One port for each concurrent request, and one for cancelling requests.
 pub(super) const PORTS: usize = 5;
@@ -37,6 +39,25 @@ const KERNEL_OPTIONS: &str =
 const START_MAX: Duration = Duration::from_secs(60);
 /// Bytes of console output that are kept.
 const WORDS_MAX: usize = 4 << 10;
+
+/// The QEMU of this host.
+pub(super) fn program() -> Result<&'static str, QemuError> {
+    let found = PROGRAMS.into_iter().find(|program| tool::find(program).is_some());
+    found.ok_or(QemuError::NotInstalled { program: PROGRAMS[0] })
+}
+
+/// Starts QEMU with its sandbox and accelerator, but without a guest. A unit's restrictions can forbid both.
+#[doc(hidden)]
+pub async fn probe() -> Result<(), String> {
+    let program = program().map_err(|error| error.to_string())?;
+    let options = "-nodefaults -no-user-config -display none -S -machine pc,accel=kvm:tcg -monitor stdio";
+    let script = format!("echo quit | {program} {options} -sandbox {SANDBOX}");
+    match tool::output("sh", ["-c", &script], START_MAX).await {
+        Ok(output) if output.is_success => Ok(()),
+        Ok(output) => Err(output.complaint()),
+        Err(error) => Err(error.to_string()),
+    }
+}
 
 /// Memory of the VM in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +148,7 @@ fn arguments(
         "-display",
         "none",
         "-sandbox",
-        "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
+        SANDBOX,
         "-machine",
         match runner {
             QemuAccelerator::Processor => "pc,usb=off,accel=kvm:tcg",
@@ -228,7 +249,7 @@ impl Vm {
             let arguments = arguments.ok_or(QemuError::Name)?;
             stranger.own(&sockets)?;
             stranger.own(&files)?;
-            Ok::<_, FilesError>(Server::start_plain(PROGRAM, arguments, stranger)?)
+            Ok::<_, FilesError>(Server::start_plain(program()?, arguments, stranger)?)
         });
         let server = Arc::new(server.await?);
         let connecting = async {

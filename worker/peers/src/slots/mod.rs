@@ -196,6 +196,15 @@ impl Slots {
         self.peers.probe_silent().await
     }
 
+    /// Probes any worker, over a new connection.
+    #[doc(hidden)]
+    pub async fn reaches(&self, worker: WorkerId, serves: &str) -> bool {
+        match self.dial.channel(worker, serves) {
+            Some(channel) => peers::answers(&remote::Remote::new(channel)).await,
+            None => false,
+        }
+    }
+
     /// Stops probing a silent peer, until another call to it fails.
     pub fn stop_probing(&self, worker: WorkerId) {
         self.peers.stop_probing(worker);

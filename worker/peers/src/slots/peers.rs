@@ -65,6 +65,15 @@ impl Dial for TlsDial {
     }
 }
 
+/// Probes a peer. No vault has this id, so every version answers without work. A refusal is an answer, too.
+pub(super) async fn answers(peer: &dyn SlotPeer) -> bool {
+    let call = peer.count(VaultId([0; 16]), ClusterId(0));
+    !matches!(
+        tokio::time::timeout(PROBE, call).await,
+        Err(_) | Ok(Err(PeerError::Unreachable(_)))
+    )
+}
+
 struct CachedPeer {
     serves: String,
     peer: Arc<dyn SlotPeer>,
@@ -172,12 +181,7 @@ impl Peers {
             .clone()
             .into_iter()
             .map(|(worker, silent)| async move {
-                // No vault has this id, so every version answers without work. A refusal is an answer, too.
-                let call = silent.peer.count(VaultId([0; 16]), ClusterId(0));
-                if !matches!(
-                    tokio::time::timeout(PROBE, call).await,
-                    Err(_) | Ok(Err(PeerError::Unreachable(_)))
-                ) {
+                if answers(silent.peer.as_ref()).await {
                     self.stop_probing(worker);
                     return None;
                 }

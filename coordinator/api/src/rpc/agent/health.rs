@@ -1,10 +1,11 @@
 //! Passes the evidence about workers' faults to the leader's memory: their own reports, and the results of their backups.
 
-use tresor_coordinator_leader::checks::access;
+use tresor_coordinator_leader::checks::{self, access};
 use tresor_coordinator_leader::health::{self, EndedBackup, SilentPeer, WorkerFault};
 use tresor_coordinator_leader::placement::machine_of;
 use tresor_coordinator_state::command::Failure;
 use tresor_coordinator_state::stores::Stores;
+use tresor_coordinator_view::convert;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
@@ -14,6 +15,8 @@ use super::{AgentService, own_attempt, report_parsing};
 
 /// The most faults, and the most silent peers, that are taken from one report.
 const REPORTED_MAX: usize = 4096;
+/// The most peers that a worker probes for `tresor doctor`.
+const CHECKED_PEERS_MAX: usize = 256;
 
 impl AgentService {
     pub(super) async fn report_health(
@@ -56,6 +59,38 @@ impl AgentService {
         Ok(v1::ReportHealthResponse {
             gone: gone.into_iter().map(|worker| worker.0).collect(),
         })
+    }
+
+    pub(super) async fn check_targets(
+        &self,
+        worker: WorkerId,
+        _: v1::CheckTargetsRequest,
+    ) -> Answer<v1::CheckTargetsResponse> {
+        self.services.handle.barrier().await?;
+        self.check_lead()?;
+        let now_ms = self.services.clock.monotonic_ms();
+        Ok(self.services.handle.read(|state| {
+            let presence = self.services.known();
+            let peers = state.workers().iter().filter(|(id, row)| {
+                **id != worker && !row.facts.serves.is_empty() && presence.is_present(state, **id, now_ms)
+            });
+            let peers = peers.take(CHECKED_PEERS_MAX).map(|(id, row)| v1::CheckedPeer {
+                worker: id.0,
+                name: row.name.clone(),
+                serves: row.facts.serves.clone(),
+            });
+            let faults = convert::faults_of_worker(state, &presence, worker, now_ms).into_iter();
+            let faults = faults.map(|fault| v1::WorkerFault {
+                kind: fault.kind.into(),
+                why: fault.why,
+            });
+            v1::CheckTargetsResponse {
+                coordinators: convert::coordinators(state),
+                peers: peers.collect(),
+                stores: checks::all_claim_checks(state, worker),
+                faults: faults.collect(),
+            }
+        }))
     }
 
     /// Describes a worker's running attempt, if it is a backup.

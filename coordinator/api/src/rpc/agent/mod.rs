@@ -200,6 +200,7 @@ calls! {
     gather(GatherRequest) -> v1::GatherResponse;
     note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
     report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
+    check_targets(CheckTargetsRequest) -> v1::CheckTargetsResponse;
     report_health(ReportHealthRequest) -> v1::ReportHealthResponse;
     leave(LeaveRequest) -> v1::LeaveResponse;
 }

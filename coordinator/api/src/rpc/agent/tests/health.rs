@@ -116,3 +116,25 @@ async fn a_mount_that_returns_to_the_only_worker_without_it_causes_no_verify() {
     story.report_claim(story.w1, ClaimState::Ours).await;
     assert!(!story.suspects_store());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_learns_its_stores_and_its_faults_for_the_doctor() {
+    let story = Story::with_vault().await;
+    let faults = vec![v1::WorkerFault {
+        kind: WorkerFaultKind::Disk.into(),
+        why: String::from("it is broken"),
+    }];
+    let report = v1::ReportHealthRequest {
+        life: LIFE.to_vec().into(),
+        faults: faults.clone(),
+        ..Default::default()
+    };
+    Agent::report_health(&story.service, story.by(story.w1, report))
+        .await
+        .unwrap();
+    for (worker, faults) in [(story.w1, faults), (story.w2, Vec::new())] {
+        let asked = Agent::check_targets(&story.service, story.by(worker, v1::CheckTargetsRequest {}));
+        let targets = asked.await.unwrap().into_inner();
+        assert_eq!((targets.stores.len(), targets.faults), (1, faults));
+    }
+}
