@@ -7,6 +7,7 @@ mod backup_restore;
 mod buckets;
 mod clocks;
 mod cluster;
+mod doctor;
 mod exit_codes;
 mod fixtures;
 mod formats;

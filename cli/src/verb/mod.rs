@@ -6,6 +6,7 @@ mod cluster;
 mod config;
 mod console;
 mod coordinator;
+mod host;
 mod paths;
 mod process;
 mod status;
@@ -115,6 +116,8 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Apply(args) => Box::pin(apply::apply(app, args)).await,
         Verb::Explain(args) => Box::pin(explain::run(app, args)).await,
         Verb::Console(args) => Box::pin(console::run(app, args)).await,
+        Verb::Setup(args) => Box::pin(host::setup::run(app, *args)).await,
+        Verb::Doctor => Box::pin(host::doctor::run(app)).await,
         Verb::Login(args) => Box::pin(login::login(app, args)).await,
         Verb::Logout(args) => login::logout(app, args),
         Verb::Cluster(verb) => Box::pin(cluster::run(app, verb)).await,

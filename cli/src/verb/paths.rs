@@ -10,11 +10,12 @@ use tresor_cli_base::error::CliError;
 use tresor_worker::path_guard::{self, Write};
 
 /// The settings of the packaged services.
-const SERVICE_FILES: [&str; 5] = [
+const SERVICE_FILES: [&str; 6] = [
     "/etc/tresor/config.toml",
     "/etc/tresor/console.env",
     "/etc/tresor/coordinator.env",
     "/etc/tresor/node.env",
+    "/etc/tresor/setup.toml",
     "/etc/tresor/worker.env",
 ];
 

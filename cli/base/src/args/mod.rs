@@ -30,6 +30,7 @@ mod recovery;
 mod report;
 mod restore;
 mod serve;
+mod setup;
 mod stores;
 mod support;
 mod teams;
@@ -66,6 +67,7 @@ pub use recovery::*;
 pub use report::*;
 pub use restore::*;
 pub use serve::*;
+pub use setup::*;
 pub use stores::*;
 pub use support::*;
 pub use teams::*;
@@ -235,6 +237,12 @@ pub enum Verb {
     Apply(ApplyArgs),
     Explain(ExplainArgs),
     Console(ConsoleArgs),
+    Setup(Box<SetupArgs>),
+    /// Tests this host from inside its services, and names the cure for each failure
+    ///
+    /// Run it as root. It checks the setup, coordinators, other workers, stores, libvirt, scratch space, restore targets,
+    /// drills and file-level restore. It changes nothing. The exit code is 1 if a check has failed.
+    Doctor,
     Login(LoginArgs),
     Logout(LogoutArgs),
     /// The whole cluster: its hosts, tokens and state
@@ -358,6 +366,7 @@ impl Verb {
             Self::Approval(ApprovalVerb::Require { .. }) => Needs::STATE.founds(NodeCreation::ByTheWay),
             Self::Audit(_) | Self::Approval(_) => Needs::STATE,
             Self::Provider(_) | Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
+            Self::Setup(_) | Self::Doctor => Needs::NOTHING,
             Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,
         }
     }

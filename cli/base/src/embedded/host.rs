@@ -262,6 +262,7 @@ impl Host {
             machines: Some(settings.machines.of_home().live(&settings.home.value)),
             drills: settings.machines.of_home().drills(&settings.home.value),
             apart: Some(servers(&settings.home.value)),
+            doctor_socket: tresor_worker::doctor::socket_of_service().filter(|_| self.upkeep == Upkeep::All),
             ..AgentConfig::new(place.worker())
         };
         let channels = InProcessChannels {

@@ -61,7 +61,9 @@ pub(crate) async fn run(app: &App, args: CoordinatorStartArgs) -> Result<Answer,
         key_managers: app.settings.key_managers.value.clone(),
     };
     let screen = app.screen.clone();
-    let ready = move |bound: &tresor_coordinator::process::BoundAddresses, _: &tresor_coordinator::node::Handle| {
+    let mut checking = None;
+    let ready = |bound: &tresor_coordinator::process::BoundAddresses, handle: &tresor_coordinator::node::Handle| {
+        checking = crate::verb::host::coordinator_checks::listen(handle.clone(), bound.member);
         let at = bound.listen.map(|address| address.to_string()).unwrap_or_default();
         let http = bound.http.map(|address| address.to_string()).unwrap_or_default();
         screen.note(&format!(

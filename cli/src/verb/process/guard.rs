@@ -9,6 +9,7 @@ use tresor_cli_base::app::App;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Answer;
 use tresor_cli_base::signals::Interrupts;
+use tresor_worker::doctor;
 use tresor_worker::live::guard::process;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::provider::guard;
@@ -31,7 +32,10 @@ pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
             asked.cancel();
         }
     }));
-    if guard::is_requested(&stream).await {
+    if doctor::is_requested(&stream).await {
+        let host = machines.live(&app.settings.home.value);
+        doctor::answer(stream, |expected| doctor::host::of_helper(host, expected)).await;
+    } else if guard::is_requested(&stream).await {
         guard::run(stream, &app.host().providers, machines.hooks(), stop).await;
     } else {
         let guarding = process::run(stream, libvirt, machines.hooks().to_owned(), stop);

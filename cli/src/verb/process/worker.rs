@@ -196,6 +196,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         permits: args.permits.min(jobs_max),
         jobs_max,
         hand_over: signals.terminated.clone(),
+        doctor_socket: tresor_worker::doctor::socket_of_service(),
         is_ephemeral: args.ephemeral,
         reaches: args.reaches,
         effort: app.settings.effort(),

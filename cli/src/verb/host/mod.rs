@@ -1,0 +1,24 @@
+//! `tresor setup` and `tresor doctor`, for a host with the package and systemd.
+//!
+//! ```text
+//! choices ▸ plan (pure, with drop_ins) ▸ apply        system is the real host behind the plan's port
+//! ```
+//! Both commands compute the same plan. `setup` applies its steps, and `doctor` reports each as a fault.
+
+mod apply;
+mod choices;
+pub(super) mod coordinator_checks;
+pub(super) mod doctor;
+mod drop_ins;
+mod plan;
+pub(super) mod setup;
+mod step;
+mod system;
+#[cfg(test)]
+mod tests;
+mod unit;
+
+/// The user of all services.
+const USER: &str = "tresor";
+/// Their home.
+const HOME: &str = "/var/lib/tresor";
