@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
 tools=${TRESOR_DEPLOY_TOOLS:-$cache/deploy-tools}
-export PATH=$tools/python/bin:$PATH
+export PATH=$tools/python/bin:$PATH:$cache/release-tools/conda/bin
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Ansible keeps what it likes in the home, and nothing of it counts here.
@@ -100,7 +100,7 @@ debian_install() {
 dockerfile() {
     hadolint deploy/docker/Dockerfile || return 1
     # Of the stage that runs.
-    sed -n '/^FROM debian/,$p' deploy/docker/Dockerfile | grep -qw -- 'install .*qemu-utils' || { echo 'the image lacks qemu-utils'; return 1; }
+    sed -n '/^FROM .*RUNTIME_BASE/,$p' deploy/docker/Dockerfile | grep -qw -- 'install .*qemu-utils' || { echo 'the image lacks qemu-utils'; return 1; }
     # Cargo reads all crates of the workspace, whichever it builds.
     local crate
     for crate in $(sed -n 's/^members = \[\(.*\)\]$/\1/p' Cargo.toml | tr -d '",'); do
@@ -150,10 +150,23 @@ helm() {
 
 image_scripts() { deploy/docker/check.sh "$1"; }
 
+# conda-forge has the C library of AlmaLinux 9. The directory has no C++ library, and the loader may search no other.
+old_libraries() { # binary
+    local system=$cache/release-tools/conda/x86_64-conda-linux-gnu/sysroot/lib64
+    [ -e "$system/libc.so.6" ] || { echo 'no glibc 2.34'; return 77; }
+    deploy/check-libraries.sh "$1" || return 1
+    mkdir "$work/old"
+    cp "$cache/release-tools/conda/lib/libgcc_s.so.1" "$work/old"
+    local tresor=("$system/ld-linux-x86-64.so.2" --inhibit-cache --library-path "$system:$work/old" "$1" --home "$work/old/home")
+    head -c 1M /dev/urandom >"$work/old/disk.raw"
+    "${tresor[@]}" backup "$work/old/disk.raw" --item old && "${tresor[@]}" restore old --to "$work/old/back.raw" &&
+        cmp "$work"/old/{disk,back}.raw
+}
+
 ansible_run() {
     [ "$(id -u)" = 0 ] || { echo "needs root"; return 77; }
     have ansible-playbook || { echo 'no ansible-playbook'; return 77; }
-    deploy/ansible/check.sh "$work"/tresor_*.deb
+    XDG_CACHE_HOME=${cache%/*} deploy/ansible/check.sh "$work"/tresor_*.deb
 }
 
 ansible() {
@@ -197,6 +210,8 @@ else
 fi
 if [ -n "$binary" ]; then check 'Proxmox plugin' deploy/proxmox/check.sh "$binary"; else skip 'Proxmox plugin' 'no binary'; fi
 if [ -n "$binary" ]; then check 'scripts of the image' image_scripts "$binary"; else skip 'scripts of the image' 'no binary'; fi
+if [ -n "$binary" ]; then check 'glibc 2.34' old_libraries "$binary"; else skip 'glibc 2.34' 'no binary'; fi
+with actionlint workflows actionlint
 check 'DNS hook' deploy/hooks/check.sh
 with hadolint Dockerfile dockerfile
 with docker-compose compose.yaml compose

@@ -19,6 +19,29 @@ groups=12
 # Another version or another way to compile it is another library.
 version=$(grep -A 1 '^name = "librocksdb-sys"' Cargo.lock | sed -n 's/^version = "\(.*\)"/\1/p')
 place=$cache/rocksdb/$version-$(uname -m)-$(echo "${flags[*]} ${defines[*]}" | cksum | cut -d ' ' -f 1)
+
+# The linker searches this folder first, so the program gets the C++ library built in. RHEL 9's shared one is too old.
+# Debian's archive calls arc4random, which glibc has only from 2.36. getentropy gives the same, so glibc 2.34 is enough.
+static_cxx() {
+    mkdir -p "$place"
+    local part
+    part=$(mktemp -d "$place/part.XXXXXX")
+    cp "$(clang++ -print-file-name=libstdc++.a)" "$part"
+    clang -O2 -fPIC -c -x c -o "$part/arc4random.o" - <<'C'
+#include <stdlib.h>
+#include <unistd.h>
+unsigned arc4random(void) {
+    unsigned number;
+    if (getentropy(&number, sizeof number)) abort();
+    return number;
+}
+C
+    ar rs "$part/libstdc++.a" "$part/arc4random.o"
+    mv "$part/libstdc++.a" "$place"
+    rm -r "$part"
+}
+[ "${1:-}" = --where ] || [ -e "$place/libstdc++.a" ] || static_cxx
+
 if [ "${1:-}" = --where ] || [ -e "$place/librocksdb.a" ]; then
     echo "$place"
     exit 0

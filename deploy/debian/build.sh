@@ -25,62 +25,17 @@ export SOURCE_DATE_EPOCH
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 root=$stage/root
-put() { # mode source target
-    install -D -m "$1" "$2" "$root/$3"
-}
-packed() { # target, of standard input
-    mkdir -p "$(dirname "$root/$1")"
-    gzip -9n >"$root/$1"
-    chmod 644 "$root/$1"
-}
-
-deploy/install-program.sh "$binary" "$root/usr/bin/tresor"
-
-"$binary" man "$stage/man"
-for page in "$stage"/man/*.1; do
-    name=${page##*/}
-    packed "usr/share/man/man1/$name.gz" <"$page"
-done
-mkdir -p "$stage/completion"
-for shell in bash zsh fish; do "$binary" completion "$shell" >"$stage/completion/$shell"; done
-put 644 "$stage/completion/bash" usr/share/bash-completion/completions/tresor
-put 644 "$stage/completion/zsh" usr/share/zsh/vendor-completions/_tresor
-put 644 "$stage/completion/fish" usr/share/fish/vendor_completions.d/tresor.fish
-
-for unit in coordinator worker node console; do
-    put 644 "$deploy/systemd/tresor-$unit.service" "usr/lib/systemd/system/tresor-$unit.service"
-    put 640 "$deploy/etc/$unit.env" "etc/tresor/$unit.env"
-done
-for unit in tresor-{guard,serve,lab}{.socket,@.service}; do
-    put 644 "$deploy/systemd/$unit" "usr/lib/systemd/system/$unit"
-done
-put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
-# The hooks of items, drills and recovery plans. Only root may write here.
-put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
-put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
-for manager in "$deploy"/key-managers/*; do put 755 "$manager" "etc/tresor/key-managers/${manager##*/}"; done
-for provider in example hyperv; do put 755 "$deploy/providers/$provider" "usr/lib/tresor/providers/$provider"; done
-put 644 "$deploy/providers/hyperv.ps1" usr/lib/tresor/providers/hyperv.ps1
-put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
-put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
-for example in "$deploy"/systemd/examples/*; do
-    put 644 "$example" "usr/share/doc/tresor/examples/$(basename "$example")"
-done
-put 644 "$deploy/libvirt/tresor" usr/share/doc/tresor/examples/libvirt-hook
-put 644 "$here/copyright" usr/share/doc/tresor/copyright
-put 644 "$here/README.Debian" usr/share/doc/tresor/README.Debian
-packed usr/share/doc/tresor/changelog.gz <CHANGELOG.md
-packed usr/share/doc/tresor/changelog.Debian.gz <<EOF
+doc=$root/usr/share/doc/tresor
+deploy/stage.sh "$binary" "$root"
+install -m 644 "$here/copyright" "$here/README.Debian" "$doc"
+gzip -9n >"$doc"/changelog.gz <CHANGELOG.md
+gzip -9n >"$doc"/changelog.Debian.gz <<EOF
 tresor ($package_version) unstable; urgency=medium
 
   * Version $version; what is new is in changelog.gz.
 
  -- Tresor maintainers <maintainers@localhost>  $(LC_ALL=C date -u -R -d "@$SOURCE_DATE_EPOCH")
 EOF
-# Pages, alerts, dashboards and units lie as in a clone, because they name each other by their paths there.
-find README.md CHANGELOG.md ARCHITECTURE.md LICENSE docs deploy/README.md deploy/{prometheus,grafana,systemd,providers/example,proxmox/PVE} -type f | sort | while read -r file; do
-    put 644 "$file" "usr/share/doc/tresor/$file"
-done
 
 mkdir -p "$root/DEBIAN" "$stage/debian"
 for script in postinst prerm postrm; do install -m 755 "$here/$script" "$root/DEBIAN/$script"; done
@@ -98,9 +53,9 @@ Version: $package_version
 Architecture: $architecture
 Maintainer: Tresor maintainers <maintainers@localhost>
 Installed-Size: $size
-Depends: $depends, systemd | systemd-standalone-sysusers | systemd-sysusers, systemd | systemd-standalone-tmpfiles | systemd-tmpfiles
-Recommends: ca-certificates, qemu-utils
-Suggests: bind9-dnsutils, dnsmasq-base, iproute2, python3
+Depends: $depends, passwd, systemd | systemd-standalone-sysusers | systemd-sysusers, systemd | systemd-standalone-tmpfiles | systemd-tmpfiles
+Recommends: ca-certificates, dnsmasq-base, iproute2, qemu-utils
+Suggests: bind9-dnsutils, python3
 Section: admin
 Priority: optional
 Description: backup of virtual machines for large clusters

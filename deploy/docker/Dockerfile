@@ -1,6 +1,9 @@
 # syntax=docker/dockerfile:1
 # Build the image in the root of the sources: docker build -f deploy/docker/Dockerfile -t tresor .
-FROM rust:1.91-slim-bookworm AS build
+ARG BUILD_BASE=rust:1.91-slim-bookworm
+ARG RUNTIME_BASE=debian:bookworm-slim
+
+FROM ${BUILD_BASE} AS build
 # These packages build the C and C++ parts: RocksDB, zstd and AWS-LC. libclang makes the bindings of RocksDB.
 # hadolint ignore=DL3008
 RUN apt-get update \
@@ -8,6 +11,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
+# The commit that `tresor --version` shows.
+ARG TRESOR_COMMIT
 # Compiled files stay in the builder's cache, not in a layer.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/target \
@@ -15,11 +20,11 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && cargo build --release --locked -p tresor \
     && install -D --strip /target/release/tresor /out/tresor
 
-FROM debian:bookworm-slim
+FROM ${RUNTIME_BASE}
 # qemu-utils reads and writes images that are not raw. Only tresor-publish needs curl, to write tokens to Kubernetes.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates curl libstdc++6 qemu-utils \
+    && apt-get install --yes --no-install-recommends ca-certificates curl qemu-utils \
     && rm -rf /var/lib/apt/lists/* /etc/machine-id \
     && useradd --system --uid 10001 --user-group --home-dir /var/lib/tresor --create-home --shell /usr/sbin/nologin tresor \
     && install --directory --owner=tresor --group=tresor --mode=700 /run/tresor-admin /run/tresor-join /run/tresor-trust

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 
 /// Variables that files of deploy/ make up and read themselves, and one that a test reads.
 const OWN_VARIABLES: [&str; 14] = [
+    // The compiler reads it.
+    "TRESOR_COMMIT",
     "TRESOR_CONSOLE_OPTIONS",
     "TRESOR_COORDINATOR_OPTIONS",
     "TRESOR_COORDINATOR_JOIN",
     "TRESOR_WORKER_OPTIONS",
     "TRESOR_WORKER_JOIN",
     "TRESOR_NODE_OPTIONS",
-    "TRESOR_ANSIBLE_CHECK",
     "TRESOR_DEB_CHECK",
     "TRESOR_DEB_COMPRESSION",
     "TRESOR_DEB_REVISION",

@@ -1,0 +1,12 @@
+name: Gate
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  test:
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: bash .ci/run
