@@ -15,5 +15,7 @@ all:
         c2.example:
         c3.example:
     tresor_workers:
+      vars:
+        tresor_hypervisor: true
       hosts:
         kvm-[1:40].example:

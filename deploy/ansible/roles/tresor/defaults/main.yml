@@ -23,6 +23,10 @@ tresor_worker_options: "--permits 1 --metrics-address {{ tresor_worker_http }}"
 tresor_config: ""
 # Ansible writes these files to /etc/tresor. Only the services can read them. Keep the values in Ansible Vault.
 tresor_secrets: {}
+# Whether workers back up, restore and drill the VMs of their host's libvirt. The play fails unless libvirt answers them.
+tresor_hypervisor: false
+# More options of `tresor setup` for workers, such as [--store-dir=/srv/backup, --libvirt-hook].
+tresor_setup_options: []
 # Drop-ins for tresor-worker.service, by file name. There are examples in /usr/share/doc/tresor/examples.
 tresor_worker_dropins: {}
 

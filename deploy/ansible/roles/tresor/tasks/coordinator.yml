@@ -1,15 +1,4 @@
 ---
-- name: Look for a membership of a coordinator
-  ansible.builtin.stat:
-    path: /var/lib/tresor/coordinator/identity
-  register: tresor_membership
-
-- name: Join as a coordinator
-  ansible.builtin.include_tasks: token.yml
-  vars:
-    tresor_role: coordinator
-  when: not tresor_membership.stat.exists
-
 - name: Write the coordinator's options
   ansible.builtin.template:
     src: coordinator.env.j2
@@ -18,22 +7,16 @@
     group: tresor
     mode: "0640"
 
-- name: Start the coordinator
-  ansible.builtin.systemd_service:
-    name: tresor-coordinator
-    state: started
-    enabled: true
-    daemon_reload: true
+- name: Set the coordinator up
+  ansible.builtin.import_tasks: setup.yml
+  vars:
+    tresor_role: coordinator
+    tresor_setup_arguments: [coordinator, "--address={{ tresor_address }}:{{ tresor_port }}"]
 
 - name: Wait for it
   ansible.builtin.import_tasks: ready.yml
   vars:
     tresor_pages: "{{ tresor_coordinator_http }}"
-
-- name: Forget the token
-  ansible.builtin.file:
-    path: /etc/credstore/tresor.coordinator.token
-    state: absent
 
 - name: Have a login on the first coordinator
   when: inventory_hostname == groups[tresor_coordinators_group] | first

@@ -1,15 +1,4 @@
 ---
-- name: Look for a membership of a worker
-  ansible.builtin.stat:
-    path: /var/lib/tresor/worker/identity
-  register: tresor_membership
-
-- name: Join as a worker
-  ansible.builtin.include_tasks: token.yml
-  vars:
-    tresor_role: worker
-  when: not tresor_membership.stat.exists
-
 - name: Write the worker's options
   ansible.builtin.template:
     src: worker.env.j2
@@ -18,19 +7,14 @@
     group: tresor
     mode: "0640"
 
-- name: Start the worker
-  ansible.builtin.systemd_service:
-    name: tresor-worker
-    state: started
-    enabled: true
-    daemon_reload: true
+- name: Install the tools of drills
+  ansible.builtin.apt:
+    name: [dnsmasq-base, iproute2]
+  when: tresor_hypervisor | bool
+  tags: [packages]
 
-- name: Wait until it has joined
-  ansible.builtin.wait_for:
-    path: /var/lib/tresor/worker/identity
-    timeout: "{{ tresor_ready_seconds }}"
-
-- name: Forget the token
-  ansible.builtin.file:
-    path: /etc/credstore/tresor.worker.token
-    state: absent
+- name: Set the worker up
+  ansible.builtin.import_tasks: setup.yml
+  vars:
+    tresor_role: worker
+    tresor_setup_arguments: "{{ ['hypervisor' if tresor_hypervisor | bool else 'worker'] + tresor_setup_options }}"
