@@ -12,7 +12,10 @@ export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
 env test test-long: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
-build install deb demo demo-failover bench bench-full bench-month bench-far bench-space bench-failover: export RUSTC_WORKSPACE_WRAPPER :=
+OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-far bench-space bench-fleet bench-failover
+$(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
+# The commit that `tresor --version` shows. Only the program's main file is compiled again when it changes.
+$(OPTIMISED) test-long: export TRESOR_COMMIT ?= $(shell git describe --always --abbrev=8 --exclude='*' --dirty 2>/dev/null)
 SETTINGS := CARGO_TARGET_DIR PATH CCACHE_MAXSIZE ROCKSDB_LIB_DIR ROCKSDB_STATIC RUSTC_WORKSPACE_WRAPPER
 SHELL := bash
 
@@ -20,7 +23,7 @@ SHELL := bash
 PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 
-.PHONY: this-clone help env build install deb files-image demo demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -32,7 +35,7 @@ help: ## show this list
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
 
-build deb demo demo-failover test test-long fuzz bench bench-full bench-month bench-far bench-space bench-failover: this-clone
+$(OPTIMISED) test test-long fuzz: this-clone
 this-clone: ## have cargo compile this clone again, if another one has used the target folder last
 	@scripts/this-clone.sh
 
@@ -51,14 +54,24 @@ deb: ## build the Debian package, in $CARGO_TARGET_DIR/debian
 	@mkdir -p $(CARGO_TARGET_DIR)/debian
 	@deploy/debian/build.sh $(PROGRAM) $(CARGO_TARGET_DIR)/debian
 
+dist: ## build the deb, the rpm, the tarball and the container image, with checksums, in $CARGO_TARGET_DIR/dist (needs root)
+	@scripts/install-deps.sh build dist
+	cargo build --release --locked -p tresor
+	@scripts/dist.sh $(PROGRAM) $(CARGO_TARGET_DIR)/dist
+
 files-image: ## build the package with which Tresor reads single files of recovery points
 	@mkdir -p $(CARGO_TARGET_DIR)/debian
 	@scripts/files-image.sh $(CACHE)/files-image $(CARGO_TARGET_DIR)/debian
 
-demo: ## back up a real disk, change it, back it up again, restore it, and compare
+demo: ## back up and restore a real disk, first on one host, then in a cluster that loses its leader and a worker
 	@scripts/install-deps.sh build demo
 	cargo build --release --locked -p tresor
 	@scripts/demo.sh
+
+demo-cluster: ## run a cluster with schedules, the console and Prometheus on this host, until Ctrl-C
+	@scripts/install-deps.sh build demo monitoring
+	cargo build --release --locked -p tresor
+	@scripts/demo-cluster.sh keep $(PROGRAM) $(CACHE)/demo
 
 demo-failover: ## burn a site with real guests, fail over, fail back, and count lost writes; needs root
 	@scripts/install-deps.sh build machines

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Shows Tresor on a real disk: backs it up, backs it up unchanged, changes it, backs it up again, restores both points
-# and proves them equal; `make demo` builds and calls it. Ends with an error when anything differs.
+# and proves them equal. Then demo-cluster.sh shows a cluster. `make demo` builds and calls it. Ends with an error when anything differs.
 #
 #   DISK=path   a disk image of yours (raw, qcow2, vhdx, vhd, vmdk); it is copied first and only read. Without it, a
 #               Debian system is installed into an image of 2 GiB, once.
@@ -191,9 +191,11 @@ for row in rows:
 print(f"\nTwo points of {size(logical)} each are kept in {size(before)}.")
 PY
 
+scripts/demo-cluster.sh story "$tresor" "$keep" "$work/restored.raw"
+
 cat <<TEXT
 
-The vault is left for you to look into ($home):
+The vault of the first part is left for you to look into ($home):
 
   alias tresor='$tresor --home $home'
   tresor status
@@ -201,6 +203,9 @@ The vault is left for you to look into ($home):
   tresor point show demo
   tresor vault show main
   tresor restore demo --to /tmp/my-disk.raw --dry-run
+  tresor console
+
+\`make demo-cluster\` keeps a cluster running, with the console and Prometheus.
 
 All restored disks were equal to their originals.
 TEXT
