@@ -26,6 +26,7 @@ mod damage;
 mod drills;
 mod files;
 mod full_disk;
+mod install;
 mod keys;
 mod killed_leader;
 mod killed_worker;
