@@ -503,7 +503,12 @@ fn kill_cycles(part: usize, of: usize) {
     let after = bytes(&stage);
     assert!(after < before, "{after} of {before} bytes are left");
     stage.put_back();
-    let run: Run = |command, moment| trace::run_within("/state/store", command, moment);
+    let run: Run = |command, moment| {
+        let mut traced = trace::run_within("/state/store", command, moment);
+        // Deletes run concurrently. If overlapping calls counted as one moment, the number of kills would depend on the scheduler.
+        traced.changed = (0..traced.calls.len()).collect();
+        traced
+    };
     kill_by(run, &stage, &SWEEP, (part, of), |stage, moment, call| {
         let all_restore = |when: &str| {
             let mut points = stage.points();
