@@ -87,7 +87,7 @@ fn macros(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
                 } else {
                     &mut calls
                 };
-                writeln!(rows, "{}", call(&method, permission != note))?;
+                writeln!(rows, "{}, path {path:?};", call(&method, permission != note))?;
             }
         }
     }
@@ -205,7 +205,7 @@ fn call(method: &MethodDescriptor, is_slow: bool) -> String {
         _ => String::new(),
     };
     format!(
-        "{name}({}) -> {}, key [{key}], only [{only}], slow {is_slow};",
+        "{name}({}) -> {}, key [{key}], only [{only}], slow {is_slow}",
         input.name(),
         output.name()
     )

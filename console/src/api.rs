@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
+use tresor_proto::encoded::{Bytes, EncodedCall};
+use tresor_proto::input_limits::protobuf::decode;
 use tresor_proto::token::ApiToken;
-use tresor_proto::v1::admin_client::AdminClient;
 use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure::Kind;
 
@@ -75,8 +75,6 @@ impl tonic::service::Interceptor for Bearer {
     }
 }
 
-type Client = AdminClient<InterceptedService<Channel, Bearer>>;
-
 impl Api {
     pub(crate) fn new(upstream: Arc<dyn Upstream>, token: Option<ApiToken>) -> Self {
         Self { upstream, token }
@@ -91,18 +89,11 @@ impl Api {
         (self.upstream.channel(), Bearer(self.token.clone()))
     }
 
-    fn client(&self) -> Client {
-        let (channel, bearer) = self.channel();
-        AdminClient::with_interceptor(channel, bearer).max_decoding_message_size(ANSWER_MAX)
-    }
-
-    async fn repeat<T, F>(&self, within: Duration, call: impl Fn(Client) -> F) -> Result<T, PageError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn repeat(&self, within: Duration, call: EncodedCall) -> Result<Bytes, PageError> {
         let begun = Instant::now();
         loop {
-            let answer = timeout(within, call(self.client())).await;
+            let (channel, bearer) = self.channel();
+            let answer = timeout(within, call.send(channel, bearer, ANSWER_MAX)).await;
             let status = match answer {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status)) => status,
@@ -154,15 +145,13 @@ impl From<Status> for PageError {
 }
 
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal, path $path:literal;)*) => {
         #[allow(dead_code, reason = "the pages use only some calls")]
         impl Api {
             $(pub(crate) async fn $name(&self, request: v1::$request) -> Result<v1::$answer, PageError> {
-                let call = |mut client: Client| {
-                    let request = request.clone();
-                    async move { client.$name(request).await }
-                };
-                Box::pin(self.repeat(if $slow { LOOK } else { TRY }, call)).await
+                let call = EncodedCall::new($path, &request);
+                let response = Box::pin(self.repeat(if $slow { LOOK } else { TRY }, call)).await?;
+                Ok(decode(response)?)
             })*
         }
     };

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use prost::Message as _;
@@ -17,9 +17,9 @@ use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions, Value,
 };
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
+use tresor_proto::encoded::Raw;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::{self, ErrorInfo};
 use tresor_proto::{input_limits, stored_texts};
@@ -43,44 +43,6 @@ pub(crate) static OPENAPI: LazyLock<String> = LazyLock::new(|| {
 pub(crate) fn method_named(name: &str) -> Option<MethodDescriptor> {
     let admin = POOL.get_service_by_name("tresor.v1.Admin")?;
     admin.methods().find(|method| method.name() == name)
-}
-
-/// A codec that passes encoded messages through.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Raw;
-
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        *self
-    }
-
-    fn decoder(&mut self) -> Self {
-        *self
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(from.copy_to_bytes(from.remaining())))
-    }
 }
 
 /// Parses a request. A change without an idempotency key gets a random one, so it is not safe to resend.

@@ -15,6 +15,7 @@ use tonic::codegen::Service;
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
+use tresor_proto::encoded::Raw;
 use tresor_proto::tls::http2;
 use tresor_proto::tls::inside::doorway;
 use tresor_proto::v1::{self, ErrorInfo};
@@ -23,7 +24,7 @@ use tresor_vocabulary::failure::Kind;
 use crate::api::{Api, Upstream};
 use crate::ask::{Fields, RequestContext};
 use crate::frame::{CurrentUser, Frame};
-use crate::json::{PREFIX, Raw};
+use crate::json::PREFIX;
 use crate::reply::{PageError, Reply};
 
 /// The names of all tags, closing ones with their slash.

@@ -12,7 +12,7 @@
 //! | macro | row |
 //! |---|---|
 //! | `permissions!` | `"/tresor.v1.Admin/GetJob" ReadState;` |
-//! | `admin_calls!`, `admin_streams!` | `cancel_job(CancelJobRequest) -> Job, key [idempotency_key], only [id: u64], slow false;` |
+//! | `admin_calls!`, `admin_streams!` | `cancel_job(CancelJobRequest) -> Job, key [idempotency_key], only [id: u64], slow false, path "/tresor.v1.Admin/CancelJob";` |
 //!
 //! `key` is empty for a call that is safe to repeat. `only` is the request's single other field, if it is a name or number.
 //!
@@ -25,6 +25,8 @@ pub mod attempt_log;
 mod counts;
 pub mod damage;
 pub mod drill;
+#[doc(hidden)]
+pub mod encoded;
 mod failed;
 pub mod files_ticket;
 #[doc(hidden)]

@@ -136,6 +136,7 @@ impl<K: PartialEq, V: PartialEq> PartialEq for Table<K, V> {
     }
 }
 
+// Some functions call a method on every table. Such methods are never inlined, because a huge function is slow to compile.
 impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
     pub fn get(&self, key: &K) -> Option<&V> {
         #[cfg(any(test, feature = "testing"))]
@@ -193,6 +194,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         }
     }
 
+    #[inline(never)]
     pub fn retain(&mut self, stays: impl Fn(&K, &V) -> bool) {
         let changed = &mut self.changed;
         self.rows.retain(|key, row| {
@@ -246,7 +248,15 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         self.rows.iter().map(move |(key, row)| stored(table, key, Some(row)))
     }
 
+    /// Encodes each row.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn visit(&self, table: u8, take: &mut dyn FnMut(RowChange)) {
+        self.all(table).for_each(take);
+    }
+
     /// Encodes the rows after `key` until `bytes_max` is reached. Returns at least one row if any is left.
+    #[inline(never)]
     pub fn after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
         let from = match key.and_then(K::from_bytes) {
             Some(key) => Bound::Excluded(key),
@@ -269,6 +279,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         self.rows.get(key).map(|row| stored(table, key, Some(row)))
     }
 
+    #[inline(never)]
     pub fn load(&mut self, table: u8, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let (key, row) = read_row(table, key, value)?;
         self.rows.insert(key, row);

@@ -329,6 +329,11 @@ macro_rules! each_table {
 impl State {
     /// Loads the rows that [`Self::take_changes`] returned, in any order.
     pub fn load(rows: impl IntoIterator<Item = (u8, Vec<u8>, Vec<u8>)>) -> Result<Self, LoadError> {
+        Self::load_rows(&mut rows.into_iter())
+    }
+
+    /// Not generic, so that the decoders of all rows are compiled once.
+    fn load_rows(rows: &mut dyn Iterator<Item = (u8, Vec<u8>, Vec<u8>)>) -> Result<Self, LoadError> {
         let mut state = Self::default();
         for (number, key, value) in rows {
             if number == logs::LOGS_TABLE {
@@ -562,7 +567,12 @@ impl State {
 
     /// Visits every stored row except job logs, in table and key order. Rows are encoded one by one, since all at once would double the memory.
     pub fn each_row(&self, mut take: impl FnMut(RowChange)) {
-        each_table!([&] self, |table, n| table.all(n).for_each(&mut take));
+        self.visit_rows(&mut take);
+    }
+
+    /// Not generic, so that the encoders of all rows are compiled once.
+    fn visit_rows(&self, take: &mut dyn FnMut(RowChange)) {
+        each_table!([&] self, |table, n| table.visit(n, take));
     }
 
     /// Collects the rows of [`Self::each_row`].

@@ -142,7 +142,7 @@ macro_rules! requests {
 
 /// The requests of users, and those of workers with nested lists.
 macro_rules! all_requests {
-    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal, path $path:literal;)*) => {
         const REQUESTS: &[Request] = requests!(
             $($request)* FindFilesRequest JoinRequest RegisterRequest BeatRequest CompleteRequest
             AdoptPointsRequest ReportMachinesRequest ReportLookRequest ReportDrillRequest

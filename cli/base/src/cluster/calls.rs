@@ -4,42 +4,49 @@
 //! Every retry has the same key. So the change happens once, whether the request or the response was lost.
 
 use tonic::Streaming;
+use tresor_proto::encoded::{Bytes, EncodedCall};
+use tresor_proto::input_limits::protobuf::decode;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::random_bytes;
 
-use super::{Cluster, ClusterError};
+use super::retry_budget::RetryBudget;
+use super::{ANSWER_MAX, Cluster, ClusterError, Refusal};
 
 /// A method takes its request, or the request's only field.
 macro_rules! call {
-    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [], $slow:literal) => {
+    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [], $how:tt) => {
         pub async fn $name(&self, request: v1::$request) -> Result<$answer, ClusterError> {
             $(let mut request = request; request.$key = random_bytes::<16>().to_vec().into();)?
-            call!(@send self, $name, request, $slow)
+            call!(@send self, $name, request, $how)
         }
     };
-    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [$field:ident: $type:ty], $slow:literal) => {
+    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [$field:ident: $type:ty], $how:tt) => {
         pub async fn $name(&self, $field: $type) -> Result<$answer, ClusterError> {
             let request = v1::$request { $field: $field.into(), $($key: random_bytes::<16>().to_vec().into())? };
-            call!(@send self, $name, request, $slow)
+            call!(@send self, $name, request, $how)
         }
     };
-    (@send $cluster:ident, $name:ident, $request:ident, $slow:literal) => {{
-        let patience = if $slow { $cluster.patience().of_long_tries() } else { $cluster.patience() };
-        Box::pin($cluster.repeat(patience, async |mut client| client.$name($request.clone()).await)).await
+    (@send $cluster:ident, $name:ident, $request:ident, [unary $slow:literal $path:literal]) => {{
+        let response = Box::pin($cluster.unary(EncodedCall::new($path, &$request), $slow)).await?;
+        decode(response).map_err(|status| ClusterError::Refused(Box::new(Refusal::from(&status))))
+    }};
+    (@send $cluster:ident, $name:ident, $request:ident, [stream $slow:literal]) => {{
+        let call = async || $cluster.client().$name($request.clone()).await;
+        Box::pin($cluster.repeat($cluster.call_budget($slow), call)).await
     }};
 }
 
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
-        $(call!($name($request) -> v1::$answer, $key, $only, $slow);)*
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal, path $path:literal;)*) => {
+        $(call!($name($request) -> v1::$answer, $key, $only, [unary $slow $path]);)*
     };
 }
 
 /// Only opening a stream is retried. The reader decides how to handle a broken stream.
 macro_rules! streams {
-    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
-        $(call!($name($request) -> Streaming<v1::$answer>, $key, $only, $slow);)*
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal, path $path:literal;)*) => {
+        $(call!($name($request) -> Streaming<v1::$answer>, $key, $only, [stream $slow]);)*
     };
 }
 
@@ -50,6 +57,19 @@ impl Cluster {
 }
 
 impl Cluster {
+    fn call_budget(&self, is_slow: bool) -> RetryBudget<'_> {
+        if is_slow {
+            self.patience().of_long_tries()
+        } else {
+            self.patience()
+        }
+    }
+
+    async fn unary(&self, call: EncodedCall, is_slow: bool) -> Result<Bytes, ClusterError> {
+        let send = || call.send(self.channel().clone(), self.way.bearer(), ANSWER_MAX);
+        self.repeat(self.call_budget(is_slow), send).await
+    }
+
     /// An item of a vault. None if the cluster does not know it.
     pub async fn find_item(&self, name: &str, vault: &str) -> Result<Option<v1::Item>, ClusterError> {
         let (name, vault) = (name.to_owned(), vault.to_owned());

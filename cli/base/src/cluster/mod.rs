@@ -196,11 +196,11 @@ impl Cluster {
     async fn repeat<T>(
         &self,
         mut patience: RetryBudget<'_>,
-        mut call: impl AsyncFnMut(Client) -> Result<Response<T>, Status>,
+        mut call: impl AsyncFnMut() -> Result<Response<T>, Status>,
     ) -> Result<T, ClusterError> {
         let mut is_checking = false;
         loop {
-            let refusal = match timeout(patience.of_one_try(), call(self.client())).await {
+            let refusal = match timeout(patience.of_one_try(), call()).await {
                 Ok(Ok(answer)) => {
                     self.look_for_coordinators().await;
                     return Ok(answer.into_inner());

@@ -111,7 +111,7 @@ fn sent<T>(method: &str, request: Request<T>) -> Result<(Caller, T), Status> {
 
 /// Dispatches each call to the `Services` method of the same name. Streaming calls need more context, and are written out.
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident, key [$($key:ident)?], only $only:tt, slow $slow:literal;)*) => {
+    ($($name:ident($request:ident) -> $answer:ident, key [$($key:ident)?], only $only:tt, slow $slow:literal, path $path:literal;)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<v1::$answer>, Status> {
