@@ -4,7 +4,10 @@
 //!
 //! A cluster's state for a large vault does not fit into one object, so it is split into parts beside the catalogue.
 //! All parts are written before the catalogue, which has their names and hashes. So a reader finds all parts, or sees which are missing.
-//! Soft-deleted and held points are always in the catalogue itself, so that readers without a cluster need only one object.
+//! Soft-deleted and held points are in the catalogue itself, so that readers without a cluster need only one object. `overflow` has those beyond its bounds.
+
+#[doc(hidden)]
+pub mod overflow;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,6 +23,7 @@ use crate::keys::Keyring;
 use crate::seal::{ObjectKind, open_object, seal_object};
 use crate::stored;
 use crate::vault::names;
+use overflow::OVERFLOW_PARTS_MAX;
 
 #[doc(hidden)]
 pub use crate::released::catalogue::*;
@@ -131,6 +135,9 @@ pub struct Catalogue {
     pub term: u64,
     /// The protections that the vault's next owner inherits. Only coordinators decode them.
     pub protections: Vec<Bytes>,
+    /// The parts with further held and soft-deleted points.
+    #[doc(hidden)]
+    pub overflow: Vec<StatePart>,
 }
 
 /// One of several stores of a vault, as a catalogue names it.
@@ -218,34 +225,22 @@ impl Catalogue {
             region: store.region.clone(),
             follows: store.follows,
         });
-        let held = self.held.iter().map(|(point, reason)| stored::HeldPoint {
-            point_id: point.0.to_vec().into(),
-            reason: shortened(reason),
-        });
-        let parts = self.parts.iter().map(|part| stored::StatePart {
+        FormatError::check_bound("overflow of a catalogue", self.overflow.len(), OVERFLOW_PARTS_MAX)?;
+        let part = |part: &StatePart| stored::StatePart {
             length: part.length,
             hash: part.hash.to_vec().into(),
-        });
-        let hidden = self.hidden.iter().map(|(point, hidden)| stored::HiddenPoint {
-            item_id: hidden.item.0.to_vec().into(),
-            point_id: point.0.to_vec().into(),
-            removed_at: hidden
-                .removed_at
-                .chars()
-                .filter(char::is_ascii)
-                .take(TIME_MAX)
-                .collect(),
-        });
+        };
         let message = stored::Catalog {
             format_version: VERSION,
             vault_id: vault.0.to_vec().into(),
             cluster: id.cluster.0,
             index: id.index,
-            hidden: hidden.collect(),
+            hidden: self.hidden.iter().map(hidden_message).collect(),
             written_at: self.written_at.clone(),
             cluster_state: self.cluster_state.clone(),
-            parts: parts.collect(),
-            held: held.collect(),
+            parts: self.parts.iter().map(part).collect(),
+            overflow: self.overflow.iter().map(part).collect(),
+            held: self.held.iter().map(held_message).collect(),
             damage: self.damage.clone(),
             list: self.list.map(|list| stored::ListName {
                 cluster: list.cluster.0,
@@ -272,7 +267,6 @@ impl Catalogue {
 
     /// Opens a stored catalogue. Fails if it belongs to another vault or `id`, is damaged, or has a newer version.
     pub fn open(keyring: &Keyring, vault: VaultId, id: CatalogueId, bytes: &[u8]) -> Result<Self> {
-        let malformed = |why| FormatError::Malformed("catalogue", why);
         let (header, plain) = open_object(keyring, ObjectKind::Catalogue, vault, &id.object_name(), bytes)?;
         let message =
             stored::Catalog::decode(plain.as_slice()).map_err(|_| malformed("is not the message it must be"))?;
@@ -285,35 +279,10 @@ impl Catalogue {
             return Err(malformed("belongs elsewhere than its name says").into());
         }
         FormatError::check_bound("removed points in a catalogue", message.hidden.len(), HIDDEN_MAX)?;
-        let mut hidden = BTreeMap::new();
-        for stored::HiddenPoint {
-            item_id,
-            point_id,
-            removed_at,
-        } in message.hidden
-        {
-            let item = ItemId::from_slice(&item_id).map_err(|_| malformed("an item id is not 16 bytes long"))?;
-            let point = PointId::from_slice(&point_id).map_err(|_| malformed("a point id is not 16 bytes long"))?;
-            let removed_at = removed_at.chars().filter(|c| !c.is_control()).take(TIME_MAX).collect();
-            hidden.insert(point, SoftDeletion { item, removed_at });
-        }
+        let hidden = read_hidden(message.hidden)?;
         FormatError::check_bound("held points in a catalogue", message.held.len(), HELD_MAX)?;
-        let mut held = BTreeMap::new();
-        for stored::HeldPoint { point_id, reason } in message.held {
-            let point = PointId::from_slice(&point_id).map_err(|_| malformed("a point id is not 16 bytes long"))?;
-            held.insert(point, shortened(&reason));
-        }
-        FormatError::check_bound("parts of a catalogue", message.parts.len(), PARTS_MAX)?;
-        let mut parts = Vec::with_capacity(message.parts.len());
-        for part in message.parts {
-            let hash =
-                <[u8; 32]>::try_from(part.hash.as_ref()).map_err(|_| malformed("a hash is not 32 bytes long"))?;
-            FormatError::check_bound("part of a catalogue (bytes)", part.length, PART_STATE_MAX)?;
-            parts.push(StatePart {
-                length: part.length,
-                hash,
-            });
-        }
+        let held = read_held(message.held)?;
+        let parts = read_parts(&message.parts, PARTS_MAX)?;
         if !parts.is_empty() && !message.cluster_state.is_empty() {
             return Err(malformed("has its state twice").into());
         }
@@ -336,6 +305,7 @@ impl Catalogue {
             site_record: message.site_record,
             term: message.term,
             protections: message.protections,
+            overflow: read_parts(&message.overflow, OVERFLOW_PARTS_MAX)?,
             list: message.list.map(|list| ListId {
                 cluster: ClusterId(list.cluster),
                 begin: list.begin,
@@ -349,6 +319,66 @@ impl Catalogue {
     pub fn is_of_cluster(&self) -> bool {
         !self.cluster_state.is_empty() || !self.parts.is_empty()
     }
+}
+
+fn malformed(why: &'static str) -> FormatError {
+    FormatError::Malformed("catalogue", why)
+}
+
+fn hidden_message((point, hidden): (&PointId, &SoftDeletion)) -> stored::HiddenPoint {
+    stored::HiddenPoint {
+        item_id: hidden.item.0.to_vec().into(),
+        point_id: point.0.to_vec().into(),
+        removed_at: hidden
+            .removed_at
+            .chars()
+            .filter(char::is_ascii)
+            .take(TIME_MAX)
+            .collect(),
+    }
+}
+
+fn held_message((point, reason): (&PointId, &String)) -> stored::HeldPoint {
+    stored::HeldPoint {
+        point_id: point.0.to_vec().into(),
+        reason: shortened(reason),
+    }
+}
+
+fn point_id(bytes: &[u8]) -> Result<PointId, FormatError> {
+    PointId::from_slice(bytes).map_err(|_| malformed("a point id is not 16 bytes long"))
+}
+
+fn read_hidden(messages: Vec<stored::HiddenPoint>) -> Result<BTreeMap<PointId, SoftDeletion>, FormatError> {
+    let read = |hidden: stored::HiddenPoint| {
+        let item = ItemId::from_slice(&hidden.item_id).map_err(|_| malformed("an item id is not 16 bytes long"))?;
+        let removed_at = hidden
+            .removed_at
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(TIME_MAX)
+            .collect();
+        Ok((point_id(&hidden.point_id)?, SoftDeletion { item, removed_at }))
+    };
+    messages.into_iter().map(read).collect()
+}
+
+fn read_held(messages: Vec<stored::HeldPoint>) -> Result<BTreeMap<PointId, String>, FormatError> {
+    let read = |held: stored::HeldPoint| Ok((point_id(&held.point_id)?, shortened(&held.reason)));
+    messages.into_iter().map(read).collect()
+}
+
+fn read_parts(messages: &[stored::StatePart], max: usize) -> Result<Vec<StatePart>, FormatError> {
+    FormatError::check_bound("parts of a catalogue", messages.len(), max)?;
+    let read = |part: &stored::StatePart| {
+        let hash = <[u8; 32]>::try_from(part.hash.as_ref()).map_err(|_| malformed("a hash is not 32 bytes long"))?;
+        FormatError::check_bound("part of a catalogue (bytes)", part.length, PART_STATE_MAX)?;
+        Ok(StatePart {
+            length: part.length,
+            hash,
+        })
+    };
+    messages.iter().map(read).collect()
 }
 
 /// Removes control characters from a hold's reason, and truncates it to `REASON_MAX` bytes.

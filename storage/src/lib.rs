@@ -29,6 +29,8 @@
 #![doc = "```"]
 
 pub mod backend;
+#[doc(hidden)]
+pub mod batches;
 pub mod bounds;
 pub mod buffers;
 pub mod catalogue;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 
-use crate::backend::{Backend, BackendError, Lifecycle, OpenStore};
+use crate::backend::{Backend, BackendError, Lifecycle, ListedObject, OpenStore};
 use crate::error::{ErrorContext as _, Result};
 use crate::ids::PackId;
-use crate::vault::names;
+use crate::index::rebuild::UnsortedPacks;
+use crate::vault::{listing, names};
 
 /// Packs that are probed at the same time, with a read of one byte each.
 const PROBES: usize = 16;
@@ -39,24 +40,48 @@ pub async fn lifecycle(store: &OpenStore) -> Result<Lifecycle> {
 ///
 /// Rules archive by age, and spare small objects. So unless `is_suspected`, all packs are probed only if the oldest or oldest large one is archived.
 pub async fn archived(backend: &dyn Backend, is_suspected: bool) -> Result<BTreeSet<PackId>> {
+    let mut packs = UnsortedPacks::default();
+    let mut note = |object: ListedObject| {
+        if let Some(pack) = names::parse_pack(&object.name) {
+            packs.add(pack, object.length);
+        }
+        true
+    };
+    listing::visit(backend, names::PACKS, &mut note)
+        .await
+        .doing(|| format!("list {}", names::PACKS))?;
+    let packs = packs.sorted();
+    let listed = || Box::new(packs.iter().map(|(pack, length)| (pack, u64::from(length)))) as ListedPacks<'_>;
+    Ok(archived_among(backend, &listed, is_suspected).await)
+}
+
+/// Packs with their lengths, in order.
+pub(crate) type ListedPacks<'a> = Box<dyn Iterator<Item = (PackId, u64)> + Send + 'a>;
+
+/// As [`archived`], for a caller that has listed the packs.
+pub(crate) async fn archived_among<'a>(
+    backend: &dyn Backend,
+    listed: &(dyn Fn() -> ListedPacks<'a> + Sync),
+    is_suspected: bool,
+) -> BTreeSet<PackId> {
     /// S3 archives no smaller objects by default, bytes.
     const LARGE: u64 = 128 << 10;
-    let listed = backend.list(names::PACKS);
-    let packs = listed.try_filter_map(|object| future::ok(names::parse_pack(&object.name).zip(Some(object.length))));
-    let mut packs: Vec<(PackId, u64)> = packs.try_collect().await.doing(|| format!("list {}", names::PACKS))?;
-    packs.sort_unstable();
     // Sessions count up within each cluster that has held the vault.
-    let clusters = packs.chunk_by(|a, b| a.0.writer.cluster == b.0.writer.cluster);
-    let oldest = clusters.flat_map(|packs| [packs.first(), packs.iter().find(|(_, length)| *length >= LARGE)]);
-    let oldest = oldest.flatten().map(|(pack, _)| *pack).collect();
-    if !is_suspected && probe(backend, oldest).await.is_empty() {
-        return Ok(BTreeSet::new());
+    let (mut clusters, mut with_large, mut oldest) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    for (pack, length) in listed() {
+        let is_first_large = length >= LARGE && with_large.insert(pack.writer.cluster);
+        if clusters.insert(pack.writer.cluster) || is_first_large {
+            oldest.push(pack);
+        }
     }
-    Ok(probe(backend, packs.into_iter().map(|(pack, _)| pack).collect()).await)
+    if !is_suspected && probe(backend, &mut oldest.into_iter()).await.is_empty() {
+        return BTreeSet::new();
+    }
+    probe(backend, &mut listed().map(|(pack, _)| pack)).await
 }
 
 /// Returns the archived packs. Leaves other errors to the verify job, which distinguishes them from damage.
-async fn probe(backend: &dyn Backend, packs: BTreeSet<PackId>) -> BTreeSet<PackId> {
+async fn probe(backend: &dyn Backend, packs: &mut (dyn Iterator<Item = PackId> + Send)) -> BTreeSet<PackId> {
     let probes = stream::iter(packs).map(|pack| async move {
         let read = backend.read_range(&names::pack(pack), 0..1).await;
         read.is_err_and(|error| error.is_archived()).then_some(pack)

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use futures::TryStreamExt as _;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
-use crate::backend::Backend;
+use crate::backend::{Backend, ListedObject};
 use crate::error::{ErrorContext, Result};
 use crate::ids::PackId;
-use crate::index::rebuild::PackList;
-use crate::vault::names;
+use crate::index::rebuild::{PackList, UnsortedPacks};
+use crate::vault::{listing, names};
 
 /// Objects that one store lacks and the other has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,7 +58,7 @@ pub async fn compare(one: &dyn Backend, other: &dyn Backend) -> Result<StoreDiff
 impl StoreInventory {
     async fn list(store: &dyn Backend) -> Result<Self> {
         let mut has = Self::default();
-        let mut packs = Vec::new();
+        let mut packs = UnsortedPacks::default();
         let folders = [
             names::POINTS,
             names::INDEX,
@@ -70,11 +69,10 @@ impl StoreInventory {
             names::PACKS,
         ];
         for folder in folders {
-            let mut listing = store.list(folder);
-            while let Some(listed) = listing.try_next().await.doing(|| format!("list {folder}"))? {
+            let mut note = |listed: ListedObject| {
                 let name = listed.name;
                 if let Some(pack) = names::parse_pack(&name) {
-                    packs.push((pack, u32::try_from(listed.length).unwrap_or(u32::MAX)));
+                    packs.add(pack, listed.length);
                 } else if let Some(segment) = names::parse_index_segment(&name) {
                     has.segments.insert(segment);
                 } else if let Some(point) = names::parse_point(&name) {
@@ -82,18 +80,25 @@ impl StoreInventory {
                 } else if is_other(&name) {
                     has.others.insert(name);
                 }
-            }
+                true
+            };
+            listing::visit(store, folder, &mut note)
+                .await
+                .doing(|| format!("list {folder}"))?;
         }
-        has.packs = packs.into_iter().collect();
+        has.packs = packs.sorted();
         Ok(has)
     }
 
     fn lacks(&self, other: &Self) -> MissingObjects {
-        let packs = other.packs.iter();
+        let mut packs = UnsortedPacks::default();
+        for (pack, length) in other.packs.iter() {
+            if self.packs.length(pack) != Some(length) {
+                packs.add(pack, length.into());
+            }
+        }
         MissingObjects {
-            packs: packs
-                .filter(|(pack, length)| self.packs.length(*pack) != Some(*length))
-                .collect(),
+            packs: packs.sorted(),
             segments: other.segments.difference(&self.segments).copied().collect(),
             points: other.points.difference(&self.points).copied().collect(),
             others: other.others.difference(&self.others).cloned().collect(),

@@ -6,6 +6,8 @@
 //! `mend` repairs damaged objects. `seed` copies a whole vault.
 
 mod compare;
+#[doc(hidden)]
+pub mod divided;
 mod join;
 mod mend;
 mod needed;

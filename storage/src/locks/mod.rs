@@ -8,6 +8,8 @@
 //! `as_of` reads the surviving versions, and `proof` finds those that one point needs.
 
 mod as_of;
+#[doc(hidden)]
+pub mod divided;
 mod needs;
 mod proof;
 mod round;

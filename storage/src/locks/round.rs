@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _, future};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::lock::{ALL_SHARES, LockPolicy, SHARES, StoreTime};
@@ -11,13 +11,14 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::needs::{Deletion, Needs};
 use super::{AsOf, IN_FLIGHT, PROBE, extend, original, read_intact, try_delete};
-use crate::backend::{BackendError, History, Lock, Versions};
+use crate::backend::{BackendError, History, Lock, Version, Versions};
 use crate::ids::PackId;
 use crate::sweep::read_moved;
 use crate::vault::names;
 
 /// After this many foreign changes, a survey stops comparing versions, because the extensions are urgent.
 const COMPARED_MAX: u64 = 100;
+const EVERYTHING: &[&str] = &[""];
 
 /// One job's work on the versions of a store.
 pub struct Round {
@@ -52,6 +53,16 @@ pub struct Survey {
     moved: BTreeSet<PackId>,
 }
 
+impl Survey {
+    /// All that a round needs of the survey to decide about packs.
+    pub(super) fn for_packs(foreign: u64) -> Self {
+        Self {
+            foreign,
+            ..Self::default()
+        }
+    }
+}
+
 /// What a round has done.
 #[derive(Debug, Default)]
 pub struct RoundTotals {
@@ -81,10 +92,11 @@ fn shares_of(name: &str) -> u8 {
 }
 
 impl Round {
-    fn histories(&self) -> BoxStream<'_, Result<History, BackendError>> {
+    fn histories(&self, prefixes: &[&str]) -> BoxStream<'_, Result<History, BackendError>> {
         let is_ours =
             |history: &History| future::ready(names::is_known(&history.name) || history.name.starts_with("probe/"));
-        History::list(&*self.store, "").try_filter(is_ours).boxed()
+        let listings = Vec::from_iter(prefixes.iter().map(|prefix| History::list(&*self.store, prefix)));
+        stream::iter(listings).flatten().try_filter(is_ours).boxed()
     }
 
     /// Whether somebody else has deleted or overwritten a needed object.
@@ -115,7 +127,19 @@ impl Round {
 
     /// Lists all versions. Fails if the store never had a vault.
     pub async fn survey(&self) -> Result<Survey, BackendError> {
-        let (mut survey, mut histories, mut header) = (Survey::default(), self.histories(), None);
+        self.survey_with_header(EVERYTHING).await
+    }
+
+    pub(super) async fn survey_with_header(&self, prefixes: &[&str]) -> Result<Survey, BackendError> {
+        let (mut survey, first) = self.survey_in(prefixes).await?;
+        let header = first.ok_or_else(|| BackendError::NotFound(names::HEADER.into()))?;
+        survey.header = self.store.lock_of(&header).await.ok().flatten();
+        Ok(survey)
+    }
+
+    /// Also returns the first version of the vault's header, if it is under these prefixes.
+    pub(super) async fn survey_in(&self, prefixes: &[&str]) -> Result<(Survey, Option<Version>), BackendError> {
+        let (mut survey, mut histories, mut header) = (Survey::default(), self.histories(prefixes), None);
         while let Some(history) = histories.try_next().await? {
             match history.current() {
                 Some(_) if is_cache(&history.name) => {}
@@ -139,9 +163,7 @@ impl Round {
                 survey.first_foreign = history.name;
             }
         }
-        let header = header.ok_or_else(|| BackendError::NotFound(names::HEADER.into()))?;
-        survey.header = self.store.lock_of(&header).await.ok().flatten();
-        Ok(survey)
+        Ok((survey, header))
     }
 
     async fn is_garbage(&self, survey: &Survey, history: &History) -> bool {
@@ -211,6 +233,15 @@ impl Round {
 
     /// Extends and purges the objects of these shares. Without any share, it only purges, but in all of them.
     pub async fn run(&self, survey: &Survey, shares: u8) -> Result<RoundTotals, BackendError> {
+        self.run_in(EVERYTHING, survey, shares).await
+    }
+
+    pub(super) async fn run_in(
+        &self,
+        prefixes: &[&str],
+        survey: &Survey,
+        shares: u8,
+    ) -> Result<RoundTotals, BackendError> {
         let policy = self.policy.filter(|_| shares != 0);
         let now = if holds(Rule::LockDate) {
             self.began
@@ -218,7 +249,7 @@ impl Round {
             self.began.plus_seconds(-30 * 86_400)
         };
         let chosen = self
-            .histories()
+            .histories(prefixes)
             .try_filter(|history| future::ready(shares == 0 || shares_of(&history.name) & shares != 0));
         let steps = chosen.map_ok(|history| async move {
             match policy.filter(|_| !is_cache(&history.name)) {
@@ -249,7 +280,7 @@ impl Round {
 
     /// Undoes foreign changes, and returns their number. If the later versions cannot be deleted, the original is put again.
     pub async fn repair(&self) -> Result<u64, BackendError> {
-        let (store, mut histories, mut count) = (&*self.store, self.histories(), 0);
+        let (store, mut histories, mut count) = (&*self.store, self.histories(EVERYTHING), 0);
         while let Some(history) = histories.try_next().await? {
             let is_needed = |needs: &Needs| {
                 needs.keeps_segment(&history.name)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::names::list;
 use super::{List, read_list};
 use crate::error::Result;
-use crate::ids::{ListId, PackId};
+use crate::ids::{ListId, PackId, Writer};
 use crate::vault::claim::list_claims;
 use crate::vault::{Vault, names};
 
@@ -50,6 +50,17 @@ impl ExpectedAbsences {
     /// Packs that a list calls good. The store should have them.
     pub fn good(&self) -> impl Iterator<Item = PackId> {
         self.0.values().flat_map(List::good)
+    }
+
+    /// Packs that a list calls good or condemned.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = PackId> {
+        let struck = self.0.values().flat_map(List::struck);
+        self.good().chain(struck.map(|(_, pack)| pack))
+    }
+
+    /// Whether a list knows all packs of this writer that must exist.
+    pub(crate) fn cover(&self, writer: Writer) -> bool {
+        self.0.values().any(|list| list.had_ended(writer))
     }
 
     /// Whether a pack may be missing from the store: no point needs it, or its live pieces were moved.

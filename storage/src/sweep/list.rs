@@ -172,6 +172,13 @@ impl List {
         self.good.each()
     }
 
+    /// The writers of good and condemned packs.
+    #[doc(hidden)]
+    pub fn kept_writers(&self) -> BTreeSet<Writer> {
+        let sets = self.struck.values().chain([&self.good]);
+        sets.flat_map(Runs::iter).map(|(writer, _)| writer).collect()
+    }
+
     /// Packs that are being deleted, ascending.
     pub fn gone(&self) -> impl Iterator<Item = PackId> {
         self.gone.each()

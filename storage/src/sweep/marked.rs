@@ -19,8 +19,8 @@ use crate::vault::{Vault, VaultError};
 /// The layer of live points. Every other layer has the number of the log entry that forgot its points.
 pub(super) const NEEDED: u64 = 0;
 
-/// Memory per pack, frame and range of places, including map overhead.
-const PACK_BYTES: usize = 150;
+/// Memory per pack, frame and range of places, including map overhead. The smallest map of a pack's frames has room for eleven.
+const PACK_BYTES: usize = 550;
 const FRAME_BYTES: usize = 110;
 const RANGE_BYTES: usize = 12;
 /// Memory per location in the move order.
@@ -77,6 +77,12 @@ impl Heap {
     }
 }
 
+/// The memory of a pack's marks. Their encoding is smaller.
+pub(super) fn needs_bytes(needs: &PackNeeds) -> usize {
+    let frames = needs.frames.keys().map(|frame| frame_bytes(needs, *frame));
+    PACK_BYTES + frames.sum::<usize>()
+}
+
 fn frame_bytes(needs: &PackNeeds, frame: u32) -> usize {
     let frame = needs.frames.get(&frame);
     frame.map_or(0, |frame| FRAME_BYTES + frame.places.ranges().count() * RANGE_BYTES)
@@ -116,11 +122,20 @@ impl MarkSet {
         for part in parts {
             let mut papers = read_papers(vault, *part);
             while let Some(paper) = papers.try_next().await? {
-                marked.take(paper).doing(|| format!("join the marks of {part}"))?;
-                marked.make_room().await?;
+                marked.join(*part, paper).await?;
             }
         }
         Ok(marked)
+    }
+
+    /// Merges one step result of the attempt `of`.
+    pub(super) async fn join(&mut self, of: ListId, paper: StepResult) -> Result<()> {
+        self.take(paper).doing(|| format!("join the marks of {of}"))?;
+        self.make_room().await
+    }
+
+    pub(super) fn forget_order(&mut self) {
+        (self.order, self.places) = (Vec::new(), Vec::new());
     }
 
     fn take(&mut self, paper: StepResult) -> Result<(), FormatError> {
@@ -369,12 +384,7 @@ impl<I: Iterator<Item = Result<(u64, PackNeeds)>>> Iterator for NeedsPapers<I> {
                 Err(error) => return Some(Err(error)),
             };
             let (packs, bytes) = self.layers.entry(forgotten).or_default();
-            *bytes += PACK_BYTES
-                + needs
-                    .frames
-                    .keys()
-                    .map(|frame| frame_bytes(&needs, *frame))
-                    .sum::<usize>();
+            *bytes += needs_bytes(&needs);
             packs.push(needs);
             if *bytes >= PAPER_TARGET {
                 let packs = std::mem::take(packs);

@@ -15,6 +15,8 @@ mod moved;
 mod moved_places;
 mod names;
 mod plan;
+#[doc(hidden)]
+pub mod shares;
 mod spill;
 mod step_result;
 #[cfg(test)]

@@ -110,8 +110,10 @@ enum PackVerdict {
     /// Its session had not ended, so the list omits it.
     Open,
     Good,
-    /// Condemned at that log index, or by this list if 0.
-    Struck(u64),
+    /// This list condemns it.
+    Struck,
+    /// An earlier list has condemned it. That list has the log index, so that a verdict takes only one byte.
+    Waiting,
     Gone,
 }
 
@@ -125,15 +127,15 @@ enum CondemnReason {
     Small,
 }
 
-/// A pack with live data that could be condemned.
+/// A pack with live data that could be condemned. Every pack of a vault may be one, so the fields are small.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     reason: CondemnReason,
     /// Its live share, in thousandths.
-    share: u64,
+    share: u16,
     /// Its index in the listing.
-    number: usize,
-    needed: u64,
+    number: u32,
+    needed: u32,
 }
 
 /// Plans a list from this run's marks, sorted by pack and layer. The caller still fills [`List::moves`] and [`List::points`].
@@ -172,7 +174,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         }
         let fate = fate(input, &list, pack, needed)?;
         match fate {
-            PackVerdict::Struck(at) if at != 0 && !(input.young)(pack) => {
+            PackVerdict::Waiting if !(input.young)(pack) => {
                 left = left.saturating_sub(needed.unwrap_or(0));
             }
             PackVerdict::Good if !(input.young)(pack) => {
@@ -188,9 +190,9 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
                 };
                 candidates.extend(reason.map(|reason| Candidate {
                     reason,
-                    share,
-                    number,
-                    needed,
+                    share: share as u16,
+                    number: number as u32,
+                    needed: needed as u32,
                 }));
             }
             _ => {}
@@ -202,7 +204,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         said.needed += match fate {
             PackVerdict::Open => length,
             PackVerdict::Gone => 0,
-            PackVerdict::Good | PackVerdict::Struck(_) => needed.unwrap_or(0),
+            PackVerdict::Good | PackVerdict::Struck | PackVerdict::Waiting => needed.unwrap_or(0),
         };
         fates.push(fate);
     }
@@ -213,21 +215,29 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         next = next_pack(&mut needs)?;
     }
     for number in choose(candidates, left) {
-        fates[number] = PackVerdict::Struck(0);
+        fates[number] = PackVerdict::Struck;
     }
     let mut struck: BTreeMap<u64, CondemnedTotals> = BTreeMap::new();
     for ((pack, length), fate) in input.names.packs.iter().zip(fates) {
         let standing = match fate {
             PackVerdict::Open => continue,
             PackVerdict::Good => PackStatus::Good,
-            PackVerdict::Struck(at) => PackStatus::Struck { at },
+            PackVerdict::Struck => PackStatus::Struck { at: 0 },
+            PackVerdict::Waiting => {
+                let at = input
+                    .before
+                    .and_then(|(before, counted)| before.struck_at(pack, counted, input.id.cluster));
+                PackStatus::Struck {
+                    at: at.expect("the earlier list has condemned it"),
+                }
+            }
             PackVerdict::Gone => PackStatus::Gone,
         };
         list.add(pack, standing);
         if let Some(entry) = forgotten.get(&pack) {
             list.add_forgotten(pack, *entry);
         }
-        if let PackVerdict::Struck(at) = fate {
+        if let PackStatus::Struck { at } = standing {
             let numbers = struck.entry(at).or_insert(CondemnedTotals { at, packs: 0, bytes: 0 });
             numbers.packs += 1;
             numbers.bytes += u64::from(length);
@@ -355,12 +365,13 @@ fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -
             let is_spared = needed.is_some() && !(input.moved)(pack) && holds(Rule::Mark);
             return Ok(match may_go(at, input.ripe, input.open) && !is_spared {
                 true => PackVerdict::Gone,
-                false => PackVerdict::Struck(at),
+                false if at == 0 => PackVerdict::Struck,
+                false => PackVerdict::Waiting,
             });
         }
     }
     Ok(match needed.is_none() && !(input.young)(pack) {
-        true => PackVerdict::Struck(0),
+        true => PackVerdict::Struck,
         false => PackVerdict::Good,
     })
 }
@@ -376,9 +387,9 @@ fn choose(mut candidates: Vec<Candidate>, mut left: u64) -> Vec<usize> {
         if left == 0 {
             break;
         }
-        left = left.saturating_sub(candidate.needed);
-        moved += candidate.needed;
-        chosen.push(candidate.number);
+        left = left.saturating_sub(candidate.needed.into());
+        moved += u64::from(candidate.needed);
+        chosen.push(candidate.number as usize);
     }
     if chosen.len() < first_small + SMALL_TOGETHER && moved < PACK_TARGET as u64 {
         chosen.truncate(first_small);

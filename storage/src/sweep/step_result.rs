@@ -36,6 +36,8 @@ pub const PAPER_TARGET: usize = 8 << 20;
 pub const KEPT_MAX: usize = 1 << 18;
 /// Step results that are read concurrently.
 const READS: usize = 4;
+/// Section `n` has its head at `n` times this piece number. Section 0 has all step results, and `shares` writes the others.
+const SECTION_PIECES: u32 = 1 << 23;
 
 /// Places in a frame, as ranges that ascend and do not touch: grains of data, or bytes of leaves and nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -407,6 +409,8 @@ pub struct StepResultWriter<'a> {
     vault: &'a Vault,
     of: ListId,
     writer: Writer,
+    /// The number of the head.
+    first: u32,
     pieces: u32,
     bytes: u64,
 }
@@ -418,12 +422,21 @@ impl<'a> StepResultWriter<'a> {
             vault,
             of,
             writer: of.writer(),
+            first: 0,
             pieces: 0,
             bytes: 0,
         }
     }
 
+    pub(super) fn in_section(self, section: u32) -> Self {
+        Self {
+            first: section * SECTION_PIECES,
+            ..self
+        }
+    }
+
     async fn put_piece(&mut self, piece: u32, plain: &[u8]) -> Result<()> {
+        let piece = self.first + piece;
         let name = names::paper(self.of, piece);
         self.bytes += put(self.vault, ObjectKind::Paper, self.writer, piece, &name, plain).await?;
         Ok(())
@@ -456,8 +469,8 @@ async fn read_paper(vault: &Vault, of: ListId, piece: u32) -> Result<StepResult>
 }
 
 /// Reads the number of an attempt's step results.
-async fn read_head(vault: &Vault, of: ListId) -> Result<u32> {
-    let head = read_piece(vault, of, 0).await?;
+async fn read_head(vault: &Vault, of: ListId, first: u32) -> Result<u32> {
+    let head = read_piece(vault, of, first).await?;
     let decode = |mut rest: &[u8]| {
         FormatError::check_version(
             "version of a garbage collection phase result",
@@ -470,14 +483,19 @@ async fn read_head(vault: &Vault, of: ListId) -> Result<u32> {
         let pieces = take_u32(&mut rest, WHAT)?;
         finished(rest, WHAT).map(|()| pieces)
     };
-    decode(&head).doing(|| format!("read {}", names::paper(of, 0)))
+    decode(&head).doing(|| format!("read {}", names::paper(of, first)))
 }
 
 /// Reads the step results of an attempt in upload order. Fails if the attempt did not upload all of them.
 pub fn read_papers(vault: &Vault, of: ListId) -> BoxStream<'_, Result<StepResult>> {
+    read_section(vault, of, 0)
+}
+
+pub(super) fn read_section(vault: &Vault, of: ListId, section: u32) -> BoxStream<'_, Result<StepResult>> {
+    let first = section * SECTION_PIECES;
     let head = async move {
-        let last = read_head(vault, of).await?;
-        Ok::<_, Error>(stream::iter((1..=last).map(Ok::<_, Error>)))
+        let last = first.saturating_add(read_head(vault, of, first).await?);
+        Ok::<_, Error>(stream::iter((first + 1..=last).map(Ok::<_, Error>)))
     };
     let pieces = stream::once(head).try_flatten();
     let papers = pieces.map_ok(move |piece| read_paper(vault, of, piece));

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use tresor_vocabulary::ids::VaultId;
 
 use crate::backend::{Backend, Copies, ListedObject};
@@ -122,11 +121,11 @@ impl Vault {
         };
         let (mut has_answer, mut why) = (false, None);
         for store in stores {
-            let listed = store.list(folder).try_for_each(|listed| {
+            let mut note = |listed| {
                 each(listed);
-                std::future::ready(Ok(()))
-            });
-            match listed.await {
+                true
+            };
+            match super::listing::visit(store, folder, &mut note).await {
                 Ok(()) => has_answer = true,
                 Err(error) => why = Some(error),
             }

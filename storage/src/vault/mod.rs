@@ -5,6 +5,7 @@ pub mod claim;
 mod context;
 pub mod create;
 pub mod header;
+pub(crate) mod listing;
 pub mod names;
 pub mod naming;
 mod parent;

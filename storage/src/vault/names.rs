@@ -34,6 +34,11 @@ pub const CYCLES: &str = "cycles/";
 #[doc(hidden)]
 pub const REPORTS: &str = "reports/";
 
+/// ◆ Every name that [`is_known`] accepts begins with one of these. A divided lock round lists nothing else.
+pub(crate) const KNOWN_PREFIXES: [&str; 11] = [
+    HEADER, KEYS, CLUSTER, CATALOGUE, LISTS, POINTS, MOVED, INDEX, PACKS, SLOTS, CYCLES,
+];
+
 /// Whether this is a valid name for an object of a vault.
 pub fn is_known(name: &str) -> bool {
     name == HEADER

@@ -20,7 +20,7 @@
 //!
 //! Garbage collection deletes packs, even during a verify. The newest pack list tells which packs are missing for that reason.
 //!
-//! Read `finding`, `names`, `examine` (pure), then `scan`, `recipes`, `marks`.
+//! Read `finding`, `names`, `examine` (pure), then `scan`, `recipes`, `marks`. `screening` divides the verify of a large vault.
 
 mod examine;
 mod finding;
@@ -29,6 +29,7 @@ mod names;
 mod progress;
 mod recipes;
 mod scan;
+mod screening;
 pub(crate) mod small;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +39,12 @@ use futures::future::BoxFuture;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
 use crate::backend::Backend;
+use crate::batches::Divider;
 use crate::error::Result;
 use crate::ids::PackId;
 use crate::index::ChunkIndex;
 use crate::keys::KeyError;
+use crate::survey::archived_among;
 use crate::vault::{Vault, names as object_names};
 
 pub use finding::{DamageSite, FINDINGS_MAX, Finding, FindingKind};
@@ -50,6 +53,8 @@ pub use progress::{Phase, Progress, ProgressSnapshot};
 
 use recipes::{RecipeWalkResult, Walk};
 use scan::Scan;
+#[doc(hidden)]
+pub use screening::run_batch;
 
 #[doc(hidden)]
 pub use crate::released::verify::*;
@@ -92,7 +97,12 @@ pub struct Target {
     vault: Option<Arc<Vault>>,
     index: Option<Arc<dyn ChunkIndex>>,
     archived: BTreeSet<PackId>,
+    /// The verify looks for archived packs itself. True if there is a reason to probe all of them.
+    archive_probe: Option<bool>,
     checks_roots: bool,
+    divider: Option<Divider>,
+    /// The URL of the store, if the verify records its progress and continues from that of an earlier attempt.
+    resumes_in: Option<String>,
 }
 
 impl Target {
@@ -104,7 +114,10 @@ impl Target {
             vault: None,
             index: None,
             archived: BTreeSet::new(),
+            archive_probe: None,
             checks_roots: false,
+            divider: None,
+            resumes_in: None,
         }
     }
 
@@ -116,7 +129,10 @@ impl Target {
             vault: Some(vault),
             index,
             archived: BTreeSet::new(),
+            archive_probe: None,
             checks_roots: false,
+            divider: None,
+            resumes_in: None,
         }
     }
 
@@ -124,6 +140,16 @@ impl Target {
     #[must_use]
     pub fn with_archived(self, archived: BTreeSet<PackId>) -> Self {
         Self { archived, ..self }
+    }
+
+    /// Finds the archived packs as [`crate::survey::archived`] does, but without a second listing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_archive_probe(self, is_suspected: bool) -> Self {
+        Self {
+            archive_probe: Some(is_suspected),
+            ..self
+        }
     }
 
     /// Also checks that the packs with each point's recipe roots exist. This needs keys, and reads every manifest.
@@ -135,6 +161,23 @@ impl Target {
     pub fn with_root_check(self) -> Self {
         Self {
             checks_roots: true,
+            ..self
+        }
+    }
+
+    /// Lets other workers help with a large vault, as one step of another job.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_divider(self, divider: Option<Divider>) -> Self {
+        Self { divider, ..self }
+    }
+
+    /// Records the progress of a divided verify. ◆ All attempts of the job must have the same level.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resumable(self, store_url: &str) -> Self {
+        Self {
+            resumes_in: Some(store_url.to_owned()),
             ..self
         }
     }
@@ -245,8 +288,8 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
     }
     let mut scan = Scan::new(target, &options.manifests, progress);
     progress.begin(Phase::Names, 0, 0);
-    list(&mut scan, options).await?;
-    let points = chosen_points(&scan, options.scope);
+    list(&mut scan, level, options).await?;
+    let mut points = chosen_points(&scan, options.scope);
     for (item, point) in &options.expected {
         let is_chosen = match options.scope {
             Scope::Item(only) => only == *item,
@@ -261,7 +304,7 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
     }
     let mut references = BTreeSet::new();
     let mut is_walked = false;
-    let mut packs: BTreeMap<PackId, u64> = scan.names.packs().collect();
+
     if is_narrow {
         let found = walk(&mut scan, &points, level.resolves(), None, true).await?;
         let reached = found.reached.clone().unwrap_or_default();
@@ -269,11 +312,10 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
         for pack in reached {
             scan.find(DamageSite::Pack(pack), "a recipe needs it").await?;
         }
-        packs = scan.names.packs().collect();
     }
     if level.reads() && !progress.is_stopped() {
         let small = match options.scope {
-            Scope::Vault => all_small(&scan),
+            Scope::Vault => unscreened_small(&mut scan),
             Scope::Pack(_) => Vec::new(),
             Scope::Item(_) | Scope::Point(_) => {
                 let lengths = scan.names.points();
@@ -286,7 +328,15 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
             }
         };
         scan.check_small(small, level).await?;
-        scan.check_packs(packs, level).await?;
+        let (packs, bytes) = scan.screened_packs();
+        scan.checked.packs += packs;
+        scan.checked.bytes += bytes;
+        let rest = scan
+            .names
+            .packs()
+            .filter(|(pack, _)| !scan.names.screened.has_pack(*pack))
+            .collect();
+        scan.check_packs(rest, level).await?;
     }
     let checks_roots = target.checks_roots && options.scope == Scope::Vault;
     let resolves_now = match level.resolves() {
@@ -298,6 +348,8 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
             Scope::Pack(pack) => Some(pack),
             _ => None,
         };
+        let intact = scan.screen_recipes(resolves_now).await?;
+        points.retain(|item, _| !intact.contains(item));
         let found = walk(&mut scan, &points, resolves_now, only, false).await?;
         take(&mut scan, found, &mut references);
         is_walked = true;
@@ -305,7 +357,14 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
     finish(scan, level, &references, is_walked).await
 }
 
-async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
+async fn archived_packs(target: &Target, names: &names::Names) -> BTreeSet<PackId> {
+    match target.archive_probe {
+        Some(is_suspected) => archived_among(target.backend.as_ref(), &|| Box::new(names.packs()), is_suspected).await,
+        None => target.archived.clone(),
+    }
+}
+
+async fn list(scan: &mut Scan<'_>, level: Level, options: &Options) -> Result<()> {
     scan.names.is_copy = options.is_copy;
     match options.scope {
         Scope::Vault => {
@@ -318,10 +377,16 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
                 .await?;
             if !scan.progress.is_stopped() {
                 scan.read_lists().await?;
+                let (target, packs) = (scan.target, scan.names.pack_count());
+                scan.divider = target
+                    .divider
+                    .as_ref()
+                    .filter(|divider| target.vault.is_some() && packs >= divider.packs_min);
+                scan.screen_segments(level).await?;
                 scan.read_segments().await?;
                 scan.judge_names().await?;
                 scan.find_good_packs().await?;
-                for pack in &scan.target.archived {
+                for pack in &archived_packs(scan.target, &scan.names).await {
                     scan.missing(
                         DamageSite::Pack(*pack),
                         "it is archived, and has to be restored before anybody can read it",
@@ -370,24 +435,27 @@ fn chosen_points(scan: &Scan<'_>, scope: Scope) -> BTreeMap<ItemId, Vec<PointId>
     chosen.filter(|(_, points)| !points.is_empty()).collect()
 }
 
-fn all_small(scan: &Scan<'_>) -> Vec<(String, u64)> {
-    let names = &scan.names;
-    let points = names.points().iter();
-    let points = points.flat_map(|(item, points)| {
-        points
-            .iter()
-            .map(|(point, length)| (object_names::point(*item, *point), *length))
-    });
-    let segments = names
-        .segments()
-        .map(|(id, length)| (object_names::index_segment(id), length));
-    names
-        .small()
-        .iter()
-        .map(|(name, length)| (name.clone(), *length))
-        .chain(points)
-        .chain(segments)
-        .collect()
+/// The small objects that are left to check. The screened ones count as checked.
+fn unscreened_small(scan: &mut Scan<'_>) -> Vec<(String, u64)> {
+    let (names, checked) = (&scan.names, &mut scan.checked);
+    let mut rest = Vec::from_iter(names.small().clone());
+    let mut sort = |name: String, length: u64, is_screened: bool| match is_screened {
+        true => (checked.small, checked.bytes) = (checked.small + 1, checked.bytes + length),
+        false => rest.push((name, length)),
+    };
+    for (item, points) in names.points() {
+        for (point, length) in points {
+            sort(
+                object_names::point(*item, *point),
+                *length,
+                names.screened.has_manifests(*item),
+            );
+        }
+    }
+    for (id, length) in names.segments() {
+        sort(object_names::index_segment(id), length, names.screened.has_segment(id));
+    }
+    rest
 }
 
 async fn walk(
@@ -511,11 +579,18 @@ async fn finish(
         Marks::default()
     };
     marks.is_cut |= findings_more > 0 || references.len() > LOST_MAX;
+    let (own, screened) = (scan.checked, scan.names.screened.totals);
     Ok(Report {
         level,
         findings_more,
         notes,
-        checked: scan.checked,
+        checked: VerifyTotals {
+            frames: own.frames + screened.frames,
+            pieces: own.pieces + screened.pieces,
+            disks: own.disks + screened.disks,
+            chunks: own.chunks + screened.chunks,
+            ..own
+        },
         harms_known: has_keys && is_complete && (is_walked || !loses_pieces),
         is_complete,
         marks,

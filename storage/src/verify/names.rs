@@ -3,10 +3,12 @@
 //! Garbage collection deletes packs and index segments. Only the encrypted pack list says which. So without keys, gaps mean nothing once it has run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::finding::{DamageSite, Fault, FindingKind};
+use super::screening::Screened;
 use crate::backend::ListedObject;
 use crate::bounds::PACKS_IN_FLIGHT;
 use crate::error::FormatError;
@@ -26,9 +28,9 @@ const NOTES_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Names {
     /// Lengths of packs.
-    packs: BTreeMap<Writer, BTreeMap<u32, u64>>,
+    packs: BTreeMap<Writer, BTreeMap<u32, u32>>,
     /// Lengths of index segments.
-    segments: BTreeMap<Writer, BTreeMap<u32, u64>>,
+    segments: BTreeMap<Writer, BTreeMap<u32, u32>>,
     /// Lengths of manifests.
     points: BTreeMap<ItemId, BTreeMap<PointId, u64>>,
     /// Names and lengths of key revisions, claims, catalogues, checkpoints of slots, lists of packs, objects of `moved/`, and the header.
@@ -39,6 +41,7 @@ pub(super) struct Names {
     has_lists: bool,
     /// The store is a replica that copy jobs fill. They copy only needed data, so it lacks most packs of interrupted sessions.
     pub(super) is_copy: bool,
+    pub(super) screened: Screened,
     strange: Vec<String>,
     strange_more: u64,
 }
@@ -46,13 +49,15 @@ pub(super) struct Names {
 impl Names {
     pub(super) fn add(&mut self, listed: ListedObject) {
         let ListedObject { name, length } = listed;
+        // Millions of these are in memory. A saturated length is still far too large for a pack.
+        let short = u32::try_from(length).unwrap_or(u32::MAX);
         if let Some(pack) = names::parse_pack(&name) {
-            self.packs.entry(pack.writer).or_default().insert(pack.seq, length);
+            self.packs.entry(pack.writer).or_default().insert(pack.seq, short);
         } else if let Some(segment) = names::parse_index_segment(&name) {
             self.segments
                 .entry(segment.writer)
                 .or_default()
-                .insert(segment.seq, length);
+                .insert(segment.seq, short);
         } else if let Some((item, point)) = names::parse_point(&name) {
             self.points.entry(item).or_default().insert(point, length);
         } else if let Some(pack) = names::parse_moved(&name) {
@@ -77,21 +82,78 @@ impl Names {
     }
 
     pub(super) fn pack_length(&self, pack: PackId) -> Option<u64> {
-        self.packs.get(&pack.writer)?.get(&pack.seq).copied()
+        self.packs.get(&pack.writer)?.get(&pack.seq).copied().map(u64::from)
     }
 
     pub(super) fn packs(&self) -> impl Iterator<Item = (PackId, u64)> {
-        self.packs
-            .iter()
-            .flat_map(|(writer, packs)| packs.iter().map(|(seq, length)| (PackId::new(*writer, *seq), *length)))
+        self.packs.iter().flat_map(|(writer, packs)| {
+            packs
+                .iter()
+                .map(|(seq, length)| (PackId::new(*writer, *seq), u64::from(*length)))
+        })
     }
 
     pub(super) fn segments(&self) -> impl Iterator<Item = (PackId, u64)> {
         self.segments.iter().flat_map(|(writer, segments)| {
             segments
                 .iter()
-                .map(|(seq, length)| (PackId::new(*writer, *seq), *length))
+                .map(|(seq, length)| (PackId::new(*writer, *seq), u64::from(*length)))
         })
+    }
+
+    pub(super) fn pack_count(&self) -> usize {
+        self.packs.values().map(BTreeMap::len).sum()
+    }
+
+    /// The number and the bytes of some packs.
+    pub(super) fn pack_totals(&self, is_counted: impl Fn(PackId) -> bool) -> (u64, u64) {
+        let counted = self.packs().filter(|(pack, _)| is_counted(*pack));
+        counted.fold((0, 0), |(packs, bytes), (_, length)| (packs + 1, bytes + length))
+    }
+
+    pub(super) fn packs_of(&self, writer: Writer) -> impl Iterator<Item = PackId> {
+        let packs = self.packs.get(&writer).into_iter().flat_map(BTreeMap::keys);
+        packs.map(move |seq| PackId::new(writer, *seq))
+    }
+
+    pub(super) fn pack_after(&self, pack: PackId) -> Option<PackId> {
+        next_listed(&self.packs, pack)
+    }
+
+    pub(super) fn segment_after(&self, segment: PackId) -> Option<PackId> {
+        next_listed(&self.segments, segment)
+    }
+
+    /// Panics unless the segment is listed.
+    pub(super) fn segment_length(&self, segment: PackId) -> u64 {
+        self.segments[&segment.writer][&segment.seq].into()
+    }
+
+    /// The average over a writer's index segments.
+    pub(super) fn packs_per_segment(&self, writer: Writer) -> usize {
+        let packs = self.packs.get(&writer).map_or(0, BTreeMap::len);
+        packs.div_ceil(self.segments.get(&writer).map_or(1, BTreeMap::len))
+    }
+
+    /// Writers that have index segments, without a gap in their numbers.
+    pub(super) fn writers_with_segments(&self) -> impl Iterator<Item = Writer> {
+        let whole = self
+            .segments
+            .iter()
+            .filter(|(_, segments)| gaps(segments.keys().copied(), |_| true).is_empty());
+        whole.map(|(writer, _)| *writer)
+    }
+
+    /// The index segments that batches have left to the job. A writer with a pack that is not known as intact needs all its segments,
+    /// because a checkpoint may have dropped the range of that pack.
+    pub(super) fn unscreened_segments(&self) -> Vec<PackId> {
+        let packs = self.packs().filter(|(pack, _)| !self.screened.has_pack(*pack));
+        let mut writers = BTreeSet::new();
+        writers.extend(packs.map(|(pack, _)| pack.writer));
+        let segments = self.segments().map(|(id, _)| id);
+        segments
+            .filter(|id| !self.screened.has_segment(*id) || writers.contains(&id.writer))
+            .collect()
     }
 
     pub(super) fn points(&self) -> &BTreeMap<ItemId, BTreeMap<PointId, u64>> {
@@ -162,13 +224,14 @@ impl Names {
     }
 
     /// Packs of a writer that no index segment lists.
-    fn unlisted(&self, writer: Writer, packs: &BTreeMap<u32, u64>, listed: Option<&IndexedPacks>) -> Vec<u32> {
+    fn unlisted(&self, writer: Writer, packs: &BTreeMap<u32, u32>, listed: Option<&IndexedPacks>) -> Vec<u32> {
         match listed {
             Some(listed) if listed.unread.contains(&writer) => Vec::new(),
             Some(listed) => packs
                 .keys()
                 .copied()
                 .filter(|seq| !listed.packs.contains_key(&PackId { writer, seq: *seq }))
+                .filter(|seq| !self.screened.has_pack(PackId::new(writer, *seq)))
                 .collect(),
             None if self.segments.contains_key(&writer) => Vec::new(),
             None => packs.keys().copied().collect(),
@@ -288,8 +351,20 @@ impl CollectedPacks<'_> {
     }
 }
 
+fn next_listed(listed: &BTreeMap<Writer, BTreeMap<u32, u32>>, id: PackId) -> Option<PackId> {
+    listed.range(id.writer..).find_map(|(writer, numbers)| {
+        let from = if *writer == id.writer {
+            Bound::Excluded(id.seq)
+        } else {
+            Bound::Unbounded
+        };
+        let (seq, _) = numbers.range((from, Bound::Unbounded)).next()?;
+        Some(PackId::new(*writer, *seq))
+    })
+}
+
 /// A writer's missing packs below its highest sequence number.
-fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u64>, let_go: &CollectedPacks<'_>) -> Vec<u32> {
+fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u32>, let_go: &CollectedPacks<'_>) -> Vec<u32> {
     gaps(packs.keys().copied(), |seq| !let_go.has(PackId::new(writer, seq)))
 }
 

@@ -86,10 +86,15 @@ impl Progress {
         now.bytes_total += bytes;
     }
 
-    pub(crate) fn add_done(&self, objects: u64, bytes: u64) {
+    /// Counts progress for which this worker has read nothing.
+    pub(super) fn skip(&self, objects: u64, bytes: u64) {
         let mut now = self.now();
         now.objects_done += objects;
         now.bytes_done += bytes;
+    }
+
+    pub(crate) fn add_done(&self, objects: u64, bytes: u64) {
+        self.skip(objects, bytes);
         self.bytes_all.fetch_add(bytes, Ordering::Relaxed);
     }
 }

@@ -15,6 +15,7 @@ use super::names::{CollectedPacks, IndexedPacks, Names, cut_pack};
 use super::progress::{Phase, Progress};
 use super::{Target, VerifyTotals, small};
 use crate::backend::{Backend, BackendError, ListedObject};
+use crate::batches::Divider;
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::error::{Error, FormatError, Result};
 use crate::ids::{PackId, Writer};
@@ -23,15 +24,15 @@ use crate::pack::Footer;
 use crate::seal::{OBJECT_HEADER, ObjectHeader};
 use crate::sweep::ExpectedAbsences;
 use crate::tasks::finished;
-use crate::vault::{Vault, names};
+use crate::vault::{Vault, listing, names};
 
 /// Packs read at once: with the largest packs this is most of verifying's memory.
-const PACKS_AT_ONCE: usize = 2;
+pub(super) const PACKS_AT_ONCE: usize = 2;
 /// Requests of one pack in flight, 8 MiB each.
 const REQUESTS_OF_PACK: usize = 3;
 /// Small objects read at once, and what counts as small.
-const SMALL_AT_ONCE: usize = 16;
-const SMALL: u64 = 1 << 20;
+pub(super) const SMALL_AT_ONCE: usize = 16;
+pub(super) const SMALL: u64 = 1 << 20;
 /// How often the pack list is reloaded without explaining a missing pack. After that, unexplained packs count as lost.
 const VAIN_LOOKS_MAX: u32 = 16;
 /// After this many consecutive unreadable objects, the store counts as unavailable.
@@ -66,13 +67,15 @@ impl UnreadableStreak {
 pub(super) struct Scan<'a> {
     pub(super) target: &'a Target,
     /// The BLAKE3 that manifests must have.
-    manifests: &'a BTreeMap<PointId, [u8; 32]>,
+    pub(super) manifests: &'a BTreeMap<PointId, [u8; 32]>,
+    /// Set once the listing has shown that the vault is worth dividing.
+    pub(super) divider: Option<&'a Divider>,
     pub(super) progress: &'a Progress,
     pub(super) names: Names,
     /// The packs that index segments list, once those were read.
     pub(super) segments: Option<IndexedPacks>,
     /// The newest pack list's record of deleted packs, if there are keys for it.
-    absences: Option<ExpectedAbsences>,
+    pub(super) absences: Option<ExpectedAbsences>,
     /// How often a newer list did not explain why a pack is missing.
     vain_looks: u32,
     /// Packs that were garbage collected during this verify.
@@ -90,6 +93,7 @@ impl<'a> Scan<'a> {
             manifests,
             progress,
             names: Names::default(),
+            divider: None,
             segments: None,
             absences: None,
             vain_looks: 0,
@@ -134,14 +138,16 @@ impl<'a> Scan<'a> {
     }
 
     pub(super) async fn list(&mut self, folders: &[&str]) -> Result<()> {
+        let (backend, progress) = (self.backend(), self.progress);
+        let mut note = |listed| {
+            self.names.add(listed);
+            progress.add_done(1, 0);
+            !progress.is_stopped()
+        };
         for folder in folders {
-            let mut listing = self.backend().list(folder);
-            while let Some(listed) = listing.next().await {
-                self.names.add(listed?);
-                self.progress.add_done(1, 0);
-                if self.progress.is_stopped() {
-                    return Ok(());
-                }
+            listing::visit(backend, folder, &mut note).await?;
+            if progress.is_stopped() {
+                break;
             }
         }
         Ok(())
@@ -151,7 +157,13 @@ impl<'a> Scan<'a> {
     pub(super) async fn find(&mut self, spot: DamageSite, what: &str) -> Result<()> {
         let name = spot.object();
         match self.backend().length(&name).await {
-            Ok(length) => self.names.add(ListedObject { name, length }),
+            Ok(length) => {
+                self.names.add(ListedObject { name, length });
+                self.names
+                    .screened
+                    .doubted
+                    .extend(spot.pack().filter(|_| self.divider.is_some()));
+            }
             Err(BackendError::NotFound(..)) => {
                 let was_let_go = match spot.pack() {
                     Some(pack) => self.was_let_go(pack).await,
@@ -190,7 +202,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    fn let_go(&self) -> CollectedPacks<'_> {
+    pub(super) fn let_go(&self) -> CollectedPacks<'_> {
         match &self.absences {
             Some(absences) => CollectedPacks::These(absences),
             None if self.names.has_lists() => CollectedPacks::Unknown,
@@ -216,7 +228,7 @@ impl<'a> Scan<'a> {
     pub(super) async fn read_segments(&mut self) -> Result<()> {
         let Some(vault) = &self.target.vault else { return Ok(()) };
         let mut say = IndexedPacks::default();
-        let wanted: Vec<PackId> = self.names.segments().map(|(id, _)| id).collect();
+        let wanted = self.names.unscreened_segments();
         let backend = self.backend();
         let read = |id: PackId| async move { (id, backend.read(&names::index_segment(id), small::LENGTH_MAX).await) };
         let mut reads = futures::stream::iter(wanted).map(read).buffer_unordered(2);
@@ -258,6 +270,7 @@ impl<'a> Scan<'a> {
 
     pub(super) async fn judge_names(&mut self) -> Result<()> {
         let suspects = self.names.suspects(self.segments.as_ref(), &self.let_go());
+        self.screen_manifests(&suspects).await?;
         let finished = if suspects.is_empty() {
             BTreeSet::new()
         } else {
@@ -309,11 +322,11 @@ impl<'a> Scan<'a> {
             if self.progress.is_stopped() {
                 break;
             }
+            if self.names.screened.has_manifests(*item) {
+                continue;
+            }
             for manifest in self.manifests(vault, *item, points).await? {
-                let roots = manifest.disks.iter().filter_map(|disk| disk.root.child);
-                let files = manifest.attachments.iter().map(|part| part.hint.pack);
-                let mut packs = roots.map(|root| root.hint.pack).chain(files);
-                if packs.any(|pack| self.names.pack_length(pack).is_none() && !self.let_go().has(pack)) {
+                if root_packs(&manifest).any(|pack| self.lacks(pack)) {
                     return Ok(true);
                 }
             }
@@ -321,10 +334,16 @@ impl<'a> Scan<'a> {
         Ok(false)
     }
 
+    /// Whether a pack is missing, although garbage collection did not delete it.
+    pub(super) fn lacks(&self, pack: PackId) -> bool {
+        self.names.pack_length(pack).is_none() && !self.let_go().has(pack)
+    }
+
     /// The suspects that made a recovery point, according to the plaintext headers of manifests.
     async fn finished(&self, suspects: &BTreeSet<Writer>) -> BTreeSet<Writer> {
         let backend = self.backend();
         let points = self.names.points().iter();
+        let points = points.filter(|(item, _)| !self.names.screened.has_manifests(**item));
         let points = points.flat_map(|(item, points)| points.keys().map(|point| names::point(*item, *point)));
         let read = |name: String| async move {
             let bytes = backend.read_range(&name, 0..OBJECT_HEADER as u64).await.ok()?;
@@ -546,7 +565,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-async fn check_pack(
+pub(super) async fn check_pack(
     target: &Target,
     pack: PackId,
     length: u64,
@@ -558,6 +577,13 @@ async fn check_pack(
     // Hashing and opening a pack takes tens of milliseconds.
     let examine = move || examine(id, pack, &bytes, depth, vault.as_deref(), listed.as_deref());
     finished(tokio::task::spawn_blocking(examine).await).ok_or(crate::vault::VaultError::Stopped)?
+}
+
+/// The packs with a point's recipe roots and small files.
+pub(super) fn root_packs(manifest: &Manifest) -> impl Iterator<Item = PackId> {
+    let roots = manifest.disks.iter().filter_map(|disk| disk.root.child);
+    let files = manifest.attachments.iter().map(|part| part.hint.pack);
+    roots.map(|root| root.hint.pack).chain(files)
 }
 
 async fn read_pack(backend: &dyn Backend, pack: PackId, length: u64) -> Result<BytesMut> {

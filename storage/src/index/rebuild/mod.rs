@@ -38,6 +38,7 @@ use crate::seal::{ObjectKind, open_object};
 use crate::sweep::ExpectedAbsences;
 use crate::tasks::finished;
 use crate::vault::{Vault, names};
+pub(crate) use packs::UnsortedPacks;
 
 /// Maximum findings that a report keeps. Further ones are only counted.
 pub const FINDINGS_MAX: usize = 1000;

@@ -24,23 +24,18 @@ pub struct PackList {
 impl PackList {
     /// Lists `packs/` in all stores that answer. Invalid names are kept separately.
     pub async fn list(vault: &Vault) -> Result<Self> {
-        let mut found: BTreeMap<Writer, BTreeMap<u32, u32>> = BTreeMap::new();
+        let mut found = UnsortedPacks::default();
         let mut strange = Vec::new();
         let note = |listed: ListedObject| match names::parse_pack(&listed.name) {
             // Of an oversized object only the trailer is read, and its check rejects the object.
-            Some(id) => {
-                let length = u32::try_from(listed.length).unwrap_or(u32::MAX);
-                // One of several copies may be truncated.
-                let longest = found.entry(id.writer).or_default().entry(id.seq).or_default();
-                *longest = length.max(*longest);
-            }
+            Some(id) => found.add(id, listed.length),
             None if strange.len() < STRANGE_MAX => strange.push(listed.name),
             None => {}
         };
         vault.list_each(names::PACKS, note).await?;
         Ok(Self {
             strange,
-            ..Self::made_of(found)
+            ..found.sorted()
         })
     }
 
@@ -53,6 +48,23 @@ impl PackList {
             count: packs.values().map(Vec::len).sum(),
             packs,
             strange: Vec::new(),
+        }
+    }
+
+    /// Adds the packs of a listing that continues this one. Panics if a writer's packs do not ascend.
+    #[doc(hidden)]
+    pub fn append(&mut self, later: Self) {
+        self.count += later.count;
+        for (writer, packs) in later.packs {
+            let known = self.packs.entry(writer).or_default();
+            assert!(
+                known
+                    .last()
+                    .zip(packs.first())
+                    .is_none_or(|(last, next)| last.0 < next.0),
+                "packs ascend"
+            );
+            known.extend(packs);
         }
     }
 
@@ -139,6 +151,30 @@ impl PackList {
             list.insert(writer, packs);
         }
         Ok(Self::made_of(list))
+    }
+}
+
+/// Collects a listing, with 8 bytes for each pack.
+#[derive(Debug, Default)]
+pub(crate) struct UnsortedPacks(BTreeMap<Writer, Vec<(u32, u32)>>);
+
+impl UnsortedPacks {
+    pub(crate) fn add(&mut self, pack: PackId, length: u64) {
+        let packs = self.0.entry(pack.writer).or_default();
+        if packs.len() == packs.capacity() {
+            // Doubling would leave a quarter of the memory unused.
+            packs.reserve_exact(4 + packs.len() / 4);
+        }
+        packs.push((pack.seq, u32::try_from(length).unwrap_or(u32::MAX)));
+    }
+
+    /// Of several copies of a pack, the longest counts, because the others may be truncated.
+    pub(crate) fn sorted(mut self) -> PackList {
+        for packs in self.0.values_mut() {
+            packs.sort_unstable_by_key(|(seq, length)| (*seq, std::cmp::Reverse(*length)));
+            packs.dedup_by_key(|(seq, _)| *seq);
+        }
+        PackList::made_of(self.0)
     }
 }
 
