@@ -43,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryCommand",
         "FailoverPreview",
         "KeyAccess",
+        "Backlog",
         "ApplyRecoveryPlanResponse",
     ];
     // The entries of a configuration file are these messages.

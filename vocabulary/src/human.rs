@@ -75,6 +75,19 @@ pub fn age(seconds: i64) -> String {
     }
 }
 
+/// An estimate such as "about 3 h left". It is never below a minute.
+#[doc(hidden)]
+pub fn time_left(seconds: u64) -> String {
+    format!("about {} left", age(i64::try_from(seconds.max(60)).unwrap_or(i64::MAX)))
+}
+
+/// The backlog of a maintenance task, such as "replication: 4.0 GiB, about 3 h left".
+#[doc(hidden)]
+pub fn backlog(task: &str, bytes: u64, seconds_left: Option<u64>) -> String {
+    let left = seconds_left.map_or_else(|| String::from("time left unknown"), time_left);
+    format!("{}: {}, {left}", plain(task), size(bytes))
+}
+
 /// The time format of all output: RFC 3339, UTC, whole seconds.
 pub fn time(at: Timestamp) -> String {
     format!("{at:.0}")

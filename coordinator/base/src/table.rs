@@ -59,6 +59,16 @@ impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::PointI
     }
 }
 
+impl RowKey for (tresor_vocabulary::ids::JobId, u64) {
+    fn to_bytes(&self) -> Vec<u8> {
+        [self.0.0.to_be_bytes(), self.1.to_be_bytes()].concat()
+    }
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (job, number) = bytes.split_at_checked(8)?;
+        Some((RowKey::from_bytes(job)?, RowKey::from_bytes(number)?))
+    }
+}
+
 impl RowKey for String {
     fn to_bytes(&self) -> Vec<u8> {
         self.as_bytes().to_vec()

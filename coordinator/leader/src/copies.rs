@@ -289,6 +289,7 @@ impl ReplicaPlanner<'_> {
     /// Queues the job that copies a store's backlog, or that empties a store being removed.
     fn filling(self, number: u16, store: &Store) -> Option<Command> {
         let task = match store.standing {
+            ReplicaState::Going if self.state.has_copy_batches(self.vault, number) => return None,
             ReplicaState::Going => StoreTask::Empty,
             _ => StoreTask::Copy,
         };

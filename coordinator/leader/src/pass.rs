@@ -8,6 +8,7 @@ use tresor_coordinator_state::approvals::DEFAULT_DELAY;
 use tresor_coordinator_state::command::{Command, JobSpec, VmLocator, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::groups::TOGETHER_MAX;
+use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_coordinator_state::rows::{Item, Policy, VaultState};
 use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator_state::{State, UNDO_MS};
@@ -31,6 +32,8 @@ pub const EXPIRY_POINTS: usize = 10_000;
 const POINTS_A_COMMAND: usize = 500;
 /// How long changes are batched before a catalogue is written, in milliseconds.
 pub const CATALOGUE_MS: i64 = 10 * 60 * 1000;
+/// Each so many points of a vault add that interval once more. So its catalogues take about 28 MB in ten minutes at most.
+const CATALOGUE_POINTS: u64 = 250_000;
 /// Where the last expiry scan stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cursor(Option<ItemId>);
@@ -411,7 +414,7 @@ pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec
     for (id, vault) in state.vaults().iter() {
         let old = vault
             .catalogue
-            .is_none_or(|(put_at, _)| now.since(put_at) >= CATALOGUE_MS);
+            .is_none_or(|(put_at, session)| now.since(put_at) >= catalogue_interval(state, *id, session.0));
         let ready = matches!(vault.state, VaultState::Ready(_)) && (vault.has_key() || lent.contains(id));
         // A new protection does not wait for other changes.
         let is_urgent = state.has_unwritten_protection(*id);
@@ -420,6 +423,23 @@ pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec
         }
     }
     commands
+}
+
+/// How long changes wait after the catalogue with the number `written`, in milliseconds.
+fn catalogue_interval(state: &State, vault: VaultId, written: u64) -> i64 {
+    let mut stores = state
+        .stores()
+        .get(&vault)
+        .into_iter()
+        .flat_map(|row| row.stores.values());
+    // ◆ Earlier log versions do not tell a new hold from other changes.
+    let is_pressing = state.marks().form < OBSERVATIONS_FORM
+        || state.sites().contains(&vault)
+        || state.counted_list(vault) > written
+        || stores.any(|store| store.stands_since() > written)
+        || state.vaults().get(&vault).is_some_and(|row| row.findings > written);
+    let points = if is_pressing { 0 } else { state.points_in(vault).all };
+    CATALOGUE_MS * (1 + points / CATALOGUE_POINTS) as i64
 }
 
 /// Queues the job that writes a vault's catalogue.

@@ -4,6 +4,8 @@
 //! item's policy, longest wait, and job id. So one vault with ten thousand queued items does not starve the others.
 //! Backups wait some seconds if the index slots are about to get owners (`index_warmup`).
 
+#[doc(hidden)]
+pub mod batches;
 pub(crate) mod elsewhere;
 mod helpers;
 
@@ -174,7 +176,7 @@ fn window_is_open(state: &State, plans: &Plans, job: &Job, now: Time) -> bool {
 /// Since when a queued job could have begun: its earliest start, or the opening of its backup window if later.
 /// None if it is not queued or may not begin now. Also None for store maintenance, which is meant to wait for backups.
 pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) -> Option<Time> {
-    if matches!(job.spec.work, Work::Sweep(_) | Work::Store(_)) {
+    if matches!(job.spec.work, Work::Sweep(_) | Work::Store(_) | Work::Batch(_)) {
         return None;
     }
     let JobState::Queued { not_before } = job.state else {
@@ -312,6 +314,9 @@ pub fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Option<Unfi
 
 /// Why a worker is not eligible for a job, regardless of load. None if it is.
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
+    if let Some(batch) = job.spec.work.batch() {
+        return batches::unfit_for_batch(state, presence, id, worker, batch.of);
+    }
     if job.spec.work.is_maintenance() && !worker.facts.allows_maintenance() {
         return Some(Unfit::NoMaintenance);
     }
@@ -519,6 +524,7 @@ pub fn choose(
                 || state.is_short(kind.vault, &[]))
     };
     let takes_maintenance = has_room_for_maintenance(state, id, worker);
+    let takes_batch = batches::has_room(state, id, worker);
     let mut best: Option<Rank> = None;
     for place in &places {
         for (kind, line) in state.waiting_at(place) {
@@ -526,6 +532,7 @@ pub fn choose(
             let urgency = (kind.urgency, in_vault, state.running_under(kind.policy));
             if kind.is_detached
                 || kind.is_maintenance && !takes_maintenance
+                || kind.batch_of.is_some() && !(takes_batch && batches::vault_has_room(state, kind.vault))
                 || is_held(kind)
                 || is_vault_busy(state, plans, kind.vault, now)
                 || in_vault > 0 && is_being_deleted(state, kind.vault)

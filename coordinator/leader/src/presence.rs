@@ -50,6 +50,8 @@ pub struct JobProgress {
     pub bytes_stored: u64,
     /// The exported disks, if the job serves a point.
     pub served: Vec<v1::ServedDisk>,
+    /// The rate of the current phase, as the leader has measured it; 0 if unknown.
+    pub bytes_per_second: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +59,35 @@ struct LeaseTimer {
     epoch: Epoch,
     until: u64,
     progress: JobProgress,
+    /// The time and the bytes done at the first heartbeat of the current phase. An attempt that resumes earlier work begins above zero.
+    phase_began: Option<(u64, u64)>,
+}
+
+impl LeaseTimer {
+    /// The timer after a heartbeat at `now`.
+    fn renewed(before: Option<&Self>, lease: &ReportedLease, now: u64, lease_ms: u64) -> Self {
+        let said = &lease.progress;
+        let same_phase = before.filter(|before| {
+            before.epoch == lease.epoch
+                && before.progress.bytes_total == said.bytes_total
+                && before.progress.bytes_done <= said.bytes_done
+        });
+        let (at, done) = same_phase
+            .and_then(|before| before.phase_began)
+            .unwrap_or((now, said.bytes_done));
+        let rate = (said.bytes_done - done)
+            .saturating_mul(1000)
+            .checked_div(now.saturating_sub(at));
+        Self {
+            epoch: lease.epoch,
+            until: now + lease_ms,
+            progress: JobProgress {
+                bytes_per_second: rate.unwrap_or(0),
+                ..said.clone()
+            },
+            phase_began: Some((at, done)),
+        }
+    }
 }
 
 /// An attempt's last reported progress.
@@ -475,14 +506,8 @@ impl Presence {
             if !holds {
                 continue;
             }
-            let before = self.leases.insert(
-                lease.job,
-                LeaseTimer {
-                    epoch: lease.epoch,
-                    until: now + self.timing.lease_ms,
-                    progress: lease.progress.clone(),
-                },
-            );
+            let timer = LeaseTimer::renewed(self.leases.get(&lease.job), lease, now, self.timing.lease_ms);
+            let before = self.leases.insert(lease.job, timer);
             if let Some(before) = before.filter(|before| before.epoch != lease.epoch) {
                 self.note_ended(before);
             }
@@ -510,6 +535,7 @@ impl Presence {
                         epoch: attempt.epoch,
                         until: now + self.timing.lease_ms,
                         progress: JobProgress::default(),
+                        phase_began: None,
                     }
                 }
             };

@@ -23,14 +23,14 @@ pub(super) fn are_relayed<'u>(state: &State, urls: impl IntoIterator<Item = &'u 
 
 /// Whether a worker may be asked to relay objects for a store job.
 pub fn may_relay(state: &State, worker: &Worker, job: &Job) -> bool {
-    let is_of_store = matches!(job.spec.work, Work::Store(_));
+    let is_of_store = matches!(state.whole_job(job).spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
     row.is_some_and(|row| row.stores.values().any(|store| can_relay(worker, &store.url)))
 }
 
 /// For each store that the job's worker does not reach: its number and its relays, the least busy first.
 pub fn relays(state: &State, presence: &Presence, of: WorkerId, job: &Job, now_ms: u64) -> Vec<(u16, Vec<WorkerId>)> {
-    let is_of_store = matches!(job.spec.work, Work::Store(_));
+    let is_of_store = matches!(state.whole_job(job).spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
     let (Some(worker), Some(row)) = (state.workers().get(&of), row) else {
         return Vec::new();

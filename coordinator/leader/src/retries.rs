@@ -31,6 +31,10 @@ fn attempts(job: &Job, kind: failure::Kind) -> u32 {
 /// The job id seeds the jitter, so that a new leader computes the same time.
 pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Option<Time> {
     let row = state.jobs().get(&job)?;
+    // The divided job runs a failed batch itself.
+    if row.spec.work.batch().is_some() {
+        return None;
+    }
     // The attempt may lack a secret or generation that is newer than its lease.
     let keys = state.vault_keys().get(&row.spec.vault).zip(row.running());
     let is_overtaken = kind == failure::Kind::Denied
@@ -98,7 +102,7 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
             task: StoreTask::Copy | StoreTask::Empty,
             ..
         }) => 1,
-        _ => attempts(row, kind),
+        _ => attempts(row, kind).saturating_sub(state.division(job).map_or(0, |row| row.excused_attempts)),
     };
     schedule::retry_at(made, now.timestamp(), kind, &job.0.to_be_bytes()).map(|retry| retry.at.into())
 }

@@ -47,6 +47,19 @@ const MARKS_MAX: u32 = 64;
 /// A run moves at most 1/`MOVED_OF` of the vault's bytes, but may always move `MOVED_MIN`.
 const MOVED_OF: u64 = 100;
 const MOVED_MIN: u64 = 4 << 30;
+/// One job moves this much in some hours. More would keep condemned packs hidden from backups for days.
+const MOVED_A_JOB: u64 = 1 << 40;
+/// A run uses this many workers, or one for so many stored bytes or points if that is more. Each job opens the vault and reads the pack list.
+const WORKERS_MIN: u64 = 4;
+const BYTES_A_WORKER: u64 = 64 << 30;
+const POINTS_A_WORKER: u64 = 2000;
+
+/// The bytes that one run may move, in a vault of this size with so many workers.
+#[doc(hidden)]
+pub fn moves_max(stored: u64, workers: impl Iterator) -> u64 {
+    let jobs = workers.take(MARKS_MAX as usize).count().max(1) as u64;
+    (stored / MOVED_OF).clamp(MOVED_MIN, jobs * MOVED_A_JOB)
+}
 
 /// The garbage collection commands due in all vaults. `now_ms` is the monotonic time. The cost is linear in the vaults.
 pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Command> {
@@ -270,10 +283,15 @@ pub fn spec(
         let works = row.facts.jobs && !row.removed && !row.drained && presence.is_skilled(state, **id);
         works && row.facts.allows_maintenance() && reaches_store(row, url) && presence.is_present(state, **id, now_ms)
     });
-    let workers = u32::try_from(workers.count()).unwrap_or(u32::MAX);
+
     let nothing = Sweep::default();
     let row = state.sweeps().get(&vault).unwrap_or(&nothing);
     let stored = row.list.as_ref().map_or(0, |list| list.said.stored);
+    let useful =
+        (stored.max(state.stored_in(vault)) / BYTES_A_WORKER).max(state.points_in(vault).all / POINTS_A_WORKER);
+    let workers = workers
+        .take(useful.clamp(WORKERS_MIN, MARKS_MAX.into()) as usize)
+        .count() as u32;
     let is_full = presence.rooms.is_full(vault, refusals_since(row, (now, now_ms)));
     let is_urgent = kind != SweepKind::Dry && is_full;
     // Workers exchange step results through the store, and a full store has no space for them.
@@ -286,7 +304,7 @@ pub fn spec(
             0
         },
         moves: if is_shared && kind != SweepKind::Dry {
-            workers.min(MARKS_MAX)
+            workers
         } else {
             0
         },
@@ -299,7 +317,7 @@ pub fn spec(
         } else {
             first_young(state, row, now.plus(-row.min_age))
         },
-        moves_max: (stored / MOVED_OF).max(MOVED_MIN),
+        moves_max: moves_max(stored, 0..workers),
         is_urgent,
         // Marks of an earlier run would treat points deleted since then as needed.
         reuses_marks: row.marks.is_some() && state.given_up_in(vault) == 0,

@@ -25,7 +25,7 @@ impl State {
                     Command::AdoptPoints { .. } | Command::ReportFindings { .. } | Command::Note { .. } => true,
                     Command::DropGivenUp { .. } | Command::LosePoints { .. } => true,
                     Command::DoubtStore { .. } | Command::NoteCopied { .. } | Command::NoteDeleted { .. } => true,
-                    Command::LeaveOut { .. } | Command::NoteStore { .. } => true,
+                    Command::LeaveOut { .. } | Command::Divide { .. } | Command::NoteStore { .. } => true,
                     _ => false,
                 };
                 if !its_own {

@@ -407,6 +407,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
             )
         }
         Command::ConfirmKeyCopy => (AuditAction::ConfirmKeyCopy, String::new()),
+        Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),
         Command::NoteDeleted { points, .. } => (AuditAction::NoteDeleted, points.len().to_string()),
         Command::Observe(_) => (AuditAction::RecordObservation, String::new()),

@@ -237,7 +237,8 @@ impl State {
     }
 
     /// The bytes that backups uploaded to a vault, minus those that garbage collection freed.
-    fn stored_in(&self, vault: VaultId) -> u64 {
+    #[doc(hidden)]
+    pub fn stored_in(&self, vault: VaultId) -> u64 {
         let put = self.vaults.get(&vault).map_or(0, |row| row.bytes_stored);
         let freed = self.sweeps.get(&vault).map_or(0, |row| row.bytes_freed);
         put.saturating_sub(freed)

@@ -501,6 +501,12 @@ pub enum Command {
         worker: String,
     },
     AddEphemeralWorker(WorkerSpec),
+    /// A running job changes its batches.
+    Divide {
+        job: JobId,
+        epoch: Epoch,
+        change: super::divisions::DivisionChange,
+    },
 }
 
 impl Command {

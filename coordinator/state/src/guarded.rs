@@ -61,7 +61,7 @@ fn work(work: &Work) -> Option<Guarded> {
             None
         }
         Work::Restore(_) | Work::RestoreMachine(_) | Work::StartMachine(_) | Work::Serve(_) | Work::Files(_) => None,
-        Work::Sweep(_) | Work::Drill(_) | Work::Site(_) => None,
+        Work::Sweep(_) | Work::Batch(_) | Work::Drill(_) | Work::Site(_) => None,
     }
 }
 
@@ -308,7 +308,7 @@ impl State {
             C::AdoptPoints { .. } | C::AdoptTagged { .. } | C::DatePoints { .. } | C::ReportFindings { .. } => None,
             C::EndSweep { .. } | C::CountList { .. } | C::DropGivenUp { .. } | C::Tell(_) | C::NoteSent { .. } => None,
             C::NoteCopied { .. } | C::NoteDeleted { .. } | C::LeaveOut { .. } | C::NoteStore { .. } => None,
-            C::NoteHosts { .. } | C::RecordDrill { .. } | C::Observe(_) => None,
+            C::NoteHosts { .. } | C::RecordDrill { .. } | C::Divide { .. } | C::Observe(_) => None,
         }
     }
 }

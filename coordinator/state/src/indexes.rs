@@ -14,11 +14,14 @@ use super::rows::{CachedReply, Item, Job, JobState, Point};
 use super::stores::StoreTask;
 use super::sweeps::SweepPart;
 use super::{ENDED_JOBS_MAX, State};
-use crate::work::{StoreJob, SweepJob};
+use crate::work::{StoreJob, SweepJob, VerifyJob};
 use Change::{Comes, Goes};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct SecondaryIndexes {
+    pub(super) open_batches: BTreeSet<JobId>,
+    /// Open verifies of a whole vault or store.
+    verifies_in: BTreeMap<VaultId, BTreeSet<JobId>>,
     /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
@@ -90,6 +93,8 @@ pub struct WorkerLoad {
     pub apart: u64,
     /// Those of `permits` that are maintenance.
     pub maintenance: u64,
+    /// Those of `maintenance` that are batches of divided jobs.
+    pub batches: u64,
 }
 
 impl SecondaryIndexes {
@@ -172,6 +177,17 @@ impl SecondaryIndexes {
         count(&mut self.open_in, vault, change);
         for item in job.spec.work.items() {
             set(&mut self.backup_of, *item, id, change);
+        }
+        if let Work::Verify(VerifyJob { point: None, .. })
+        | Work::Store(StoreJob {
+            task: StoreTask::Verify(_),
+            ..
+        }) = job.spec.work
+        {
+            put_under(&mut self.verifies_in, vault, id, change);
+        }
+        if job.spec.work.batch().is_some() {
+            put(&mut self.open_batches, id, change);
         }
         if let Work::Drill(drill) = &job.spec.work {
             set(&mut self.drill_of, drill.item, id, change);
@@ -482,6 +498,12 @@ impl State {
         self.views.leases_of.get(&worker).into_iter().flatten().copied()
     }
 
+    /// The queued and running verifies of a whole vault, or of one of its stores.
+    #[doc(hidden)]
+    pub fn open_verifies(&self, vault: VaultId) -> impl Iterator<Item = JobId> {
+        self.views.verifies_in.get(&vault).into_iter().flatten().copied()
+    }
+
     pub fn running_on(&self, worker: WorkerId) -> WorkerLoad {
         let jobs = self.leases_of(worker).filter_map(|id| self.jobs.get(&id));
         jobs.fold(WorkerLoad::default(), |mut running, job| {
@@ -490,6 +512,7 @@ impl State {
                 false if matches!(&job.spec.work, Work::Together(work) if work.is_of_slow_vm()) => {}
                 false => running.permits += 1,
             }
+            running.batches += u64::from(job.spec.work.batch().is_some());
             running.maintenance += u64::from(job.spec.work.is_maintenance());
             running
         })

@@ -22,6 +22,7 @@
 //! 19. A left-out point exists, and so does its store, in a vault with several stores.
 //! 20. Drill schedules and records belong to existing policies and items.
 //! 21. A site's row belongs to an existing vault, and each standby has one. A tag belongs to a point that exists or is given up.
+//! 22. Only an open job is divided. Each of its batches has a result, or an open job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,6 +59,7 @@ impl State {
 
     /// Checks all invariants in one pass over the rows, and describes the first violation.
     pub fn check_invariants(&self, index: u64) -> Result<(), String> {
+        self.check_divisions()?;
         let mut made = BTreeSet::new();
         let mut backups = BTreeSet::new();
         for (id, job) in self.jobs.iter() {

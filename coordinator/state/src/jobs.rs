@@ -139,6 +139,7 @@ impl State {
             }
             // The worker learns of it with its next heartbeat and ends the attempt, or its lease expires.
             JobState::Leased => {
+                self.remove_batches(id);
                 self.change_job(id, |job| job.cancel_requested = true);
                 Ok(Reply::Done)
             }
@@ -204,6 +205,7 @@ impl State {
             self.note_store_cancelled(id);
         }
         self.limits.remove(&LimitSubject::Job(id));
+        self.end_division(id);
         for _ in 0..self.views.ended.len().saturating_sub(ENDED_JOBS_MAX).min(2) {
             if let Some(&(_, oldest)) = self.views.ended.first() {
                 self.forget_job(oldest);
@@ -233,7 +235,7 @@ impl State {
         })
     }
 
-    fn forget_job(&mut self, id: JobId) {
+    pub(super) fn forget_job(&mut self, id: JobId) {
         self.routine.remove(&id);
         if let Some(job) = self.jobs.remove(&id) {
             self.views.note_job(Goes, id, &job, needs!(self));

@@ -119,7 +119,8 @@ impl State {
         let running = self.running_on(worker);
         // ◆ All members must grant the same leases, and those of earlier log versions count every job.
         match for_maintenance || self.clock.form < OBSERVATIONS_FORM {
-            true => running.permits,
+            // A batch must not delay the copy job of a recovery plan. Placement gives a batch only a wholly free permit.
+            true => running.permits - running.batches,
             false => running.permits - running.maintenance,
         }
     }

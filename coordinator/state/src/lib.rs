@@ -61,6 +61,8 @@ pub mod conditions;
 mod dates;
 mod deleted;
 mod differences;
+#[doc(hidden)]
+pub mod divisions;
 pub mod drills;
 mod ephemeral;
 mod extract;
@@ -282,6 +284,9 @@ pub struct State {
     /// Ephemeral workers, and when they were removed.
     ephemeral: Table<WorkerId, Option<entry::Time>>,
     site_evidence: Table<VaultId, site::SiteEvidence>,
+    divisions: Table<JobId, divisions::Division>,
+    /// By the divided job, and that job's id for the batch.
+    batches: Table<(JobId, u64), divisions::Batch>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -291,7 +296,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 62;
+const TABLES: u8 = 64;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -307,7 +312,7 @@ macro_rules! with_tables {
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
             (48, token_access) (49, provider) (50, grants) (51, quotas)
             (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes)
-            (60, ephemeral) (61, site_evidence))
+            (60, ephemeral) (61, site_evidence) (62, divisions) (63, batches))
     };
 }
 
@@ -434,6 +439,7 @@ impl State {
             Command::Cancel { job } => self.cancel(*job),
             Command::Retry { job } => self.retry(*job),
             Command::AddWorker(spec) => self.add_worker(index, spec),
+            Command::Divide { job, epoch, change } => self.divide(index, actor, (*job, *epoch), change),
             Command::AddEphemeralWorker(spec) => self.add_ephemeral_worker(index, spec),
             Command::Register {
                 worker,

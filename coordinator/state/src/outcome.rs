@@ -80,6 +80,8 @@ pub enum Outcome {
     Locks(Counts, crate::locks::LockResult),
     /// Wraps the outcome of a backup, with the samples of the ransomware signal.
     Measured(Box<Outcome>, Vec<(PointId, crate::signal::Sample)>),
+    /// The result of a batch, which only workers decode.
+    Batch(Counts, Vec<u8>),
 }
 
 impl Outcome {
@@ -89,6 +91,7 @@ impl Outcome {
             Self::Backup(_) | Self::Done { .. } | Self::Verified { .. } | Self::Claimed(_) => 1,
             Self::Examined(_) | Self::TakenOver { .. } => 3,
             Self::Machines(_) => 5,
+            Self::Batch(..) => crate::observations::OBSERVATIONS_FORM,
             Self::Swept(_) | Self::Adopted(_) => 6,
             Self::Placed { outcome, .. } if matches!(**outcome, Self::Slots(_)) => outcome.form(),
             Self::Placed { .. } | Self::Inherited { .. } | Self::Copied { .. } => 7,

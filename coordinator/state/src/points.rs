@@ -149,6 +149,10 @@ impl State {
             return Err(Refusal::held(format!("point {id} is not removed")));
         }
         self.change_point(id, |point| point.hidden = None);
+        // ◆ A new owner would purge the point, and the next catalogue of a large vault may be hours away.
+        if let Some(item) = self.items.get(&self.point(id)?.item) {
+            self.publish_protections(item.spec.vault);
+        }
         Ok(Reply::Done)
     }
 

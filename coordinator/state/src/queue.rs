@@ -50,6 +50,8 @@ pub struct JobClass {
     /// A key job can run in a locked vault.
     pub is_key_job: bool,
     pub is_maintenance: bool,
+    /// For a batch, the divided job.
+    pub batch_of: Option<JobId>,
 }
 
 /// Jobs of one kind, ordered by earliest start time.
@@ -60,6 +62,7 @@ pub(super) struct Queue {
     waiting: BTreeMap<JobLocation, BTreeMap<JobClass, Line>>,
     running_in: BTreeMap<VaultId, u64>,
     detached_in: BTreeMap<VaultId, u64>,
+    batches_in: BTreeMap<VaultId, u64>,
     running_under: BTreeMap<Option<PolicyId>, u64>,
 }
 
@@ -93,6 +96,7 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         reach: job.spec.work.reach(),
         is_key_job: matches!(job.spec.work, Work::Keys(_)),
         is_maintenance: job.spec.work.is_maintenance(),
+        batch_of: job.spec.work.batch().map(|batch| batch.of),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.
@@ -136,6 +140,9 @@ impl Queue {
                 let (_, kind) = place_and_kind(job, needs);
                 count(&mut self.running_in, job.spec.vault, change);
                 count(&mut self.running_under, kind.policy, change);
+                if kind.batch_of.is_some() {
+                    count(&mut self.batches_in, job.spec.vault, change);
+                }
                 if kind.is_detached {
                     count(&mut self.detached_in, job.spec.vault, change);
                 }
@@ -170,6 +177,11 @@ impl State {
 
     pub fn running_in(&self, vault: VaultId) -> u64 {
         self.views.queue.running_in.get(&vault).copied().unwrap_or(0)
+    }
+
+    #[doc(hidden)]
+    pub fn batches_running_in(&self, vault: VaultId) -> u64 {
+        self.views.queue.batches_in.get(&vault).copied().unwrap_or(0)
     }
 
     /// Each vault with running jobs, and how many of them are not detached.

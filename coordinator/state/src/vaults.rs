@@ -10,6 +10,7 @@ use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{JobSpec, VaultSpec, Work};
+use super::divisions::Batch;
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
 use super::rows::{Job, JobState, Vault, VaultState};
@@ -204,7 +205,11 @@ impl State {
             upkeep.retain(|job| self.jobs.get(job).is_some_and(waits));
             let periodic = self.sites.get(&id).into_iter().flat_map(|site| site.jobs.values());
             upkeep.extend(periodic.map(|last| last.job).filter(|job| self.is_open(*job)));
-            let others = self.open_jobs_in(id) - upkeep.len() as u64;
+            // Queued batches go with their jobs.
+            let batches = upkeep.iter().flat_map(|job| self.batches_of(*job));
+            let batches =
+                batches.filter(|(_, batch)| matches!(batch, Batch::Open(job) if self.jobs.get(job).is_some_and(waits)));
+            let others = self.open_jobs_in(id) - (upkeep.len() + batches.count()) as u64;
             if others > 0 {
                 return Err(Refusal::held(format!(
                     "{others} jobs wait or run in vault {name}; cancel them, or wait"

@@ -189,13 +189,16 @@ impl State {
         if let Some(level) = level {
             self.clear_suspicion((vault, Some(number)), session, |point| point.is_none() || level.reads());
         }
+        // ◆ Readers may have reported damage in packs that an earlier attempt had found intact.
+        let attempt = self.jobs.get(&id).and_then(|job| job.attempts.last());
+        let is_resumed = attempt.is_some_and(|attempt| attempt.session != session);
         self.change_store(vault, number, |store| {
             store.unread = None;
             let Some(level) = level else {
                 store.tested = Some(now);
                 return;
             };
-            if found.damage_is_all && level == Level::All {
+            if found.damage_is_all && level == Level::All && !is_resumed {
                 store.damage = found.damage.clone();
             }
             store.looks.retain(|before| !level.covers(before.level));

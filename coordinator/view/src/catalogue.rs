@@ -36,7 +36,7 @@ const FORM: u8 = 1;
 /// Size limit of a catalogue's rows; the worker can seal 960 MiB in parts. A point's row has about 110 bytes, so a vault's maximum of
 /// points takes a third of a gigabyte. Items with many disks take as much again.
 pub(crate) const CATALOGUE_BYTES_MAX: usize = 900 << 20;
-/// Limit of soft-deleted points: two thirds of the format's limit. The newest are kept, because the oldest will soon be purged.
+/// Limit of soft-deleted points: two thirds of the format's limit. Released readers see only these, so they are the newest.
 pub(crate) const HIDDEN_MAX: usize = 100_000;
 /// Limit of held points outside the rows, for a cluster that takes the vault over without them. It equals the format's limit.
 pub(crate) const HELD_MAX: usize = 20_000;
@@ -85,6 +85,9 @@ pub struct HeldPoint {
 pub struct Catalogue {
     pub hidden: Vec<HiddenPoint>,
     pub held: Vec<HeldPoint>,
+    /// The points beyond the limits of these two lists. They go into further objects.
+    pub more_hidden: Vec<HiddenPoint>,
+    pub more_held: Vec<HeldPoint>,
     pub damage: Damage,
     /// The encoded protections that the next owner inherits.
     pub protections: Vec<Vec<u8>>,
@@ -235,14 +238,10 @@ impl Encoder {
             return;
         }
         if self.hidden.len() > HIDDEN_MAX {
-            self.is_whole = false;
+            // This takes linear time, during which the log waits.
             self.hidden
-                .sort_unstable_by_key(|point| (std::cmp::Reverse(point.hidden), point.point));
-            self.hidden.truncate(HIDDEN_MAX);
+                .select_nth_unstable_by_key(HIDDEN_MAX, |point| (std::cmp::Reverse(point.hidden), point.point));
         }
-        self.hidden.sort_unstable_by_key(|point| point.point);
-        // The rows still contain what is left out here.
-        self.held.truncate(HELD_MAX);
         self.write(state, RowSelector::Marks);
         self.write(state, RowSelector::Vault(self.vault));
         self.write(state, RowSelector::Examined(self.vault));
@@ -404,7 +403,12 @@ impl Encoder {
         let mut bytes = postcard::to_extend(&header, vec![FORM]).expect("a header is plain data and memory can be had");
         debug_assert!(bytes.len() <= HEADER_BYTES_MAX, "its one text is bounded");
         bytes.extend_from_slice(&self.rows);
+        let more_hidden = self.hidden.split_off(self.hidden.len().min(HIDDEN_MAX));
+        let more_held = self.held.split_off(self.held.len().min(HELD_MAX));
+        self.hidden.sort_unstable_by_key(|point| point.point);
         Some(Catalogue {
+            more_hidden,
+            more_held,
             hidden: self.hidden,
             held: self.held,
             damage: state.known_damage(self.vault),
@@ -627,3 +631,6 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod large_tests;

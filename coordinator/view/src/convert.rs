@@ -94,6 +94,10 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
         quota: state.quota(id).map_or(0, |(quota, _)| quota),
         quota_used: state.quota(id).map_or(0, |(_, used)| used),
         locks: super::intruder::vault_locks(state, id),
+        backlogs: super::backlogs::of_vault(state, presence, id)
+            .into_iter()
+            .filter(|backlog| backlog.bytes > 0)
+            .collect(),
         protection_warnings: super::intruder::protection_warnings(state, (&vault.spec.name, id)),
         has_unwritten_protection: state.has_unwritten_protection(id),
         keys: super::keys::message(state, presence, id),
@@ -394,6 +398,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         worker: running
             .map(|attempt| worker_name(state, attempt.worker))
             .unwrap_or_default(),
+        seconds_left: super::backlogs::seconds_left(state, job, &progress),
         stage: progress.stage,
         bytes_done: progress.bytes_done,
         bytes_total: progress.bytes_total,

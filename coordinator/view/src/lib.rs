@@ -19,6 +19,8 @@
 //! - [`catalogue`]: the part of the state that a vault stores beside its data.
 #![allow(missing_docs, reason = "inner crate")]
 
+#[doc(hidden)]
+pub mod backlogs;
 pub mod catalogue;
 pub mod compliance;
 pub mod conditions;

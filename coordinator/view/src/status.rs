@@ -83,7 +83,7 @@ impl Census {
             state
                 .jobs()
                 .get(id)
-                .is_some_and(|job| crate::scope::has_job(state, &self.scope, job))
+                .is_some_and(|job| job.spec.work.batch().is_none() && crate::scope::has_job(state, &self.scope, job))
         };
         let (queued, verdict) = match self.scope.is_limited() {
             true => (
@@ -91,7 +91,7 @@ impl Census {
                 super::verdict::of_scope(state, &self.scope, &self.counts()),
             ),
             false => (
-                state.open_jobs_count() - state.leases().count(),
+                state.whole_jobs_count().1,
                 super::verdict::of_cluster(state, &self.counts()),
             ),
         };

@@ -86,6 +86,7 @@ closed_set! {
         Note = "note",
         NoteCertificates = "note certificates",
         NoteCopied = "note copied",
+        DivideJob = "divide job",
         NoteDeleted = "note deleted",
         NoteHosts = "note hosts",
         NoteSent = "note sent",
@@ -270,6 +271,7 @@ impl AuditAction {
             | Self::Note
             | Self::NoteCertificates
             | Self::NoteCopied
+            | Self::DivideJob
             | Self::NoteDeleted
             | Self::NoteHosts
             | Self::NoteSent

@@ -30,6 +30,15 @@ impl JobState {
 }
 
 closed_set! {
+    /// A task whose work grows with a vault, so that it can fall behind.
+    MaintenanceTask {
+        Replication = "replication",
+        Verify = "verify",
+        GarbageCollection = "garbage collection",
+    }
+}
+
+closed_set! {
     /// What a job does.
     JobKind {
         Backup = "backup",

@@ -408,6 +408,13 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_health(message))
     }
 
+    async fn exchange_batches(
+        &self,
+        message: v1::ExchangeBatchesRequest,
+    ) -> Result<v1::ExchangeBatchesResponse, CallError> {
+        one_try!(self, CALL, exchange_batches(message))
+    }
+
     async fn check_targets(&self) -> Result<v1::CheckTargetsResponse, CallError> {
         let message = v1::CheckTargetsRequest {};
         one_try!(self, LOG, check_targets(message))

@@ -372,6 +372,8 @@ pub struct Completion {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
     Slots(v1::SlotListing),
+    /// The encoded result of a batch.
+    Batch(Bytes),
     /// A point to commit.
     Point(Box<PointMade>),
     /// The result of a verify.
@@ -455,6 +457,9 @@ pub struct CatalogueContent {
     pub term: u64,
     /// The protections that the vault's next owner inherits.
     pub protections: Vec<Bytes>,
+    /// The held and soft-deleted points beyond the bounds of a catalogue.
+    #[doc(hidden)]
+    pub overflow: tresor_storage::catalogue::overflow::Overflow,
 }
 
 /// The log's record of a point.
@@ -594,6 +599,12 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Reports that a store of the lease's vault may lack data that the log expects there, and any damage found in it.
     async fn doubt_store(&self, lease: LeaseId, store: u16, why: &str, damage: &Damage) -> Result<(), CallError>;
+
+    /// Changes the batches of a divided job. By default no other worker helps.
+    #[doc(hidden)]
+    async fn exchange_batches(&self, _: v1::ExchangeBatchesRequest) -> Result<v1::ExchangeBatchesResponse, CallError> {
+        Ok(v1::ExchangeBatchesResponse::default())
+    }
 
     /// Reports what this worker has found out about a store.
     async fn report_store(&self, report: &v1::ReportStoreRequest) -> Result<(), CallError>;

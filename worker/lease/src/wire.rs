@@ -487,6 +487,7 @@ pub fn complete(completion: &Completion) -> v1::CompleteRequest {
             ..*report.clone()
         }),
         Outcome::Slots(listing) => Message::Slots(listing.clone()),
+        Outcome::Batch(result) => Message::Batch(result.clone()),
         Outcome::Nothing => Message::Nothing(v1::Nothing {}),
         Outcome::Machines(done) => Message::Machines(machine::machines_made(done)),
         Outcome::Swept(swept) => Message::Swept(sweep::swept(swept)),
@@ -567,25 +568,15 @@ impl Catalogue {
         if !piece.site_record.is_empty() {
             (self.content.site_record, self.content.term) = (piece.site_record, piece.term);
         }
-        for hidden in piece.hidden {
-            let read = || {
-                let point = PointId(array("point id", &hidden.point)?);
-                let item = ItemId(array("item id", &hidden.item)?);
-                Ok::<_, String>((point, item))
-            };
-            let (point, item) = read().map_err(unreadable)?;
-            let removed_at = hidden.hidden_at;
-            self.content.hidden.insert(point, SoftDeletion { item, removed_at });
-        }
+        add_hidden(&mut self.content.hidden, piece.hidden).map_err(unreadable)?;
+        add_hidden(&mut self.content.overflow.hidden, piece.more_hidden).map_err(unreadable)?;
         if !piece.damage.is_empty() {
             let damage =
                 Damage::from_bytes(&piece.damage).map_err(|error| unreadable(format!("known damage {error}")))?;
             self.content.damage = damage;
         }
-        for held in piece.held {
-            let point = PointId(array("point id", &held.point).map_err(unreadable)?);
-            self.content.held.insert(point, held.reason);
-        }
+        add_held(&mut self.content.held, piece.held).map_err(unreadable)?;
+        add_held(&mut self.content.overflow.held, piece.more_held).map_err(unreadable)?;
         if let Some(list) = &piece.list {
             self.content.list = Some(sweep::list_id(list));
         }
@@ -596,6 +587,7 @@ impl Catalogue {
         }
         let are_too_many = self.content.hidden.len() > HIDDEN_MAX
             || self.content.held.len() > HELD_MAX
+            || self.content.overflow.hidden.len().max(self.content.overflow.held.len()) > POINTS_MAX
             || self.content.undated.len() > POINTS_MAX;
         if are_too_many || self.state.len() + piece.state.len() > self.state_max {
             return Err(unreadable("the catalogue is larger than one can be"));
@@ -610,6 +602,24 @@ impl Catalogue {
             ..self.content
         }
     }
+}
+
+fn add_hidden(all: &mut BTreeMap<PointId, SoftDeletion>, messages: Vec<v1::CatalogueHidden>) -> Result<(), String> {
+    for hidden in messages {
+        let (item, removed_at) = (ItemId(array("item id", &hidden.item)?), hidden.hidden_at);
+        all.insert(
+            PointId(array("point id", &hidden.point)?),
+            SoftDeletion { item, removed_at },
+        );
+    }
+    Ok(())
+}
+
+fn add_held(all: &mut BTreeMap<PointId, String>, messages: Vec<v1::CatalogueHeld>) -> Result<(), String> {
+    for held in messages {
+        all.insert(PointId(array("point id", &held.point)?), held.reason);
+    }
+    Ok(())
 }
 
 pub(crate) fn logged_point(message: &v1::AgentPoint) -> Result<LoggedPoint, CallError> {

@@ -6,9 +6,12 @@ use std::sync::Arc;
 use tresor_proto::v1;
 use tresor_storage::Result;
 use tresor_storage::backend::Versions;
+use tresor_storage::batches::Divider;
+use tresor_storage::bounds::PACK_TARGET;
 use tresor_storage::ids::{ClusterId, ListId};
+use tresor_storage::locks::divided::DividedRound;
 use tresor_storage::locks::{AsOf, Needs, Prover, Round, probe};
-use tresor_storage::sweep::read_list;
+use tresor_storage::sweep::{List, read_list};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
@@ -17,6 +20,9 @@ use tresor_vocabulary::values::LockTask;
 use tresor_worker_lease::port::{LeaseVault, LoggedPoint};
 use tresor_worker_pipeline::control::manifests;
 use tresor_worker_pipeline::damage::is_in;
+
+/// A round handles this many packs in the time of one copy. So it is divided only from 2048 packs on.
+const LOCKS_PER_COPY: usize = 16;
 
 /// `keys` names the newest key revision.
 pub async fn needs(
@@ -43,11 +49,7 @@ pub async fn needs(
     let damage = Arc::clone(&lease.damage);
     Ok(Needs {
         vault,
-        writers: list
-            .iter()
-            .flat_map(|list| list.good().chain(list.struck().map(|(_, pack)| pack)))
-            .map(|pack| pack.writer)
-            .collect(),
+        writers: list.as_ref().map(List::kept_writers).unwrap_or_default(),
         list,
         is_behind: work.behind,
         points: points
@@ -79,6 +81,26 @@ pub async fn needs_in(
 
 /// Probes, extends, purges or repairs, and surveys the store in any case.
 pub async fn maintain(round: &Round, work: &v1::LocksWork) -> Result<v1::LocksReport> {
+    maintain_divided(round, work, None).await
+}
+
+/// The round with its helpers, if it is large and has some.
+async fn divided<'a>(round: &'a Round, work: &v1::LocksWork, divider: Option<&'a Divider>) -> Option<DividedRound<'a>> {
+    let list = round.needs.as_ref().and_then(|needs| needs.list.as_ref());
+    let packs = list
+        .map_or(0, |list| list.good().count() + list.struck().count())
+        .max((work.bytes_stored / PACK_TARGET as u64) as usize);
+    let divider = divider?;
+    (divider.workers_for(packs / LOCKS_PER_COPY).await > 1).then_some(DividedRound { round, divider, packs })
+}
+
+/// As [`maintain`]. Other workers may help with the packs.
+#[doc(hidden)]
+pub async fn maintain_divided(
+    round: &Round,
+    work: &v1::LocksWork,
+    divider: Option<Divider>,
+) -> Result<v1::LocksReport> {
     if work.task() == Some(LockTask::Probe) {
         probe(
             &*round.store,
@@ -94,11 +116,15 @@ pub async fn maintain(round: &Round, work: &v1::LocksWork) -> Result<v1::LocksRe
     } else {
         0
     };
-    let survey = round.survey().await?;
-    let totals = if work.task() == Some(LockTask::Round) {
-        round.run(&survey, work.shares as u8).await?
-    } else {
-        Default::default()
+    let divided = divided(round, work, divider.as_ref()).await;
+    let survey = match &divided {
+        Some(divided) => Box::pin(divided.survey()).await?,
+        None => round.survey().await?,
+    };
+    let totals = match &divided {
+        _ if work.task() != Some(LockTask::Round) => Default::default(),
+        Some(divided) => Box::pin(divided.run(&survey, work.shares as u8)).await?,
+        None => round.run(&survey, work.shares as u8).await?,
     };
     Ok(v1::LocksReport {
         objects: survey.objects,

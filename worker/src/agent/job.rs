@@ -388,6 +388,10 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     };
     job.report_harms().await;
     counted.end(ended);
+    if matches!(lease.work, Work::Plain(tresor_proto::v1::lease::Work::Batch(_))) {
+        // The cluster keeps nothing of a batch that has ended.
+        return None;
+    }
     job.activity.log.pack(&job.lease.trace_id(), job.summary(ended))
 }
 

@@ -11,6 +11,7 @@
 //! `lease` (when a lease expires, and what must stop), `runner`, `job`, `control`, `vaults` and `work`.
 
 mod attempt_client;
+mod batch_queue;
 mod config;
 mod control;
 mod coordinators;

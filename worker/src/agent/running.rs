@@ -68,7 +68,7 @@ impl RunningAttempt {
                         Work::Verify(_)
                             | Work::Sweep(_)
                             | Work::Store(_)
-                            | Work::Plain(Message::Delete(_) | Message::Locks(_))
+                            | Work::Plain(Message::Delete(_) | Message::Locks(_) | Message::Batch(_))
                     )
                 ),
             outlives_worker: mode == Some(Mode::Detached),

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_storage::backend::{StoreConfig, open};
-use tresor_storage::catalogue::{Catalogue, CatalogueId, SoftDeletion};
+use tresor_storage::catalogue::overflow::Overflow;
+use tresor_storage::catalogue::{Catalogue, CatalogueId, SoftDeletion, StatePart, seal_part};
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::ListId;
 use tresor_storage::index::MemoryIndex;
@@ -24,6 +25,7 @@ use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::level::Level;
 use tresor_worker::WorkerError;
 use tresor_worker::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, Steering};
+use tresor_worker::control::catalogue::read_newest_whole;
 use tresor_worker::control::{Commit, Control, ControlError, OpenSession, Session};
 use tresor_worker::home::now;
 use tresor_worker::source::{self, SourceSpec};
@@ -147,6 +149,21 @@ impl OldHome {
         };
         let outcome = Box::pin(backup::run(&self.engine, request, Steering::default())).await?;
         Ok(outcome.manifest)
+    }
+
+    async fn put_overflow(&self, index: u64, overflow: &Overflow) -> String {
+        let (vault, cluster) = (&self.engine.vault, self.claim.cluster);
+        let (id, part) = (CatalogueId { cluster, index }, overflow.encode().remove(0));
+        let catalogue = Catalogue {
+            overflow: vec![StatePart::of(&part)],
+            ..Catalogue::default()
+        };
+        let number = catalogue.part_numbers()[0];
+        let sealed = seal_part(&vault.keyring, vault.id, id, number, part).unwrap();
+        vault.backend.create(&id.part_name(number), &[sealed]).await.unwrap();
+        let sealed = catalogue.seal(&vault.keyring, vault.id, id).unwrap();
+        vault.backend.create(&id.object_name(), &[sealed]).await.unwrap();
+        id.part_name(number)
     }
 
     async fn put(&self, catalogue: Catalogue) {
@@ -337,4 +354,50 @@ async fn nothing_is_written_for_a_log_that_is_an_older_state_of_itself() {
     assert_eq!(cluster.names("points").len(), before);
     assert_eq!(cluster.names("packs").len(), packs);
     worker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_takeover_finds_holds_and_soft_deletions_beyond_the_bounds_of_a_catalogue() {
+    for is_part_lost in [false, true] {
+        let cluster = Cluster::new();
+        let home = OldHome::new(&cluster).await;
+        let point = home
+            .back_up(ITEM, &cluster.disk("web.img", 1, SIZE))
+            .await
+            .unwrap()
+            .point;
+        let mut overflow = Overflow {
+            hidden: [(
+                point,
+                SoftDeletion {
+                    item: ITEM,
+                    removed_at: now(),
+                },
+            )]
+            .into(),
+            held: [(point, String::from("a lawsuit"))].into(),
+        };
+        home.put_overflow(100, &overflow).await;
+        let newest = home.put_overflow(101, &overflow).await;
+        if is_part_lost {
+            std::fs::remove_file(cluster.path("store").join(newest)).unwrap();
+        }
+        let worker = cluster.start("worker");
+        cluster.run(Work::Claim { make: None, term: 0 }).await;
+        let adopted = cluster.fake.adopted().remove(0);
+        assert_eq!(
+            (adopted.held.is_some(), adopted.hidden_at.is_some()),
+            (true, !is_part_lost)
+        );
+
+        // The new owner's catalogue needs two parts.
+        overflow
+            .held
+            .extend((0..50_000u128).map(|number| (PointId(number.to_be_bytes()), String::new())));
+        cluster.fake.set_overflow(overflow.clone());
+        cluster.run(catalogue_job(100)).await;
+        let read = read_newest_whole(&home.engine.vault).await.unwrap().catalogue;
+        assert!(read.overflow.len() == 2 && read.held == overflow.held && read.hidden == overflow.hidden);
+        worker.stop().await;
+    }
 }

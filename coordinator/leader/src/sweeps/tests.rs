@@ -512,6 +512,35 @@ fn one_worker_does_all_and_several_share_it() {
 }
 
 #[test]
+fn a_small_vault_uses_four_workers_however_many_there_are() {
+    let mut lead = Lead::new();
+    for number in 2..10 {
+        let worker = lead.story.adds_worker(&format!("w{number}"));
+        lead.hear(worker, true);
+    }
+    let spec = spec(
+        &lead.story.state,
+        &lead.presence,
+        MAIN,
+        SweepKind::Daily,
+        (lead.story.now, lead.now_ms),
+    );
+    assert_eq!((spec.marks, spec.moves), (16, 4));
+}
+
+#[test]
+fn a_run_condemns_no_more_than_its_jobs_can_move() {
+    for (stored, workers, moved) in [
+        (0, 1, 4 << 30),
+        (100 << 40, 4, 1 << 40),
+        (1 << 50, 2, 2 << 40),
+        (1 << 60, 100, 64 << 40),
+    ] {
+        assert_eq!(moves_max(stored, 0..workers), moved);
+    }
+}
+
+#[test]
 fn young_packs_are_those_of_sessions_since_then() {
     let mut lead = Lead::new();
     let item = lead.story.protect("web", None);

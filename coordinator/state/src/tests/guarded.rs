@@ -16,7 +16,7 @@ const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueu
 
 const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVault AddWorker AdoptPoints \
     AdoptTagged BelieveClock Cancel \
-    Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine DoubtStore Drain \
+    Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine Divide DoubtStore Drain \
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
     Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \

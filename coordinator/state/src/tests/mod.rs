@@ -12,6 +12,7 @@ mod clock;
 mod commits;
 mod dates;
 mod detached;
+mod divisions;
 mod entries;
 mod golden;
 mod guarded;

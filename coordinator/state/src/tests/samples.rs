@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 93;
+pub(super) const KINDS: u8 = 94;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -677,6 +677,11 @@ impl Dice {
                 name: self.text(),
                 token: None,
             }),
+            93 => Command::Divide {
+                job: JobId(self.below(100)),
+                epoch: Epoch(self.below(100)),
+                change: self.division_change(),
+            },
             _ => panic!("there are {KINDS} kinds"),
         }
     }

@@ -1,5 +1,6 @@
 //! What the coordinator must know of each kind of job.
 
+use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1;
 use tresor_vocabulary::counts::Counts;
@@ -82,8 +83,8 @@ pub enum Notice {
     DrillFailed,
 }
 
-/// Which stores of a replicated vault a job needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Which stores of a replicated vault a job needs. The order of the variants is part of the log's format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StoreRequirement {
     /// One of the stores that backups write to. Only backups use this.
     Written,

@@ -56,7 +56,8 @@ impl JobKind for LocksJob {
         let row = state
             .store_locks(spec.vault, self.store)
             .filter(|row| row.policy.is_some());
-        let writes = |work: &Work| work.writes_packs() || matches!(work, Work::Store(_) | Work::Keys(_));
+        let writes =
+            |work: &Work| work.writes_packs() || matches!(work, Work::Store(_) | Work::Keys(_) | Work::Batch(_));
         match (self.task, row) {
             (LockTask::Lock(..) | LockTask::Round(1..), None) => Err(Refusal::held("the store has no locks")),
             (LockTask::Lock(point, _), _) if state.points.known("point", &point)?.hidden.is_some() => {
@@ -148,6 +149,7 @@ impl JobKind for LocksJob {
             behind,
             until,
             governance,
+            bytes_stored: state.stored_in(vault),
         }))
     }
 

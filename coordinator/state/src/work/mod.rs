@@ -1,6 +1,7 @@
 //! The kinds of jobs. Each kind has one file here, with its payload and its [`JobKind`].
 
 mod backup;
+mod batch;
 mod catalogue;
 mod claim;
 mod delete;
@@ -24,6 +25,8 @@ use tresor_vocabulary::values;
 use super::entry::Time;
 
 pub use backup::{BackupJob, GroupBackupJob, MemberBackupCounts};
+#[doc(hidden)]
+pub use batch::BatchJob;
 pub use drill::DrillJob;
 pub use files::FilesJob;
 pub use keys::KeysJob;
@@ -104,6 +107,7 @@ pub enum Work {
     Site(SiteJob),
     Offered(OfferJob),
     Locks(LocksJob),
+    Batch(BatchJob),
 }
 
 impl Work {
@@ -127,6 +131,7 @@ impl Work {
             Self::Site(job) => job,
             Self::Offered(job) => job,
             Self::Locks(job) => job,
+            Self::Batch(job) => job,
         }
     }
 
@@ -239,6 +244,14 @@ impl Work {
             | Self::StartMachine(InstantRestoreJob {
                 point, host, target, ..
             }) => Some((*point, host, target)),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn batch(&self) -> Option<&BatchJob> {
+        match self {
+            Self::Batch(batch) => Some(batch),
             _ => None,
         }
     }

@@ -86,7 +86,12 @@ impl JobKind for StoreJob {
             }
             (Outcome::Examined(found), StoreTask::Verify(_) | StoreTask::Test) => {
                 check_batch("harmed", &found.harmed)?;
-                state.take_store_findings(done.index, (done.job, done.session), (vault, store, self.task), found);
+                state.take_store_findings(
+                    done.index,
+                    (done.job, state.first_session(done.job, done.session)),
+                    (vault, store, self.task),
+                    found,
+                );
                 found.counts
             }
             (Outcome::Examined(found), StoreTask::Check) => {

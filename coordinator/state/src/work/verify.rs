@@ -105,7 +105,7 @@ impl JobKind for VerifyJob {
         let level = Level::of(&self.level).unwrap_or(Level::Names);
         state.take_findings(
             done.index,
-            (done.job, done.session),
+            (done.job, state.first_session(done.job, done.session)),
             (done.vault, self.point, level),
             &said,
         );

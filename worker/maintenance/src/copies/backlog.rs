@@ -17,6 +17,8 @@ use super::{Copier, OBJECTS, PACKS};
 
 /// Most rows between two progress reports.
 const ROWS: usize = 64;
+/// Concurrent manifests of a divided job, whose helpers wait meanwhile. This uses all requests that the source and the target allow.
+const MANIFESTS_DIVIDED: usize = 64;
 /// Packs between two progress reports: about 10 GB.
 pub(super) const PACKS_A_STEP: usize = 320;
 /// Size of the cache of packs that are known to be in the target store.
@@ -37,7 +39,11 @@ impl Copier<'_> {
             if rows.is_empty() {
                 break;
             }
-            while let Some(step) = next_step(&mut rows) {
+            loop {
+                self.plan_workers(rows.iter().map(own_packs).sum()).await;
+                let Some(step) = next_step(&mut rows, self.step_factor()) else {
+                    break;
+                };
                 let last = step.last().map_or(after, |row| row.index);
                 if step.iter().any(|row| row.is_list && !self.knows_list(row.index)) {
                     // The next lease includes this pack list. Progress so far is already reported.
@@ -84,7 +90,7 @@ impl Copier<'_> {
             }
             for part in &row.placed.parts {
                 packs.extend((0..part.packs).map(|seq| PackId::new(part.writer, seq)));
-                segments.extend((0..part.segments).map(|seq| names::index_segment(PackId::new(part.writer, seq))));
+                segments.extend((0..part.segments).map(|seq| PackId::new(part.writer, seq)));
                 last = part
                     .packs
                     .checked_sub(1)
@@ -102,8 +108,7 @@ impl Copier<'_> {
                 seen.insert(pack);
             }
         }
-        // If a segment is missing, the index is rebuilt from pack footers.
-        self.copy_objects(segments).await?;
+        self.copy_segments(&segments).await?;
         self.last = last.filter(|pack| seen.contains(pack)).or(self.last);
         if rows.iter().any(|row| row.is_list) {
             self.take_list().await?;
@@ -117,19 +122,21 @@ impl Copier<'_> {
         packs: impl IntoIterator<Item = PackId>,
     ) -> Result<Vec<(PackId, CopyOutcome)>, WorkerError> {
         let (sources, target) = (self.sources(), self.target());
+        let mut packs = Vec::from_iter(packs);
+        let mut copied = self.copy_in_batches(&mut packs).await?;
         let copies = packs.into_iter().map(|pack| {
             let sources = &sources;
             async move {
                 let copied = sources.pack(target, pack).await?;
                 if let CopyOutcome::Put(bytes) = copied {
-                    self.steering.progress.add_stored(bytes);
-                    self.steering.progress.add_done(bytes);
+                    self.count_upload(bytes);
                 }
                 Ok::<_, WorkerError>((pack, copied))
             }
         });
-        let copies = stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(PACKS);
-        copies.try_collect().await
+        let copies = stream::iter(copies).buffer_unordered(PACKS);
+        copied.extend(copies.try_collect::<Vec<_>>().await?);
+        Ok(copied)
     }
 
     /// Copies small objects, in any order. Returns how many have no intact copy in any store.
@@ -139,8 +146,8 @@ impl Copier<'_> {
 
     pub(super) async fn copy_from(&self, sources: &Sources<'_>, names: Vec<String>) -> Result<usize, WorkerError> {
         let target = self.target();
-        let copies = names.iter().map(|name| sources.object(target, name, None));
-        let copies = stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(OBJECTS);
+        let copies = stream::iter(names).map(|name| async move { sources.object(target, &name, None).await });
+        let copies = copies.buffer_unordered(OBJECTS);
         let copied: Vec<CopyOutcome> = copies.try_collect().await?;
         let lost = copied
             .iter()
@@ -158,11 +165,18 @@ impl Copier<'_> {
             }
         }
         let (sources, target) = (self.sources(), self.target());
+        let is_divided = self.workers > 1;
         let puts = whole.iter().map(|logged| {
             let (sources, name) = (&sources, names::point(logged.item, logged.point));
-            async move { sources.object(target, &name, Some(logged.manifest)).await }
+            async move {
+                match is_divided {
+                    true => Box::pin(sources.new_object(target, &name, Some(logged.manifest))).await,
+                    false => sources.object(target, &name, Some(logged.manifest)).await,
+                }
+            }
         });
-        let puts = stream::iter(puts.collect::<Vec<_>>()).buffered(OBJECTS);
+        let puts =
+            stream::iter(puts.collect::<Vec<_>>()).buffered(if is_divided { MANIFESTS_DIVIDED } else { OBJECTS });
         let put: Vec<CopyOutcome> = puts.try_collect().await?;
         for (logged, copied) in whole.iter().zip(put) {
             if matches!(copied, CopyOutcome::Put(_) | CopyOutcome::There) {
@@ -198,13 +212,16 @@ impl Copier<'_> {
     }
 }
 
-/// Takes the next batch of rows. The row of a pack list ends a batch.
-fn next_step(rows: &mut VecDeque<LeaseBacklogRow>) -> Option<Vec<LeaseBacklogRow>> {
+fn own_packs(row: &LeaseBacklogRow) -> usize {
+    row.placed.parts.iter().map(|part| part.packs as usize).sum()
+}
+
+/// Takes the rows of the next step, which is `factor` times as large as usual. The row of a pack list ends a step.
+fn next_step(rows: &mut VecDeque<LeaseBacklogRow>, factor: usize) -> Option<Vec<LeaseBacklogRow>> {
     let (mut step, mut packs) = (Vec::new(), 0);
     while let Some(row) = rows.pop_front() {
-        let own = row.placed.parts.iter().map(|part| part.packs as usize);
-        packs += own.sum::<usize>();
-        let is_last = row.is_list || packs >= PACKS_A_STEP || step.len() + 1 >= ROWS;
+        packs += own_packs(&row);
+        let is_last = row.is_list || packs >= factor * PACKS_A_STEP || step.len() + 1 >= factor * ROWS;
         step.push(row);
         if is_last {
             break;
@@ -244,7 +261,7 @@ mod tests {
         let mut rows: VecDeque<LeaseBacklogRow> = (1..=70).map(|index| row(index, 1, index == 3)).collect();
         rows.push_back(row(71, 400, false));
         rows.push_back(row(72, 1, false));
-        let steps = std::iter::from_fn(|| next_step(&mut rows));
+        let steps = std::iter::from_fn(|| next_step(&mut rows, 1));
         let steps: Vec<(usize, u64)> = steps.map(|step| (step.len(), step[step.len() - 1].index)).collect();
         assert_eq!(steps, [(3, 3), (64, 67), (4, 71), (1, 72)]);
     }

@@ -24,7 +24,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
 use tresor_worker_host::extent::Extent;
 use tresor_worker_pipeline::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
-use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::catalogue::read_newest_whole;
 use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session, manifests};
 use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
@@ -124,7 +124,7 @@ impl Copier<'_> {
     async fn hand_over(&self, main: &Vault, branch: &Manifest) -> Result<(), WorkerError> {
         let point = self.saved_id(branch.point);
         let name = names::point(branch.item, point);
-        let catalogue = read_newest(main).await?.catalogue;
+        let catalogue = read_newest_whole(main).await?.catalogue;
         if let ManifestProbe::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
             saved.held = Some(Hold::saved_from(branch.point));
             self.engine.port.adopt(&[*saved]).await?;

@@ -4,7 +4,7 @@
 //!
 //! ◆ A listing may omit names. So the store is in sync only after a verify has found all points of the log and all indexed packs there.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -22,7 +22,7 @@ use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::ItemShare;
-use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::catalogue::read_newest_whole;
 use tresor_worker_pipeline::control::fenced;
 use tresor_worker_pipeline::control::manifests::{read, read_logged};
 use tresor_worker_pipeline::control::stores::is_there;
@@ -38,6 +38,12 @@ const ROUNDS: usize = 3;
 const POINTS_A_STEP: usize = 1000;
 /// Points adopted per call: a few hundred kilobytes in one log entry.
 const ADOPTED: usize = 500;
+/// The newest points go first up to this many packs: 8 TiB. Each takes about 120 bytes of memory.
+const NEWEST_PACKS_MAX: usize = 1 << 18;
+/// The same for the points of a divided job. Its helpers wait while it reads their recipes.
+const NEWEST_POINTS_MAX: usize = 1000;
+/// A divided job publishes the newest points after this many packs for each worker.
+const NEWEST_PACKS_PER_WORKER: usize = 32;
 
 /// The vault's points according to the log.
 #[derive(Default)]
@@ -71,6 +77,7 @@ impl Copier<'_> {
         let (main_lacks, lacks) = (compared.one_lacks, compared.other_lacks);
         let bytes = lacks.packs.iter().map(|(_, length)| u64::from(length)).sum();
         self.steering.progress.set_total(bytes);
+        self.plan_workers(lacks.packs.len()).await;
 
         // If two copies of a pack differ in length, one is truncated.
         let lengths = lacks.packs.iter().map(|(pack, _)| pack);
@@ -88,19 +95,10 @@ impl Copier<'_> {
             needed: self.needed(&self.engine.vault),
             packs: BTreeSet::new(),
         };
-        self.bring_newest(&logged, &there, &mut bringing).await?;
-        let rest = lacks.packs.iter().map(|(pack, _)| pack);
-        let rest: Vec<PackId> = rest
-            .filter(|pack| !bringing.packs.contains(pack) && !self.is_let_go(*pack))
-            .collect();
-        for some in rest.chunks(PACKS_A_STEP) {
-            for (pack, copied) in self.copy_packs(some.iter().copied()).await? {
-                self.take_pack(pack, copied).await?;
-            }
-            self.check_claim().await?;
-        }
-        let segments = lacks.segments.iter().map(|segment| names::index_segment(*segment));
-        self.copy_objects(segments.collect()).await?;
+        self.bring_newest(&logged, &there, lacks.packs.len(), &mut bringing)
+            .await?;
+        self.bring_rest(&lacks.packs, &bringing.packs).await?;
+        self.copy_segments(&lacks.segments).await?;
         // ◆ Copy the list after all data that it moved. If the other stores are lost before that, a takeover here must not delete by this list.
         self.take_list().await?;
 
@@ -118,6 +116,8 @@ impl Copier<'_> {
             self.show(some.to_vec()).await?;
             self.check_claim().await?;
         }
+        // The verify has a listing of its own.
+        drop((lacks, bringing, whole, of_main, there));
         self.prove(&logged).await?;
         if self.last.is_none() {
             self.last = self.newest_of(&compared.other_packs);
@@ -350,7 +350,7 @@ impl Copier<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        let catalogue = read_newest(main).await?.catalogue;
+        let catalogue = read_newest_whole(main).await?.catalogue;
         let mut found = Vec::new();
         for name in names {
             if let ManifestProbe::Point(mut point, writer) = read_found(main, &catalogue, name).await? {
@@ -368,37 +368,91 @@ impl Copier<'_> {
         &mut self,
         logged: &LoggedPointSet,
         there: &BTreeSet<PointId>,
+        missing_packs: usize,
         bringing: &mut PointCopyState,
     ) -> Result<(), WorkerError> {
-        for point in logged.newest.iter().filter(|point| !there.contains(*point)) {
-            let logged = &logged.points[point];
-            if self.bring_point(logged, bringing).await? {
-                self.show(vec![logged.clone()]).await?;
+        let mut points = VecDeque::from_iter(logged.newest.iter().filter(|point| !there.contains(*point)));
+        let left_if_divided = points.len().saturating_sub(NEWEST_POINTS_MAX);
+        while !points.is_empty() && bringing.packs.len() < NEWEST_PACKS_MAX {
+            self.plan_workers(missing_packs).await;
+            // Helpers need the packs of many points at once. A single worker publishes each point as soon as it can.
+            let packs_min = match self.workers {
+                1 => 0,
+                _ if points.len() <= left_if_divided => break,
+                workers => workers * NEWEST_PACKS_PER_WORKER,
+            };
+            let (mut group, mut packs) = (Vec::new(), Vec::new());
+            while (group.is_empty() || packs.len() < packs_min)
+                && let Some(point) = points.pop_front()
+            {
+                let logged = &logged.points[point];
+                if let Some(needed) = self.needs_of(logged, bringing).await? {
+                    packs.extend(needed);
+                    group.push(logged.clone());
+                }
+            }
+            // ◆ A point may need packs that were named for an earlier one of its group. So all are published, or none.
+            if self.bring_packs(&packs, bringing).await? {
+                self.show(group).await?;
             }
         }
         Ok(())
     }
 
+    /// Copies the missing packs in the order of their names, except those that were `brought` for a point.
+    async fn bring_rest(&mut self, missing: &PackList, brought: &BTreeSet<PackId>) -> Result<(), WorkerError> {
+        let mut rest = missing.iter();
+        loop {
+            let packs = rest.by_ref().map(|(pack, _)| pack);
+            let packs = packs.filter(|pack| !brought.contains(pack) && !self.is_let_go(*pack));
+            let step = Vec::from_iter(packs.take(self.step_factor() * PACKS_A_STEP));
+            if step.is_empty() {
+                return Ok(());
+            }
+            for (pack, copied) in self.copy_packs(step).await? {
+                self.take_pack(pack, copied).await?;
+            }
+            self.check_claim().await?;
+            self.plan_workers(missing.len()).await;
+        }
+    }
+
     /// Copies the packs that a point needs. Returns whether the store has all of them.
     async fn bring_point(&mut self, logged: &LoggedPoint, bringing: &mut PointCopyState) -> Result<bool, WorkerError> {
+        match self.needs_of(logged, bringing).await? {
+            Some(needed) => self.bring_packs(&needed, bringing).await,
+            None => Ok(false),
+        }
+    }
+
+    /// The packs that a point needs, and that no earlier point needed. `None` if its recipe cannot be read.
+    async fn needs_of(
+        &mut self,
+        logged: &LoggedPoint,
+        bringing: &mut PointCopyState,
+    ) -> Result<Option<Vec<PackId>>, WorkerError> {
         let vault = &self.engine.vault;
         let needed = async {
             let manifest = read_logged(vault, logged.item, logged.point, &logged.manifest).await?;
             bringing.needed.by(&manifest).await
         };
-        let needed = match needed.await {
-            Ok(needed) => needed,
+        match needed.await {
+            Ok(needed) => Ok(Some(needed)),
             // `prove` reports this later.
-            Err(error) if error.is_unseen() => return Ok(false),
+            Err(error) if error.is_unseen() => Ok(None),
             Err(error) if error.is_lost() => {
                 tracing::error!(point = %logged.point, error = chain(&error), "no store has this point whole");
                 self.harmed.insert(logged.point);
-                return Ok(false);
+                Ok(None)
             }
-            Err(error) => return Err(error.into()),
-        };
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns whether the store has all of these packs.
+    async fn bring_packs(&mut self, needed: &[PackId], bringing: &mut PointCopyState) -> Result<bool, WorkerError> {
         let mut is_whole = true;
-        for some in needed.chunks(PACKS_A_STEP) {
+        for some in needed.chunks(self.step_factor() * PACKS_A_STEP) {
             for (pack, copied) in self.copy_packs(some.iter().copied()).await? {
                 match self.take_pack(pack, copied).await? {
                     true => drop(bringing.packs.insert(pack)),
@@ -425,7 +479,7 @@ impl Copier<'_> {
                 .collect::<BTreeMap<_, _>>(),
             is_copy: true,
         };
-        let target = Target::opened(Arc::clone(&self.there), None);
+        let target = Target::opened(Arc::clone(&self.there), None).with_divider(self.engine.port.divider());
         for round in 1.. {
             let progress = Progress::default();
             let report = Box::pin(verify::run(&target, Level::Names, &options, &progress)).await?;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::BackendError;
 use tresor_storage::copy::{CopyOutcome, Sources};
-use tresor_storage::ids::{ListId, PackId, Writer};
+use tresor_storage::ids::{ListId, PackId};
 use tresor_storage::sweep::{List, Moved, PackStatus, VaultListing, read_moved, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
@@ -158,9 +158,11 @@ impl Copier<'_> {
                 there => there.doing(|| format!("look for {name}"))?,
             };
         }
-        let parts = (0..)
-            .zip(&found.catalogue.parts)
-            .map(|(number, _)| id.part_name(number));
+        let parts = found
+            .catalogue
+            .part_numbers()
+            .into_iter()
+            .map(|number| id.part_name(number));
         self.copy_objects(parts.collect()).await?;
         self.copy_objects(vec![id.object_name()]).await?;
         Ok(())
@@ -267,8 +269,7 @@ impl Copier<'_> {
 
     /// Index segments of sessions that had ended and have no pack in the list.
     async fn unneeded_segments(&self, list: &List) -> Result<Vec<String>, WorkerError> {
-        let struck = list.struck().map(|(_, pack)| pack);
-        let left: BTreeSet<Writer> = list.good().chain(struck).map(|pack| pack.writer).collect();
+        let left = list.kept_writers();
         let is_unneeded = |name: &String| {
             let segment = names::parse_index_segment(name);
             segment.is_some_and(|segment| list.had_ended(segment.writer) && !left.contains(&segment.writer))

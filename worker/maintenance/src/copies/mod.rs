@@ -13,6 +13,7 @@
 mod backlog;
 mod branches;
 mod compare;
+mod divided;
 mod lists;
 mod point_damage;
 
@@ -28,6 +29,7 @@ use tokio::time::timeout;
 use tresor_proto::damage::Damage;
 use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::batches::Divider;
 use tresor_storage::copy::{CopyOutcome, JoinContext, LocationOverlap, Sources, find_place, join, mend};
 use tresor_storage::ids::{ListId, PackId};
 use tresor_storage::keys::{OpenedKeys, RevisionObject};
@@ -51,6 +53,8 @@ use tresor_worker_pipeline::damage::{by_pack, is_in, whole};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 use tresor_worker_pipeline::home::{PROGRAM, now};
 
+#[doc(hidden)]
+pub use divided::run_batch;
 use point_damage::DamagedPointSet;
 
 /// Number of shards in which a vault's points are read, so that a worker never has all of three million in memory.
@@ -85,6 +89,12 @@ pub trait CopyPort: Send + Sync + 'static {
 
     /// Marks the store for resync. Returns whether another store is in sync.
     async fn doubt(&self, why: &str) -> Result<bool, ControlError>;
+
+    /// The means to let other workers copy packs. By default the job works alone.
+    #[doc(hidden)]
+    fn divider(&self) -> Option<Divider> {
+        None
+    }
 }
 
 /// The inputs of a copy job.
@@ -222,6 +232,8 @@ struct Copier<'a> {
     lacking: BTreeSet<PackId>,
     harmed: DamagedPointSet,
     mended: Damage,
+    /// The workers that share the current step, including this one.
+    workers: usize,
 }
 
 impl<'a> Copier<'a> {
@@ -249,6 +261,7 @@ impl<'a> Copier<'a> {
             lacking: BTreeSet::new(),
             harmed: DamagedPointSet::default(),
             mended: Damage::default(),
+            workers: 1,
         })
     }
 

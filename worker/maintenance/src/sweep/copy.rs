@@ -1,4 +1,4 @@
-//! Step 3: moves live pieces out of condemned packs. Several jobs may split the work by pack.
+//! Step 3: moves live pieces out of condemned packs. Several jobs may split the work by pack. Each repeats batches until its share is done.
 //!
 //! Pieces are copied in the order in which restores of the newest points read them, so that those restores read sequentially.
 //!
@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
-use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN, PACK_TARGET};
+use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::LookupResult;
 use tresor_storage::pack::{Footer, PACK_ROOM, read_footer};
@@ -20,15 +21,15 @@ use tresor_storage::sweep::{MarkSet, Moved, PackNeeds, StepResult, StepResultWri
 use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
-use tresor_worker_lease::port::sweep::{ItemShare, SweepJobResult, SweepWork};
+use tresor_worker_lease::port::sweep::{SweepJobResult, SweepWork};
 use tresor_worker_pipeline::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
 use tresor_worker_pipeline::cores::Cores;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::{PreviousList, SweepEngine, in_place, mark, names};
 
-/// Most pieces that one job moves, at about 300 bytes of memory each. Further packs wait for the next run.
-const PIECES_MAX: usize = 1 << 18;
+/// In a replicated vault, the log records the packs on which a job relies. After this many, the job copies chunks without looking them up.
+const RELIED_MAX: usize = 8192;
 /// Read-ahead in bytes. Each frame is read once for all of its pieces in this window.
 const WINDOW: usize = 16 << 20;
 /// Concurrent frame reads.
@@ -50,19 +51,23 @@ pub(super) async fn run(
     before: Option<&PreviousList>,
     steering: &Steering,
 ) -> Result<SweepJobResult, WorkerError> {
-    let names = names::of_papers(engine, work).await?;
-    let marked = mark::read(engine, work).await?;
-    let (moved, counts) = Box::pin(pieces(
-        engine,
-        work,
-        (before, &names.moved),
-        &marked,
-        work.share,
-        steering,
-    ))
-    .await?;
     let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
-    put(&mut papers, &moved).await?;
+    let marked = mark::read_share(engine, work, before).await?;
+    let mut moves = Moves::default();
+    if let Some(marked) = marked.filter(|marked| marked.needs().next().is_some()) {
+        let redirected = names::redirected(engine, work).await?;
+        moves = Box::pin(pieces(
+            engine,
+            work,
+            (before, &redirected),
+            &marked,
+            &mut papers,
+            steering,
+        ))
+        .await?;
+    }
+    let counts = moves.counts;
+    put(&mut papers, &moves.unwritten).await?;
     papers.finish().await?;
     Ok(SweepJobResult {
         counts,
@@ -88,7 +93,19 @@ pub(super) async fn put(papers: &mut StepResultWriter<'_>, moved: &[Moved]) -> R
     Ok(())
 }
 
-/// Moves the live pieces of this share of the deletable packs. Returns the packs that have no live piece left, with the new locations.
+/// What a job has moved.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// Packs that have no live piece left.
+    pub(super) packs: BTreeSet<PackId>,
+    /// The new locations of the last batch. The caller must add them to the step results.
+    pub(super) unwritten: Vec<Moved>,
+    pub(super) counts: Counts,
+}
+
+/// Moves the live pieces of the marked packs that are deletable.
+///
+/// ◆ `papers` get new locations before their packs are durable. So the caller must finish them only after this has succeeded.
 ///
 /// `moved` are packs that already have an object in `moved/`. That object is immutable, so the pack stays if points need other pieces of it.
 pub(super) async fn pieces(
@@ -96,81 +113,59 @@ pub(super) async fn pieces(
     work: &SweepWork,
     (before, moved): (Option<&PreviousList>, &BTreeSet<PackId>),
     marked: &MarkSet,
-    share: ItemShare,
+    papers: &mut StepResultWriter<'_>,
     steering: &Steering,
-) -> Result<(Vec<Moved>, Counts), WorkerError> {
+) -> Result<Moves, WorkerError> {
+    let mut moves = Moves::default();
     let Some(before) = before.filter(|_| !work.dry && !work.urgent) else {
-        return Ok((Vec::new(), Counts::default()));
+        return Ok(moves);
     };
-    let staying = moved | &super::locked::packs(engine, work).await?;
-    let chosen = in_place(|| choose(engine, work, (before, &staying), marked, share))?;
-    if chosen.is_empty() {
-        return Ok((Vec::new(), Counts::default()));
-    }
-    let wanted = wanted(engine, chosen).await?;
-    let order = in_place(|| in_order(&wanted, marked))?;
-    let mut mover = Mover::new(engine, steering).await?;
-    let mut rest = order.as_slice();
-    while !rest.is_empty() {
-        let (next, later) = rest.split_at(read_ahead(rest));
-        mover.take(next).await?;
-        rest = later;
-    }
-    mover.finish(&wanted).await
-}
-
-/// Selects this share of the deletable packs, with the pieces that live points need.
-fn choose(
-    engine: &SweepEngine,
-    work: &SweepWork,
-    (before, staying): (&PreviousList, &BTreeSet<PackId>),
-    marked: &MarkSet,
-    share: ItemShare,
-) -> Result<Vec<PackNeeds>, tresor_storage::Error> {
-    let id = engine.attempt(work);
-    let (list, open) = (&before.list, &work.open);
+    let locked = super::locked::packs(engine, work).await?;
+    let stays = |pack: &PackId| moved.contains(pack) || locked.contains(pack);
     let movable = marked
         .needs()
-        .filter(|needs| !needs.as_ref().is_ok_and(|(_, needs)| staying.contains(&needs.pack)));
-    let packs = plan_moves(id, list, before.counted, open, work.ripe, movable, work.moves_max)?;
-
-    let mut bytes = 0;
-    for needs in marked.needs() {
-        let (forgotten, needs) = needs?;
-        if forgotten == 0 && packs.contains(&needs.pack) {
-            bytes += needs.bytes();
-        }
+        .filter(|needs| !needs.as_ref().is_ok_and(|(_, needs)| stays(&needs.pack)));
+    // The previous list has condemned no more than the budget, so the jobs need not divide it.
+    let (id, open) = (engine.attempt(work), &work.open);
+    let chosen = in_place(|| {
+        plan_moves(
+            id,
+            &before.list,
+            before.counted,
+            open,
+            work.ripe,
+            movable,
+            work.moves_max,
+        )
+    })?;
+    if chosen.is_empty() {
+        return Ok(moves);
     }
-    let Some(share) = worth_it(share, bytes) else {
-        return Ok(Vec::new());
-    };
-    let packs: Vec<PackId> = packs.into_iter().collect();
-    let packs: BTreeSet<PackId> = share_of(&packs, share).iter().copied().collect();
-    let mut chosen = Vec::with_capacity(packs.len());
-    for needs in marked.needs() {
-        let (forgotten, needs) = needs?;
-        if forgotten == 0 && packs.contains(&needs.pack) {
-            chosen.push(needs);
+    let mut rest = chosen_needs(marked, &chosen);
+    let mut mover = Mover::new(engine, steering).await?;
+    loop {
+        let wanted = next_batch(engine, &mut *rest).await?;
+        if wanted.is_empty() {
+            break;
         }
+        put(papers, &std::mem::take(&mut moves.unwritten)).await?;
+        let order = in_place(|| in_order(&wanted, marked))?;
+        moves.unwritten = mover.batch(&order).await?;
+        moves.packs.extend(moves.unwritten.iter().map(|moved| moved.pack));
     }
-    Ok(chosen)
+    moves.counts = mover.finish().await?;
+    Ok(moves)
 }
 
-/// A worker's share when `bytes` are to be moved. None: other workers do it all.
-///
-/// Each worker fills at least one pack. Otherwise workers would repack small packs into equally many small ones, again in every run.
-fn worth_it(share: ItemShare, bytes: u64) -> Option<ItemShare> {
-    let packs = u32::try_from(bytes / PACK_TARGET as u64).unwrap_or(u32::MAX);
-    let parts = share.parts.min(packs).max(1);
-    (share.number < parts).then_some(ItemShare { parts, ..share })
-}
+/// The marks of packs, in order. Each step may read the spill file.
+type NeedsOfPacks<'a> = dyn Iterator<Item = tresor_storage::Result<PackNeeds>> + Send + 'a;
 
-/// One share of `all`. Adjacent packs stay together, as a session wrote them.
-fn share_of<T>(all: &[T], share: ItemShare) -> &[T] {
-    let parts = share.parts.max(1) as usize;
-    let at = |number: usize| all.len() * number / parts;
-    let number = (share.number as usize).min(parts - 1);
-    &all[at(number)..at(number + 1)]
+/// What live points need of the chosen packs.
+fn chosen_needs<'a>(marked: &'a MarkSet, chosen: &'a BTreeSet<PackId>) -> Box<NeedsOfPacks<'a>> {
+    Box::new(marked.needs().filter_map(|needs| match needs {
+        Ok((forgotten, needs)) => (forgotten == 0 && chosen.contains(&needs.pack)).then_some(Ok(needs)),
+        Err(error) => Some(Err(error)),
+    }))
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -185,31 +180,31 @@ struct Piece {
 /// Pieces to move, by old location: pack, frame, and position in the frame.
 type PiecesToMove = BTreeMap<Location, Piece>;
 
-/// Reads the pieces to move from pack footers. Skips packs with unreadable footers, and packs beyond `PIECES_MAX`.
-async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<PiecesToMove, WorkerError> {
-    let vault = &engine.vault;
-    let reads = chosen.into_iter().map(|needs| async move {
-        let read = read_footer(vault.backend.as_ref(), &vault.keyring, vault.id, needs.pack, None).await;
-        (needs, read)
-    });
-    let mut reads = Box::pin(stream::iter(reads).buffered(FOOTERS));
+/// Reads the next pieces to move from pack footers. Skips packs with unreadable footers. Empty at the end.
+async fn next_batch(engine: &SweepEngine, rest: &mut NeedsOfPacks<'_>) -> Result<PiecesToMove, WorkerError> {
+    let pieces_max = engine.port.move_sizes().batch_pieces;
     let mut wanted = PiecesToMove::new();
-    while let Some((needs, read)) = reads.next().await {
-        let pieces = match read {
-            Ok((_, footer, _)) => pieces_of(&needs, &footer),
-            Err(error) if error.is_lost() => {
-                tracing::warn!(pack = %needs.pack, error = chain(&error), "cannot move what is needed of a pack");
-                None
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let pieces = pieces.unwrap_or_default();
-        if wanted.len() + pieces.len() > PIECES_MAX {
+    while wanted.len() < pieces_max {
+        let packs: Vec<PackNeeds> = in_place(|| (&mut *rest).take(FOOTERS.min(pieces_max)).collect::<Result<_, _>>())?;
+        if packs.is_empty() {
             break;
         }
-        wanted.extend(pieces.into_iter().map(|piece| (piece.at, piece)));
+        let pieces = try_join_all(packs.into_iter().map(|needs| live_pieces(engine, needs))).await?;
+        wanted.extend(pieces.into_iter().flatten().map(|piece| (piece.at, piece)));
     }
     Ok(wanted)
+}
+
+async fn live_pieces(engine: &SweepEngine, needs: PackNeeds) -> Result<Vec<Piece>, WorkerError> {
+    let vault = &engine.vault;
+    match read_footer(vault.backend.as_ref(), &vault.keyring, vault.id, needs.pack, None).await {
+        Ok((_, footer, _)) => Ok(pieces_of(&needs, &footer).unwrap_or_default()),
+        Err(error) if error.is_lost() => {
+            tracing::warn!(pack = %needs.pack, error = chain(&error), "cannot move what is needed of a pack");
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// The live pieces of a pack. None if its footer does not cover all marks.
@@ -300,6 +295,8 @@ struct Mover<'a> {
     nodes_bytes: usize,
     /// The new locations, by old pack.
     moved: BTreeMap<PackId, Moved>,
+    /// In a replicated vault, the packs in which the index has found chunks.
+    relied: BTreeSet<PackId>,
     counts: Counts,
 }
 
@@ -321,6 +318,7 @@ impl<'a> Mover<'a> {
             nodes_at: Vec::new(),
             nodes_bytes: 0,
             moved: BTreeMap::new(),
+            relied: BTreeSet::new(),
             counts: Counts::default(),
         })
     }
@@ -355,6 +353,9 @@ impl<'a> Mover<'a> {
 
     /// Finds chunks that are also in good packs. Maps old locations to new ones.
     async fn look_up(&mut self, pieces: &[Piece]) -> BTreeMap<Location, Location> {
+        if self.relied.len() >= RELIED_MAX {
+            return BTreeMap::new();
+        }
         let chunks: Vec<&Piece> = pieces.iter().filter(|piece| !piece.is_recipe).collect();
         let ids: Vec<ChunkId> = chunks.iter().map(|piece| piece.id).collect();
         self.counts.lookups += ids.len() as u64;
@@ -372,6 +373,7 @@ impl<'a> Mover<'a> {
                 && !self.damage.harms(at)
             {
                 found.insert(piece.at, at);
+                self.relied.extend(self.engine.vault.copies().map(|_| at.pack));
             }
         }
         found
@@ -487,34 +489,43 @@ impl<'a> Mover<'a> {
         Ok(())
     }
 
-    /// Makes everything durable. ◆ Returns only packs in which every wanted piece has a new location.
-    async fn finish(mut self, wanted: &PiecesToMove) -> Result<(Vec<Moved>, Counts), WorkerError> {
+    /// Moves the pieces of one batch. ◆ Returns only packs in which every piece has a new location.
+    async fn batch(&mut self, pieces: &[Piece]) -> Result<Vec<Moved>, WorkerError> {
+        let mut rest = pieces;
+        while !rest.is_empty() {
+            let (next, later) = rest.split_at(read_ahead(rest));
+            self.take(next).await?;
+            rest = later;
+        }
         self.place_chunks().await?;
         while self.place_first().await? {}
         self.place_nodes().await?;
-        let written = self.packs.finish().await?;
-        let mut moved = self.moved;
-        for piece in wanted.values() {
-            let is_there = moved
+        let mut moved = std::mem::take(&mut self.moved);
+        for piece in pieces {
+            if moved
                 .get(&piece.at.pack)
-                .is_some_and(|moved| moved.get(piece.at).is_some());
-            if !is_there {
+                .is_some_and(|moved| moved.get(piece.at).is_none())
+            {
                 moved.remove(&piece.at.pack);
             }
         }
-        let counts = Counts {
+        Ok(moved.into_values().collect())
+    }
+
+    /// Makes the packs of all batches durable.
+    async fn finish(self) -> Result<Counts, WorkerError> {
+        let written = self.packs.finish().await?;
+        Ok(Counts {
             bytes_stored: written.bytes,
             packs: written.packs,
             ..self.counts
-        };
-        Ok((moved.into_values().collect(), counts))
+        })
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
-    use proptest::prelude::*;
     use tresor_storage::ids::{ClusterId, PartId, Writer};
     use tresor_storage::pack::FooterFrame;
     use tresor_vocabulary::ids::SessionId;
@@ -567,18 +578,6 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_workers_move_as_there_are_packs_to_fill() {
-        let full = PACK_TARGET as u64;
-        for (bytes, workers) in [(0, 1), (full / 2, 1), (full, 1), (3 * full, 3), (100 * full, 4)] {
-            let shares = (0..4).map(|number| worth_it(ItemShare { number, parts: 4 }, bytes));
-            let shares: Vec<ItemShare> = shares.flatten().collect();
-            assert_eq!(shares.len(), workers, "{bytes}");
-            assert!(shares.iter().all(|share| share.parts as usize == workers));
-        }
-        assert!(worth_it(ItemShare::default(), 0).is_some(), "it is alone");
-    }
-
-    #[test]
     fn as_much_is_read_ahead_as_fits_and_one_piece_at_least() {
         let piece = |length| Piece {
             at: at(500, 0),
@@ -588,14 +587,5 @@ mod tests {
         };
         assert_eq!(read_ahead(&[piece(WINDOW + 1), piece(1)]), 1);
         assert_eq!(read_ahead(&[piece(WINDOW - 1), piece(1), piece(1)]), 2);
-    }
-
-    proptest! {
-        #[test]
-        fn shares_are_all_and_nothing_is_in_two(count in 0..200usize, parts in 0..9u32) {
-            let all: Vec<usize> = (0..count).collect();
-            let shares = (0..parts.max(1)).flat_map(|number| share_of(&all, ItemShare { number, parts }).to_vec());
-            prop_assert_eq!(shares.collect::<Vec<_>>(), all);
-        }
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
 use tresor_storage::ids::{ListId, PackId, Writer};
@@ -138,7 +138,7 @@ pub(crate) async fn still_needed(
     (list, damage): (Option<&List>, &Damage),
     gone: impl IntoIterator<Item = PackId>,
 ) -> Result<BTreeSet<PackId>, WorkerError> {
-    let looks = gone.into_iter().map(|pack| async move {
+    let looks = stream::iter(Vec::from_iter(gone)).map(|pack| async move {
         let is_needed = match read_moved(here, pack).await {
             Ok(moved) => {
                 moved.places().any(|new| damage.has(frame_of(&new))) || lacks_target(here, list, &moved).await?
@@ -150,9 +150,8 @@ pub(crate) async fn still_needed(
         };
         Ok(is_needed.then_some(pack))
     });
-    let looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT);
-    let needed: Vec<Option<PackId>> = looks.try_collect().await?;
-    Ok(needed.into_iter().flatten().collect())
+    let needed = looks.buffer_unordered(IN_FLIGHT).try_filter_map(future::ok);
+    Ok(needed.try_collect().await?)
 }
 
 /// Whether a redirect leads to a pack that the store lacks, although no list has released it.
@@ -173,9 +172,12 @@ pub(crate) async fn delete_packs(
     place: &dyn DeletionTarget,
     packs: &BTreeMap<PackId, u32>,
 ) -> Result<BTreeSet<PackId>, WorkerError> {
-    let names: Vec<String> = packs.keys().map(|pack| names::pack(*pack)).collect();
-    let kept = delete_all(place, &names).await?;
-    if !kept.is_empty() && kept.len() == names.len() {
+    let (mut rest, mut kept) = (packs.keys(), BTreeSet::new());
+    while rest.len() > 0 {
+        let names = Vec::from_iter(rest.by_ref().take(BATCH).copied().map(names::pack));
+        kept.extend(delete_all(place, &names).await?);
+    }
+    if !kept.is_empty() && kept.len() == packs.len() {
         return Err(SweepError::Undeletable.into());
     }
     Ok(kept.iter().filter_map(|name| names::parse_pack(name)).collect())
@@ -218,9 +220,11 @@ pub async fn objects(backend: &dyn Backend, names: &[String]) -> Result<BTreeSet
 pub fn segments(list: &List, names: &VaultListing, kept: &BTreeSet<PackId>) -> Vec<String> {
     let packs = names.packs.iter().map(|(pack, _)| pack);
     let left = packs.filter(|pack| list.standing(*pack) != PackStatus::Gone || kept.contains(pack));
-    let left: BTreeSet<Writer> = left.map(|pack| pack.writer).collect();
+    // `collect` would first hold one writer for each pack.
+    let mut writers = BTreeSet::<Writer>::new();
+    writers.extend(left.map(|pack| pack.writer));
     let segments = names.segments.iter();
-    let unneeded = segments.filter(|segment| list.had_ended(segment.writer) && !left.contains(&segment.writer));
+    let unneeded = segments.filter(|segment| list.had_ended(segment.writer) && !writers.contains(&segment.writer));
     unneeded.map(|segment| names::index_segment(*segment)).collect()
 }
 

@@ -10,16 +10,14 @@ use tresor_storage::sweep::{
     read_papers,
 };
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::SessionId;
-use tresor_worker_lease::port::sweep::{
-    ItemShare, PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork,
-};
+use tresor_worker_lease::port::sweep::{PackListReport, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 use tresor_worker_pipeline::backup::Steering;
 use tresor_worker_pipeline::damage::is_in;
 use tresor_worker_pipeline::error::WorkerError;
 
+use super::copy::Moves;
 use super::{PreviousList, SweepEngine, copy, in_place, mark, names};
 
 /// The results of the earlier steps.
@@ -47,17 +45,14 @@ pub(super) async fn alone(
         false => mark::all(engine, work, before, names.moved.clone()).await?,
     };
     let known = (before, &names.moved);
-    let moving = Box::pin(copy::pieces(
-        engine,
-        work,
-        known,
-        &marked,
-        ItemShare::default(),
-        steering,
-    ))
-    .await;
+    let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
+    let moving = Box::pin(copy::pieces(engine, work, known, &marked, &mut papers, steering)).await;
     let mut work = work.clone();
-    let (moved, counts) = match moving {
+    let Moves {
+        packs,
+        unwritten,
+        counts,
+    } = match moving {
         // Deleting the packs that need no move frees space for the next run's moves.
         Err(error) if error.kind() == Kind::Full => {
             let error = chain(&error);
@@ -65,18 +60,19 @@ pub(super) async fn alone(
                 error,
                 "the store has no room for what points need of packs that go, so these stay for now"
             );
+            // ◆ An urgent run finishes no step results, so nobody reads the locations of earlier batches.
             work.urgent = true;
-            (Vec::new(), Counts::default())
+            Moves::default()
         }
         moving => moving?,
     };
     let found = ListInputs {
         names,
         marked,
-        moved: moved.iter().map(|moved| moved.pack).collect(),
+        moved: packs,
         moves: BTreeSet::new(),
     };
-    let mut list = make(engine, &work, before, found, moved).await?;
+    let mut list = make(engine, &work, before, found, papers, unwritten).await?;
     count_moved(&mut list, counts.bytes_stored);
     Ok(SweepJobResult {
         counts,
@@ -107,7 +103,8 @@ pub(super) async fn run(
         moved,
         moves: moves.into_iter().map(|attempt| attempt.session).collect(),
     };
-    let mut list = make(engine, work, before, found, Vec::new()).await?;
+    let papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
+    let mut list = make(engine, work, before, found, papers, Vec::new()).await?;
     let bytes_moved = list.bytes_moved;
     count_moved(&mut list, bytes_moved);
     Ok(SweepJobResult {
@@ -128,12 +125,13 @@ fn reuses_marks(engine: &SweepEngine, work: &SweepWork) -> bool {
     !engine.attempts_at(work, is_earlier).is_empty()
 }
 
-/// Builds and writes the list. `moved` is what this attempt has moved itself.
+/// Builds and writes the list. `moved` is the last batch that this attempt has moved itself, and `papers` have the others.
 async fn make(
     engine: &SweepEngine,
     work: &SweepWork,
     before: Option<&PreviousList>,
     found: ListInputs,
+    mut papers: StepResultWriter<'_>,
     moved: Vec<Moved>,
 ) -> Result<PackListReport, WorkerError> {
     let locked = super::locked::packs(engine, work).await?;
@@ -162,14 +160,14 @@ async fn make(
     };
     // Marks can be reused only by the second of two back-to-back runs.
     let is_alone = work.step == SweepStep::Alone;
-    let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && moved.is_empty();
+    let has_moved = is_alone && !found.moved.is_empty();
+    let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && !has_moved;
     said.has_marks = reuses_marks || puts_marks || !is_alone;
     list.points = marked.points().clone();
 
     // ◆ Write all step results before the list, so that every reader of the list finds the moved pieces.
-    let tells_moves = !moved.is_empty() || !unneeded.is_empty();
+    let tells_moves = has_moved || !unneeded.is_empty();
     if tells_moves || puts_marks {
-        let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
         copy::put(&mut papers, &moved).await?;
         copy::put(&mut papers, &unneeded).await?;
         if puts_marks {

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tresor_storage::ErrorContext as _;
 use tresor_storage::ids::{ListId, Location, PackId};
 use tresor_storage::manifest::Manifest;
-use tresor_storage::sweep::{MarkOptions, MarkSet, Marker, PackStatus, RelocationResolver, StepResultWriter, may_go};
+use tresor_storage::sweep::{MarkOptions, MarkSet, Marker, PackStatus, RelocationResolver, StepResultWriter};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -34,7 +34,10 @@ pub(super) async fn run(
     work: &SweepWork,
     before: Option<&PreviousList>,
 ) -> Result<SweepJobResult, WorkerError> {
-    let marked = walk(engine, work, before, None, &[work.share]).await?;
+    let mut marked = walk(engine, work, before, None, &[work.share]).await?;
+    if let Some(shares) = engine.move_shares(work, before) {
+        Box::pin(shares.put(&engine.vault, engine.attempt(work), &mut marked)).await?;
+    }
     let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
     put(&mut papers, marked).await?;
     papers.finish().await?;
@@ -62,6 +65,27 @@ pub(super) fn attempts(engine: &SweepEngine, work: &SweepWork) -> Vec<ListId> {
 pub(super) async fn read(engine: &SweepEngine, work: &SweepWork) -> Result<MarkSet, WorkerError> {
     let (parts, memory) = (attempts(engine, work), memory(work));
     Ok(MarkSet::read(&engine.vault, &parts, &engine.spill, memory).await?)
+}
+
+/// Reads the marks that a move job needs. `None`: the first job does all the work.
+///
+/// A released worker divides the packs otherwise. If two jobs move one pack, all stores use the redirect of the earlier session.
+pub(super) async fn read_share(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&PreviousList>,
+) -> Result<Option<MarkSet>, WorkerError> {
+    let ItemShare { number, parts } = work.share;
+    let Some(shares) = engine.move_shares(work, before) else {
+        return if number == 0 {
+            read(engine, work).await.map(Some)
+        } else {
+            Ok(None)
+        };
+    };
+    let marks = attempts(engine, work);
+    let reading = shares.read(&engine.vault, &marks, (number, parts), (&engine.spill, memory(work)));
+    Ok(Some(Box::pin(reading).await?))
 }
 
 fn memory(work: &SweepWork) -> usize {
@@ -131,15 +155,14 @@ async fn walk(
 async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&PreviousList>) -> MarkOptions {
     let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
     let before = before.cloned();
-    let struck = before.clone().filter(|_| !work.dry && !work.urgent);
-    let (cluster, ripe, open) = (engine.claim.cluster, work.ripe, work.open.clone());
+    let (struck, cluster, run) = (before.clone(), engine.claim.cluster, work.clone());
     MarkOptions {
         spill: engine.spill.clone(),
         memory: memory(work),
         moving: Arc::new(move |pack| {
-            let struck = struck.as_ref();
-            let at = struck.and_then(|before| before.list.struck_at(pack, before.counted, cluster));
-            at.is_some_and(|at| may_go(at, ripe, &open))
+            struck
+                .as_ref()
+                .is_some_and(|before| before.may_empty(pack, cluster, &run))
         }),
         // ◆ A gone pack may be deleted at any moment. So a hint into it without a redirect in `moved/` must resolve to another copy.
         damaged: Arc::new(move |at: &Location| {

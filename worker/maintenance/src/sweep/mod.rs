@@ -26,9 +26,10 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tresor_proto::damage::Damage;
-use tresor_storage::ids::ListId;
+use tresor_storage::ids::{ClusterId, ListId, PackId};
 use tresor_storage::index::ChunkIndex;
-use tresor_storage::sweep::List;
+use tresor_storage::sweep::shares::MoveShares;
+use tresor_storage::sweep::{List, may_go};
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::{ListedClaim, put_fence};
 use tresor_vocabulary::failure::Kind;
@@ -74,6 +75,30 @@ pub trait SweepPort: Send + Sync + 'static {
 
     /// Marks a store as needing a resync with the others.
     async fn doubt(&self, store: u16, why: &str) -> Result<(), ControlError>;
+
+    /// Simulations use smaller sizes.
+    #[doc(hidden)]
+    fn move_sizes(&self) -> MoveSizes {
+        MoveSizes::USUAL
+    }
+}
+
+/// How the move step is divided.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct MoveSizes {
+    /// The fewest packs in a share of a move job.
+    pub share_packs: usize,
+    /// A batch takes no further pack beyond this many pieces.
+    pub batch_pieces: usize,
+}
+
+impl MoveSizes {
+    /// Both are about 6 GiB. A piece takes 300 bytes of memory.
+    pub const USUAL: Self = Self {
+        share_packs: 256,
+        batch_pieces: 1 << 18,
+    };
 }
 
 /// The context of a garbage collection job.
@@ -142,7 +167,23 @@ struct PreviousList {
     counted: u64,
 }
 
+impl PreviousList {
+    /// Whether this run may empty a pack.
+    fn may_empty(&self, pack: PackId, cluster: ClusterId, work: &SweepWork) -> bool {
+        let at = self.list.struck_at(pack, self.counted, cluster);
+        !work.dry && !work.urgent && at.is_some_and(|at| may_go(at, work.ripe, &work.open))
+    }
+}
+
 impl SweepEngine {
+    /// `None` if one job moves everything.
+    fn move_shares(&self, work: &SweepWork, before: Option<&PreviousList>) -> Option<MoveShares> {
+        let before = before?;
+        let packs = before.list.struck().map(|(_, pack)| pack);
+        let packs = packs.filter(|pack| before.may_empty(*pack, self.claim.cluster, work));
+        MoveShares::of(packs, self.port.move_sizes().share_packs)
+    }
+
     /// The id under which this attempt writes its objects.
     fn attempt(&self, work: &SweepWork) -> ListId {
         ListId {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use tresor_storage::ids::PackId;
+use tresor_storage::ids::{ListId, PackId};
 use tresor_storage::index::rebuild::PackList;
 use tresor_storage::sweep::{KEPT_MAX, StepResult, StepResultWriter, VaultListing, read_names, read_papers};
 use tresor_storage::vault::claim::list_claims;
@@ -12,7 +12,7 @@ use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::AdoptedPoint;
 use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
-use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::catalogue::read_newest_whole;
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::error::WorkerError;
 
@@ -20,8 +20,8 @@ use super::adoption::{self, ManifestProbe};
 use super::deleting::objects;
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
 
-/// Packs in one step result: a few megabytes.
-const PACKS_A_PAPER: usize = 1 << 20;
+/// Packs in one step result: 10 MB even if each has another writer.
+const PACKS_A_PAPER: usize = 1 << 18;
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
 /// Points in one call: a few hundred kilobytes, one log entry.
@@ -36,9 +36,7 @@ pub(super) async fn run(
         return Ok(SweepJobResult::default());
     };
     let mut papers = StepResultWriter::new(&engine.vault, engine.attempt(work));
-    for paper in papers_of(&names) {
-        papers.put(&paper).await?;
-    }
+    put(&mut papers, &names).await?;
     papers.finish().await?;
     Ok(SweepJobResult::default())
 }
@@ -63,39 +61,60 @@ pub(super) async fn read(
     Ok(Some(names))
 }
 
-/// The parts of the listing that later jobs need, as step results.
-fn papers_of(names: &VaultListing) -> Vec<StepResult> {
-    let mut papers = Vec::new();
+/// Writes the parts of the listing that later jobs need. Move jobs read only the redirects, so these come first, even if there are none.
+async fn put(papers: &mut StepResultWriter<'_>, names: &VaultListing) -> Result<(), WorkerError> {
+    let mut moved = names.moved.iter();
+    loop {
+        papers
+            .put(&StepResult::Kept(moved.by_ref().take(KEPT_MAX).copied().collect()))
+            .await?;
+        if moved.len() == 0 {
+            break;
+        }
+    }
     let mut packs = names.packs.iter();
     loop {
         let some: PackList = packs.by_ref().take(PACKS_A_PAPER).collect();
         if some.is_empty() {
-            break;
+            return Ok(());
         }
-        papers.push(StepResult::Packs(some));
+        papers.put(&StepResult::Packs(some)).await?;
     }
-    let moved: Vec<PackId> = names.moved.iter().copied().collect();
-    let moved = moved.chunks(KEPT_MAX).map(|some| some.iter().copied().collect());
-    papers.extend(moved.map(StepResult::Kept));
-    papers
+}
+
+fn attempt(engine: &SweepEngine, work: &SweepWork) -> Result<ListId, SweepError> {
+    let is_names = |paper: &StepResultRef| paper.step == SweepStep::Names && paper.begin == work.begin;
+    let attempt = engine.attempts_at(work, is_names).pop();
+    attempt.ok_or_else(|| SweepError::Lacks(String::from("the names of packs")))
+}
+
+/// The packs that have an object in `moved/`. A released worker writes them after the packs.
+pub(super) async fn redirected(engine: &SweepEngine, work: &SweepWork) -> Result<BTreeSet<PackId>, WorkerError> {
+    let mut moved: Option<BTreeSet<PackId>> = None;
+    let mut papers = read_papers(&engine.vault, attempt(engine, work)?);
+    while let Some(paper) = papers.try_next().await? {
+        match paper {
+            StepResult::Kept(some) => moved.get_or_insert_default().extend(some),
+            _ if moved.is_some() => break,
+            _ => {}
+        }
+    }
+    Ok(moved.unwrap_or_default())
 }
 
 /// Reads this run's listing back from its step results, as far as a pack list needs it.
 pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<VaultListing, WorkerError> {
-    let is_of_names = |paper: &StepResultRef| paper.step == SweepStep::Names && paper.begin == work.begin;
-    let attempt = engine.attempts_at(work, is_of_names).pop();
-    let attempt = attempt.ok_or_else(|| SweepError::Lacks(String::from("the names of packs")))?;
-    let (mut packs, mut moved): (Vec<(PackId, u32)>, BTreeSet<PackId>) = Default::default();
-    let mut papers = read_papers(&engine.vault, attempt);
+    let (mut packs, mut moved) = (PackList::default(), BTreeSet::new());
+    let mut papers = read_papers(&engine.vault, attempt(engine, work)?);
     while let Some(paper) = papers.try_next().await? {
         match paper {
-            StepResult::Packs(some) => packs.extend(some.iter()),
+            StepResult::Packs(some) => packs.append(some),
             StepResult::Kept(some) => moved.extend(some),
             _ => {}
         }
     }
     Ok(VaultListing {
-        packs: packs.into_iter().collect(),
+        packs,
         moved,
         claims: list_claims(engine.vault.backend.as_ref()).await?.listed,
         ..VaultListing::default()
@@ -121,7 +140,7 @@ async fn take_in(
         return Ok(0);
     }
     let (vault, main) = (&engine.vault, Vault::in_main(&engine.vault));
-    let catalogue = read_newest(vault).await?.catalogue;
+    let catalogue = read_newest_whole(vault).await?.catalogue;
     let reads = unknown.into_iter().map(|name| {
         let catalogue = &catalogue;
         async move { (name.clone(), adoption::read(vault, catalogue, name).await) }

@@ -16,7 +16,7 @@ use tresor_vocabulary::failure::Kind;
 #[doc(hidden)]
 pub use crate::released::control_catalogue::*;
 
-/// How many names in `catalog/` are listed. Each cluster keeps at most three catalogues, with at most 64 parts each.
+/// How many names in `catalog/` are listed. Each cluster keeps at most three catalogues, with at most 192 parts each.
 const NAMES_MAX: usize = 16_384;
 /// How often to list again if a listed catalogue has vanished, which means that a newer one exists.
 const LISTINGS_MAX: u32 = 3;
@@ -74,21 +74,65 @@ async fn read(vault: &Vault, id: CatalogueId) -> Result<Catalogue> {
 pub async fn read_state(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -> Result<Vec<u8>> {
     let mut state = catalogue.cluster_state.to_vec();
     for (number, part) in (0..).zip(&catalogue.parts) {
-        let name = id.part_name(number);
-        let open = |bytes: &Bytes| {
-            let read = open_part(&vault.keyring, vault.id, id, number, bytes)?;
-            match StatePart::of(&read) == *part {
-                true => Ok(read),
-                false => Err(Error::from(FormatError::Malformed(
-                    "part of a catalogue",
-                    "is not the one that the catalogue names",
-                ))),
-            }
-        };
-        let read = vault.read_small(&name, SMALL_OBJECT_MAX, open).await;
-        state.extend_from_slice(&read.doing(|| format!("read {name}"))?);
+        state.extend_from_slice(&read_part(vault, id, number, *part).await?);
     }
     Ok(state)
+}
+
+async fn read_part(vault: &Vault, id: CatalogueId, number: u16, part: StatePart) -> Result<Bytes> {
+    let name = id.part_name(number);
+    let open = |bytes: &Bytes| {
+        let read = open_part(&vault.keyring, vault.id, id, number, bytes)?;
+        match StatePart::of(&read) == part {
+            true => Ok(read),
+            false => Err(Error::from(FormatError::Malformed(
+                "part of a catalogue",
+                "is not the one that the catalogue names",
+            ))),
+        }
+    };
+    let read = vault.read_small(&name, SMALL_OBJECT_MAX, open).await;
+    read.doing(|| format!("read {name}"))
+}
+
+/// As [`read_newest`], with all held and soft-deleted points. ◆ Whoever adopts points needs this, or it would drop their holds.
+///
+/// A lost part must not prevent a takeover. Its holds then come from older catalogues, which may also bring released holds back.
+#[doc(hidden)]
+pub async fn read_newest_whole(vault: &Vault) -> Result<NewestCatalogue> {
+    let mut found = read_newest(vault).await?;
+    let Some(newest) = found.id else { return Ok(found) };
+    let lost = add_overflow(vault, newest, &mut found.catalogue).await?;
+    if lost.is_empty() {
+        return Ok(found);
+    }
+    found.damaged.extend(lost);
+    for id in list(vault).await? {
+        let mut older = match read(vault, id).await {
+            Err(error) if is_damage(&error) => continue,
+            read => read?,
+        };
+        add_overflow(vault, id, &mut older).await?;
+        for (point, reason) in older.held {
+            found.catalogue.held.entry(point).or_insert(reason);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the parts that are lost.
+async fn add_overflow(vault: &Vault, id: CatalogueId, catalogue: &mut Catalogue) -> Result<Vec<(String, Error)>> {
+    let mut lost = Vec::new();
+    for (number, part) in Vec::from_iter(catalogue.overflow_parts()) {
+        match read_part(vault, id, number, part).await {
+            Err(error) if is_damage(&error) => {
+                tracing::error!(error = chain(&error), "a catalogue has lost holds or soft deletions");
+                lost.push((id.part_name(number), error));
+            }
+            read => catalogue.add_overflow(read?)?,
+        }
+    }
+    Ok(lost)
 }
 
 /// Reads the newest readable cluster state, and the id of its catalogue. Skips catalogues of homes that held the vault later.

@@ -17,7 +17,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
 use crate::control::POINTS_MAX;
-use crate::control::catalogue::{NewestCatalogue, is_damage, read_newest, read_state};
+use crate::control::catalogue::{NewestCatalogue, is_damage, read_newest_whole, read_state};
 use crate::control::manifests;
 use crate::damage::of_catalogue;
 
@@ -146,7 +146,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         }
     }
     // Read this after the manifests, so that points removed meanwhile are marked.
-    let NewestCatalogue { id, catalogue, damaged } = read_newest(vault).await?;
+    let NewestCatalogue { id, catalogue, damaged } = read_newest_whole(vault).await?;
     for (name, error) in damaged {
         found.note_damage(name, error);
     }

@@ -118,6 +118,10 @@ pub(super) async fn write(
             states.push(state);
         }
     }
+    for part in content.overflow.encode() {
+        catalogue.overflow.push(StatePart::of(&part));
+        states.push(part);
+    }
     let (main, what) = (Vault::in_main(vault), (&catalogue, states.as_slice()));
     let bytes = asking.unless_stopped(put_whole(&main, id, what)).await?;
     let others = beside_main(vault);
@@ -149,15 +153,14 @@ async fn check_claim(vault: &Vault, claim: ListedClaim) -> Result<(), JobError> 
     Ok(check_claims(vault, claim).await?)
 }
 
-/// Writes the parts of the state first, then the catalogue that names them. So a reader that finds the catalogue also finds its parts.
+/// Writes the parts first, then the catalogue that names them. So a reader that finds the catalogue also finds its parts.
 async fn put_whole(
     vault: &Vault,
     id: CatalogueId,
     (catalogue, states): (&Catalogue, &[Bytes]),
 ) -> Result<u64, JobError> {
     let mut bytes = 0;
-    for (number, state) in states.iter().enumerate() {
-        let number = u16::try_from(number).expect("the state has a bound");
+    for (number, state) in catalogue.part_numbers().into_iter().zip(states) {
         bytes += put_part(vault, id, number, state.clone()).await?;
     }
     Ok(bytes + put(vault, id, catalogue).await?)

@@ -23,6 +23,7 @@ use super::store::refuse_empty_folder;
 use super::{AttemptSuccess, verify as verifying};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
+use crate::agent::port::Work;
 use crate::agent::port::store::{LeaseStoreState, VaultStore};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
@@ -107,7 +108,10 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Repo
     };
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
-    let target = verifying::surveyed(job, Target::opened(there, None), &store.url, backend).await?;
+    let target = verifying::surveyed(job, Target::opened(there, None), &store.url).await?;
+    // ◆ Batches read the job's own store. A job that empties a store examines the others.
+    let is_own = matches!(job.lease.work, Work::Store(work) if work.store == store.number);
+    let target = if is_own { target } else { target.with_divider(None) };
     let progress = job.activity.count_verify();
     let verifying = Box::pin(verify::run(&target, Level::Recipes, &options, &progress));
     let report = job.unless_stopped(verifying).await?;

@@ -30,7 +30,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_worker_maintenance::sweep::{
     ManifestProbe, doubt_of_former, given_up_by_former, list_of_former, points_of_former,
 };
-use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::catalogue::read_newest_whole;
 use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::cause;
 use tresor_worker_pipeline::home::{PROGRAM, now};
@@ -224,7 +224,7 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
     // ◆ From now on the log trusts only the main store, so only its content counts. Another store may have more points, or delete by a newer
     // pack list. That store is resynced later, and its points are adopted then.
     let main = Vault::in_main(&vault.vault);
-    let catalogue = job.unless_stopped(read_newest(&main)).await?.catalogue;
+    let catalogue = job.unless_stopped(read_newest_whole(&main)).await?.catalogue;
     let list = job.unless_stopped(list_of_former(&main, &catalogue)).await?;
     let points_unreadable = adopt(job, &main, &catalogue, list.as_ref()).await?;
     if let Some(list) = &list {

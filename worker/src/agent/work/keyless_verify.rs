@@ -30,7 +30,7 @@ pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Attem
     job.enter(Stage::Verifying);
     let mut target = Target::keyless(Arc::clone(&store.backend), lease.id);
     if let Some(named) = lease.stores.iter().find(|store| store.number == number) {
-        target = verifying::surveyed(job, target, &named.url, store.backend.as_ref()).await?;
+        target = verifying::surveyed(job, target, &named.url).await?;
     }
     let progress = job.activity.count_verify();
     let verifying = verify::run(&target, level, &options, &progress);

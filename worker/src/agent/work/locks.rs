@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use tresor_proto::v1;
 use tresor_storage::backend::{BackendError, Lock, OpenStore};
+use tresor_storage::batches::{Task, TaskResult};
 use tresor_storage::locks::{Needs, Prover, Round};
 use tresor_storage::vault::claim::check_standing;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::lock::StoreTime;
 use tresor_vocabulary::values::LockTask;
 use tresor_worker_maintenance::locks;
@@ -28,12 +29,23 @@ async fn logged(job: &Job) -> Result<Vec<LoggedPoint>, JobError> {
         .await
 }
 
-async fn needs(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Needs, JobError> {
+/// Which objects a job or a batch decides about.
+#[derive(Debug, Clone, Copy)]
+enum Objects {
+    All,
+    /// These need no list of points.
+    Packs,
+}
+
+async fn needs(job: &Job, work: &v1::LocksWork, store: &OpenStore, objects: Objects) -> Result<Needs, JobError> {
     let vault = job.open_vault().await?;
     // ◆ Our log does not know what another holder needs.
     check_standing(store.backend.as_ref(), vault.vault.id, job.claim()?).await?;
     let keys = vault.keys.revision.object_name();
-    let points = logged(job).await?;
+    let points = match objects {
+        Objects::All => logged(job).await?,
+        Objects::Packs => Vec::new(),
+    };
     Ok(locks::needs_in(store.versions()?, &job.lease.vault, work, (vault.vault, keys), &points).await?)
 }
 
@@ -68,31 +80,49 @@ async fn prove(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<Vec
     Ok(proven)
 }
 
+async fn round(
+    job: &Job,
+    work: &v1::LocksWork,
+    store: &OpenStore,
+    began: StoreTime,
+    objects: Objects,
+) -> Result<Round, JobError> {
+    let needs = Box::pin(needs(job, work, store, objects)).await.inspect_err(|error| {
+        tracing::warn!(
+            error = chain(error),
+            "cannot tell which deleted objects are needed, so all their versions stay"
+        );
+    });
+    job.enter(Stage::Verifying);
+    Ok(Round {
+        store: store.versions()?,
+        vault: job.lease.vault.id,
+        policy: job.lease.vault.locks.get(&work.url).copied(),
+        needs: needs.ok(),
+        began,
+    })
+}
+
+/// Runs a batch of another worker's round.
+pub(super) async fn run_batch(job: &Job, work: &v1::LocksWork, task: Task) -> Result<(TaskResult, Requests), JobError> {
+    let store = job.vaults.opened_for(job.lease.id.job, &work.url, false).await?;
+    let began = store.versions()?.now().await?;
+    let round = round(job, work, &store, began, Objects::Packs).await?;
+    let result = Box::pin(round.run_batch(task)).await?;
+    Ok((result, store.counters.snapshot().into()))
+}
+
 async fn report(job: &Job, work: &v1::LocksWork, store: &OpenStore) -> Result<v1::LocksReport, JobError> {
     let unknown = || JobError::Lease(format!("this version knows no lock task {:?}", work.task));
     let task = work.task().ok_or_else(unknown)?;
-    let (versions, vault) = (store.versions()?, &job.lease.vault);
-    let began = versions.now().await?;
+    let began = store.versions()?.now().await?;
     let mut report = v1::LocksReport {
         now: began.as_second(),
         ..Default::default()
     };
     if work.point.is_empty() {
-        let needs = Box::pin(needs(job, work, store)).await.inspect_err(|error| {
-            tracing::warn!(
-                error = chain(error),
-                "cannot tell which deleted objects are needed, so all their versions stay"
-            );
-        });
-        job.enter(Stage::Verifying);
-        let round = Round {
-            store: versions,
-            vault: vault.id,
-            policy: vault.locks.get(&work.url).copied(),
-            needs: needs.ok(),
-            began,
-        };
-        report = Box::pin(locks::maintain(&round, work)).await?;
+        let round = round(job, work, store, began, Objects::All).await?;
+        report = Box::pin(locks::maintain_divided(&round, work, Some(job.asking().divider()))).await?;
     }
     if task.proves_points() {
         report.points = Box::pin(prove(job, work, store)).await?;

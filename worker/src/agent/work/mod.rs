@@ -1,6 +1,7 @@
 //! Runs the pipeline for each kind of lease.
 
 mod backup;
+mod batch;
 mod catalogue;
 mod check;
 mod claim;
@@ -105,6 +106,7 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
         Work::Plain(Message::Drill(work)) => (drill::PROFILE, runner(|job| drill::run(job, work))),
         Work::Plain(Message::Locks(work)) => (locks::PROFILE, runner(|job| locks::run(job, work))),
+        Work::Plain(Message::Batch(work)) => (batch::PROFILE, runner(|job| batch::run(job, work))),
         // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.
         Work::Plain(
             Message::Backup(_)

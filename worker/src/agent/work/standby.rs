@@ -14,7 +14,7 @@ use tresor_storage::vault::claim::{ClaimStatus, check_standing, claim_for_site, 
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_worker_maintenance::sweep::{ManifestProbe, list_of_former, read_found};
-use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest};
+use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest, read_newest_whole};
 
 use super::claim::{BATCH, claimant, inherit, list_in_effect, report_doubt};
 use crate::agent::job::Job;
@@ -81,7 +81,7 @@ pub(super) async fn check_term(job: &Job, vault: &JobVault, others: &[String], k
 pub(super) async fn read(job: &Job, work: &v1::SiteWork) -> Result<v1::SiteReport, JobError> {
     let vault = job.open_vault().await?;
     if work.standby {
-        let newest = read_newest(&vault.vault).await?;
+        let newest = read_newest_whole(&vault.vault).await?;
         let report = follow(job, &vault.vault, work, &newest).await?;
         if report.seen != work.seen && !newest.catalogue.protections.is_empty() {
             inherit(job, &newest.catalogue).await?;
@@ -222,7 +222,7 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork, above_rival: bool) -> 
         }
     }
     let claim = claim_for_site(main.backend.as_ref(), &claimant, known, !above_rival, settle).await?;
-    let newest = read_newest(&main).await?;
+    let newest = read_newest_whole(&main).await?;
     let report = if work.standby {
         let report = follow(job, &main, work, &newest).await?;
         inherit(job, &newest.catalogue).await?;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::batches::Divider;
 use tresor_storage::copy::{CopyOutcome, LocationOverlap, Sources, find_place_of_full, mend, mend_object};
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
@@ -250,7 +251,9 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
     let (mut target, progress) = (Target::opened(there, None), job.activity.count_verify());
     if level.is_some() {
-        target = verifying::surveyed(job, target, &store.url, member.backend.as_ref()).await?;
+        target = verifying::surveyed(job, target, &store.url)
+            .await?
+            .resumable(&store.url);
     }
     let verifying = verify::run(&target, level.unwrap_or(Level::Recipes), &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
@@ -356,6 +359,10 @@ struct LeasePort {
 
 #[async_trait]
 impl CopyPort for LeasePort {
+    fn divider(&self) -> Option<Divider> {
+        Some(self.asking.divider())
+    }
+
     async fn owed(&self, after: u64) -> Result<Vec<LeaseBacklogRow>, ControlError> {
         let AttemptClient { coordinator, lease, .. } = &self.asking;
         let rows = self

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tresor_proto::v1;
-use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::Error;
+use tresor_storage::backend::BackendError;
 use tresor_storage::vault::names;
 use tresor_storage::verify::{self, DamageSite, Finding, FindingKind, Options, Report, Scope, Target};
-use tresor_storage::{Error, survey};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::PointId;
@@ -44,7 +44,9 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
     let mut lost_list = None;
     if work.point.is_none() {
         lost_list = job.unless_stopped(missing_list(&vault)).await?;
-        target = surveyed(job, target, &job.lease.vault.url, vault.vault.backend.as_ref()).await?;
+        target = surveyed(job, target, &job.lease.vault.url)
+            .await?
+            .resumable(&job.lease.vault.url);
     }
     let progress = job.activity.count_verify();
     let mut report = job
@@ -76,16 +78,16 @@ async fn missing_list(vault: &JobVault) -> Result<Option<Finding>, Error> {
     }
 }
 
-/// Prepares the verify of a whole store. Reports its lifecycle rules, and finds its archived packs. Directories have neither.
-pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn Backend) -> Result<Target, JobError> {
-    let target = target.with_root_check();
+/// Prepares the verify of a whole store. Reports its lifecycle rules, and has the verify find its archived packs. Directories have neither.
+pub(super) async fn surveyed(job: &Job, target: Target, url: &str) -> Result<Target, JobError> {
+    let target = target.with_root_check().with_divider(Some(job.asking().divider()));
     let surveying = async {
         job.reports().survey(url).await;
         if url.starts_with("file:") {
             return Ok::<_, Error>(target);
         }
         let is_suspected = !job.lease.vault.damage.is_empty();
-        Ok(target.with_archived(survey::archived(store, is_suspected).await?))
+        Ok(target.with_archive_probe(is_suspected))
     };
     job.unless_stopped(surveying).await
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tresor_storage::backend::AttemptPlacement;
+use tresor_storage::catalogue::overflow::Overflow;
 use tresor_storage::ids::ListId;
 use tresor_storage::keys::Key;
 use tresor_storage::throttle::Rates;
@@ -93,6 +94,7 @@ struct State {
     findings: u64,
     claimed: Option<Claimed>,
     catalogue_state: Bytes,
+    overflow: Overflow,
     is_away: bool,
     drained: BTreeSet<String>,
     forgets: bool,
@@ -451,6 +453,10 @@ impl Fake {
     pub(crate) fn dated(&self) -> Option<Vec<(PointId, String)>> {
         let state = self.state();
         state.undated.is_empty().then(|| state.dated.clone())
+    }
+
+    pub(crate) fn set_overflow(&self, overflow: Overflow) {
+        self.state().overflow = overflow;
     }
 
     pub(crate) fn set_catalogue_state(&self, state: &'static [u8]) {

@@ -392,6 +392,7 @@ impl Services {
             let rows = state.jobs().range(..JobId(page.after.unwrap_or(u64::MAX))).rev();
             // Filter before paging, so that a search finds matches of any age.
             let rows = rows
+                .filter(|(_, job)| job.spec.work.batch().is_none())
                 .filter(|(_, job)| has_job(state, &scope, job) && (words.is_empty() || is_about(state, job, &words)));
             let (jobs, next_page_token) = page.fill(rows.map(|(id, job)| (id.0, (*id, job))), |_, (id, job)| {
                 let passes = of.is_none_or(|of| job.spec.vault == of)
@@ -411,8 +412,10 @@ impl Services {
             if !message.count {
                 return Ok(list);
             }
-            let is_own =
-                |id: &JobId| !scope.is_limited() || state.jobs().get(id).is_some_and(|job| has_job(state, &scope, job));
+            let is_own = |id: &JobId| {
+                !state.is_batch(*id)
+                    && (!scope.is_limited() || state.jobs().get(id).is_some_and(|job| has_job(state, &scope, job)))
+            };
             let running = state.leases().filter(is_own).count() as u64;
             let ended = state.ended_since(services.now(state).plus(-DAY_MS));
             let is_failed = |id: &JobId| state.jobs().get(id).is_some_and(|job| job.state == JobState::Failed);

@@ -10,7 +10,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, StoreTask, SweepPart, Work};
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::work::{StoreJob, SweepJob};
-use tresor_coordinator_view::catalogue::{Catalogue, Encoder};
+use tresor_coordinator_view::catalogue::{Catalogue, Encoder, HeldPoint, HiddenPoint};
 use tresor_coordinator_view::error::found;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
@@ -336,27 +336,13 @@ fn catalogue_messages(
         stores,
         ..v1::CataloguePiece::default()
     }];
-    for some in catalogue.hidden.chunks(HIDDEN_A_MESSAGE) {
-        let hidden = some.iter().map(|hidden| v1::CatalogueHidden {
-            point: hidden.point.0.to_vec().into(),
-            item: hidden.item.0.to_vec().into(),
-            hidden_at: hidden.hidden.to_string(),
-        });
-        pieces.push(v1::CataloguePiece {
-            hidden: hidden.collect(),
-            ..v1::CataloguePiece::default()
-        });
-    }
-    for some in catalogue.held.chunks(HIDDEN_A_MESSAGE) {
-        let held = some.iter().map(|held| v1::CatalogueHeld {
-            point: held.point.0.to_vec().into(),
-            reason: held.reason.to_string(),
-        });
-        pieces.push(v1::CataloguePiece {
-            held: held.collect(),
-            ..v1::CataloguePiece::default()
-        });
-    }
+    let empty = v1::CataloguePiece::default;
+    pieces.extend(hidden_messages(&catalogue.hidden).map(|hidden| v1::CataloguePiece { hidden, ..empty() }));
+    pieces.extend(held_messages(&catalogue.held).map(|held| v1::CataloguePiece { held, ..empty() }));
+    pieces.extend(
+        hidden_messages(&catalogue.more_hidden).map(|more_hidden| v1::CataloguePiece { more_hidden, ..empty() }),
+    );
+    pieces.extend(held_messages(&catalogue.more_held).map(|more_held| v1::CataloguePiece { more_held, ..empty() }));
     let mut state = bytes::Bytes::from(catalogue.state);
     let rows = std::iter::from_fn(move || {
         let some = state.split_to(state.len().min(PIECE_BYTES));
@@ -366,4 +352,25 @@ fn catalogue_messages(
         })
     });
     pieces.into_iter().chain(rows)
+}
+
+fn hidden_messages(points: &[HiddenPoint]) -> impl Iterator<Item = Vec<v1::CatalogueHidden>> {
+    let message = |hidden: &HiddenPoint| v1::CatalogueHidden {
+        point: hidden.point.0.to_vec().into(),
+        item: hidden.item.0.to_vec().into(),
+        hidden_at: hidden.hidden.to_string(),
+    };
+    points
+        .chunks(HIDDEN_A_MESSAGE)
+        .map(move |some| some.iter().map(message).collect())
+}
+
+fn held_messages(points: &[HeldPoint]) -> impl Iterator<Item = Vec<v1::CatalogueHeld>> {
+    let message = |held: &HeldPoint| v1::CatalogueHeld {
+        point: held.point.0.to_vec().into(),
+        reason: held.reason.to_string(),
+    };
+    points
+        .chunks(HIDDEN_A_MESSAGE)
+        .map(move |some| some.iter().map(message).collect())
 }

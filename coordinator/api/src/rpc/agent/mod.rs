@@ -14,9 +14,11 @@
 //! - `watch`: the slot map and the index's vaults;
 //! - `slot_map`: the slot map message;
 //! - `stores`: replication of multi-store vaults;
+//! - `batches`: the batches of divided jobs;
 //! - `regrant`: new grants after an owner lost its slot data;
 //! - `report_parsing`: conversion of messages to commands.
 
+mod batches;
 mod conditions;
 mod contents;
 mod detached;
@@ -188,6 +190,7 @@ calls! {
     adopt_points(AdoptPointsRequest) -> v1::AdoptPointsResponse;
     owed(OwedRequest) -> MessageStream<v1::OwedRows>;
     report_copied(ReportCopiedRequest) -> v1::ReportCopiedResponse;
+    exchange_batches(ExchangeBatchesRequest) -> v1::ExchangeBatchesResponse;
     doubt_store(DoubtStoreRequest) -> v1::DoubtStoreResponse;
     report_store(ReportStoreRequest) -> v1::ReportStoreResponse;
     watch(WatchRequest) -> MessageStream<v1::WatchUpdate>;

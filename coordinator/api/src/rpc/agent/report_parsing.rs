@@ -147,6 +147,7 @@ pub(super) fn said(leases: Vec<v1::LeaseProgress>) -> Answer<Vec<ReportedLease>>
                 bytes_total: lease.bytes_total,
                 bytes_stored: lease.bytes_stored,
                 served: lease.served,
+                bytes_per_second: 0,
             },
         })
     };
@@ -307,6 +308,7 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
             list: swept.list.map(list_said),
             freed: swept.freed.as_ref().map(freed).transpose()?,
         }),
+        Some(OutcomeMessage::Batch(result)) => Outcome::Batch(counts, result.to_vec()),
         Some(OutcomeMessage::Slots(listing)) => Outcome::Slots(slot_listing(&listing)),
         Some(OutcomeMessage::Nothing(v1::Nothing {})) => Outcome::Done { counts },
         None => return Err(Refused::invalid("outcome", "must say what was made")),

@@ -212,7 +212,7 @@ impl AgentService {
     fn vault_of(&self, job: JobId) -> Option<VaultId> {
         self.services.handle.read(|state| {
             let job = state.jobs().get(&job)?;
-            (!matches!(job.spec.work, Work::Store(_) | Work::Site(_))).then_some(job.spec.vault)
+            (!matches!(job.spec.work, Work::Store(_) | Work::Site(_) | Work::Batch(_))).then_some(job.spec.vault)
         })
     }
 
@@ -315,7 +315,13 @@ impl AgentService {
                 handle.read(|state| retries::retry_reported(state, job, kind, of_machine, self.services.now(state)))
             }
         };
-        if let Some(report) = request.report {
+        let divided = handle.read(|state| Some(state.jobs().get(&job)?.spec.work.batch()?.of));
+        if let Some(divided) = divided {
+            // The history will not have this job.
+            if failure.kind != failure::Kind::Cancelled {
+                tracing::warn!(job = %divided, %worker, why = failure.message, "a batch has failed, and goes back to its job");
+            }
+        } else if let Some(report) = request.report {
             // As in `complete`, store this first, because waiting clients fetch it as soon as the log has the failure.
             self.services.known().note_report(job, epoch, report);
         }

@@ -354,7 +354,7 @@ impl AgentService {
                 return Err(over());
             }
             let row = state.workers().get(&worker);
-            let is_of_store = matches!(job.spec.work, Work::Store(_));
+            let is_of_store = matches!(state.whole_job(job).spec.work, Work::Store(_));
             let can_help = |row: &Worker| match is_of_store {
                 true => relays::may_relay(state, row, job),
                 false => {
@@ -385,7 +385,7 @@ impl AgentService {
             let message = lease::message(state, job_id, epoch, lease_ms).map_err(|_| over())?;
             let (vault, work) = match (message.vault, message.work) {
                 (Some(vault), Some(v1::lease::Work::Backup(work))) => (vault, Some(work)),
-                (Some(vault), Some(v1::lease::Work::Store(_))) => (vault, None),
+                (Some(vault), Some(v1::lease::Work::Store(_) | v1::lease::Work::Batch(_))) => (vault, None),
                 _ => return Err(denied(format!("job {job_id} is no backup"))),
             };
             Ok(v1::LeaseOfResponse {

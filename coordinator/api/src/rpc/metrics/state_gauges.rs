@@ -11,6 +11,7 @@ use tresor_coordinator_state::sweeps::Sweep;
 use tresor_coordinator_state::{
     GIVEN_UP_MAX, ITEMS_MAX, OPEN_JOBS_MAX, SLOTS, State, TOKENS_MAX, VAULT_POINTS_MAX, VAULTS_MAX,
 };
+use tresor_coordinator_view::backlogs;
 use tresor_coordinator_view::{convert, machine};
 use tresor_vocabulary::ids::{MemberId, VaultId, WorkerId};
 use tresor_vocabulary::values::{CoordinatorRole, MachineStanding, WorkerState};
@@ -18,7 +19,7 @@ use tresor_vocabulary::values::{CoordinatorRole, MachineStanding, WorkerState};
 use super::page::{LeftOut, Page, fact, float, seconds};
 use super::stores::show_stores;
 
-/// Maximum vaults with their own series, seventeen each.
+/// Maximum vaults with their own series, twenty-three each.
 const VAULT_SERIES_MAX: usize = 300;
 /// Maximum workers with their own series, five each.
 const WORKER_SERIES_MAX: usize = 2000;
@@ -47,8 +48,7 @@ pub(super) fn show_state(page: &Page, state: &State) {
         "Open sessions, in which workers write to vaults or read them.",
         float(state.sessions().len()),
     );
-    let running = state.leases().count();
-    let queued = state.open_jobs_count().saturating_sub(running);
+    let (running, queued) = state.whole_jobs_count();
     page.gauges(
         "tresor_coordinator_jobs",
         "Open jobs, by state.",
@@ -317,7 +317,11 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
         &|id, _| Some(float(state.leases_of(id).count())),
     );
     let mut running: BTreeMap<&str, u64> = BTreeMap::new();
-    for job in state.leases().filter_map(|id| state.jobs().get(&id)) {
+    for job in state
+        .leases()
+        .filter(|id| !state.is_batch(*id))
+        .filter_map(|id| state.jobs().get(&id))
+    {
         *running.entry(job.spec.work.profile().word).or_default() += 1;
     }
     page.gauges(
@@ -328,12 +332,34 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
     );
 }
 
+fn show_backlogs(page: &Page, state: &State, presence: &Presence) {
+    let vaults = state.vaults_by_name().take(VAULT_SERIES_MAX);
+    let all = Vec::from_iter(
+        vaults.flat_map(|(name, id)| std::iter::repeat(name).zip(backlogs::of_vault(state, presence, id))),
+    );
+    page.gauges(
+        "tresor_coordinator_vault_backlog_bytes",
+        "Bytes that replication has to copy, verifies have to check, or garbage collection has to free.",
+        ["vault", "task"],
+        all.iter()
+            .map(|(vault, backlog)| ([*vault, backlog.task.as_str()], float(backlog.bytes))),
+    );
+    page.gauges(
+        "tresor_coordinator_vault_backlog_clear_seconds",
+        "The estimated time to clear a backlog. Missing while the task has no measured rate, or is stopped.",
+        ["vault", "task"],
+        all.iter()
+            .filter_map(|(vault, backlog)| Some(([*vault, backlog.task.as_str()], float(backlog.seconds_left?)))),
+    );
+}
+
 pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: Time) {
     let all = state.vaults_by_name();
     let rows: Vec<(&str, _, &Vault)> = all
         .filter_map(|(name, id)| Some((name, id, state.vaults().get(&id)?)))
         .collect();
     page.leave_out(LeftOut::Vaults, rows.len().saturating_sub(VAULT_SERIES_MAX));
+    show_backlogs(page, state, presence);
     let each = |name: &str, help: &str, number: &dyn Fn(VaultId, &Vault) -> Option<f64>| {
         let shown = rows.iter().take(VAULT_SERIES_MAX);
         let numbers = shown.filter_map(|(vault, id, row)| Some(([*vault], number(*id, row)?)));

@@ -169,6 +169,11 @@ impl Player {
                 let points = points.take(3).collect();
                 Command::LeaveOut { job, epoch, points }
             }
+            1 if self.dice.one_in(2) => Command::Divide {
+                job,
+                epoch,
+                change: self.dice.division_change(),
+            },
             1 => Command::NoteCopied { job, epoch, copied },
             _ => {
                 let counts = counts(7);

@@ -1,6 +1,7 @@
 //! What samples say of vaults with several stores.
 
 use super::*;
+use crate::divisions::DivisionChange;
 use crate::work::StoreJob;
 use tresor_vocabulary::level::Level;
 
@@ -152,6 +153,19 @@ impl Dice {
                 counts: self.counts(),
                 copied: self.copied(),
             },
+        }
+    }
+}
+
+impl Dice {
+    pub(in crate::tests) fn division_change(&mut self) -> DivisionChange {
+        let id = self.below(3);
+        match self.one_in(3) {
+            true => DivisionChange::Settle {
+                remove: vec![id],
+                checkpoint: self.one_in(2).then(|| vec![2; 40]),
+            },
+            false => DivisionChange::Add { id, task: vec![1; 40] },
         }
     }
 }

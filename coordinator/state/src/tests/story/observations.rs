@@ -22,6 +22,20 @@ fn ephemeral_worker(bench: &mut Bench) {
     bench.by(Actor::Cluster, Command::RemoveWorker { worker });
 }
 
+/// A verify has a checkpoint, a queued batch, and the result of another one.
+fn divided_verify(bench: &mut Bench) {
+    let worker = bench.worker("verifier", 2);
+    let job = bench.queue(JobSpec {
+        vault: FLEET,
+        ..verify_of(None)
+    });
+    let leased = bench.lease(job, worker);
+    let [batch, ..] = [1, 2, 3].map(|id| bench.queue_batch(leased, id));
+    let helping = bench.lease(batch, worker);
+    bench.completes(helping, Outcome::Batch(counts(0), vec![9]));
+    bench.by(Actor::Worker(worker), crate::tests::divisions::settle(leased, &[3], 5));
+}
+
 fn ran_on(worker: &str) -> Observation {
     let after = VmLocation {
         storage: Some(StorageId([3; 16])),
@@ -129,6 +143,7 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
         Command::Observe(Observation::LockProof(FLEET, 0, Some("packs/1".into()))),
     );
     ephemeral_worker(&mut bench);
+    divided_verify(&mut bench);
     super::sites::observe_plan(&mut bench);
     let item = ItemId([79; 16]);
     let mut spec = item_spec("moved-disk", FLEET);

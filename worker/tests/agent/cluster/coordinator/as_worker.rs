@@ -204,6 +204,7 @@ impl Coordinator for AsWorker {
         Self::answer(
             heard,
             Ok(CatalogueContent {
+                overflow: state.overflow.clone(),
                 protections: Vec::new(),
                 hidden: hidden.collect(),
                 written_at: String::from("2026-01-01T00:00:00Z"),
