@@ -36,10 +36,14 @@ pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     let begun = job.attempts.last().and_then(|attempt| attempt.started.parse().ok());
     let seconds = begun.map_or(0, |begun: Timestamp| now.duration_since(begun).as_secs());
     if seconds >= BEGUN && done > 0 {
-        let rate = done as f64 / seconds as f64;
+        // The leader knows the rate better, because an attempt may resume earlier work.
+        let rate = match job.seconds_left {
+            0 => done as f64 / seconds as f64,
+            left => (job.bytes_total - done).max(1) as f64 / left as f64,
+        };
         let left = (job.bytes_total - done) as f64 / rate;
         progress.text = format!("{}, {}/s", progress.text, human::size(rate as u64));
-        progress.left = format!("about {} left", human::age((left as i64).max(60)));
+        progress.left = human::time_left(left as u64);
     }
     Some(progress)
 }

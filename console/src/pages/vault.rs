@@ -68,6 +68,7 @@ struct Page {
     turn_command: String,
     turn_why: Option<String>,
     space: Space,
+    backlogs: Vec<String>,
     /// A note on the cost of adding a replica.
     copy: String,
     copy_command: String,
@@ -245,6 +246,11 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         },
         turn_why: ask.frame.who.may("FailOver"),
         space: space(clock, sweep),
+        backlogs: vault
+            .backlogs
+            .iter()
+            .map(|left| human::backlog(&left.task, left.bytes, left.seconds_left))
+            .collect(),
         facts,
         copy,
         copy_command: format!("tresor vault store add {} URL", shell::word(&vault.name)),
@@ -364,6 +370,7 @@ mod tests {
                 turn_command: name.to_owned(),
                 turn_why: Some(name.to_owned()),
                 space: space(&clock, vault.sweep.unwrap()),
+                backlogs: Vec::new(),
                 copy: name.to_owned(),
                 copy_command: name.to_owned(),
                 kit: name.to_owned(),

@@ -29,6 +29,8 @@ pub struct JobOutput {
     stage: Option<String>,
     bytes_done: u64,
     bytes_total: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seconds_left: Option<u64>,
     counts: Option<CountsOutput>,
     pub findings: u64,
     /// None if the cluster does not have the details, or not any more.
@@ -144,6 +146,7 @@ impl From<v1::Job> for JobOutput {
             stage: some(job.stage),
             bytes_done: job.bytes_done,
             bytes_total: job.bytes_total,
+            seconds_left: Some(job.seconds_left).filter(|seconds| *seconds > 0),
             // A job that has moved nothing yet has no counts.
             counts: job
                 .counts
@@ -257,6 +260,11 @@ impl JobOutput {
                 format!("{} of {}", human::size(self.bytes_done), human::size(total))
             }
             _ => String::new(),
+        };
+        let progress = match self.seconds_left.map(human::time_left) {
+            Some(left) if progress.is_empty() => left,
+            Some(left) => format!("{progress}, {left}"),
+            None => progress,
         };
         let disk = |disk: &DiskOutput| {
             let read = how_read(disk.read.as_deref());

@@ -41,6 +41,8 @@ pub(crate) struct VaultOutput {
     catalogue_at: Option<String>,
     /// None before the first garbage collection run.
     space: Option<SpaceOutput>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    backlogs: Vec<v1::Backlog>,
     /// All stores, if the vault has several.
     stores: Vec<StoreOutput>,
     /// The write quorum: how many stores must hold a complete backup.
@@ -87,6 +89,7 @@ impl From<v1::Vault> for VaultOutput {
             points: vault.points,
             bytes_stored: vault.bytes_stored,
             catalogue_at: some(vault.catalogue_at),
+            backlogs: vault.backlogs,
             space: vault
                 .sweep
                 .map(|sweep| SpaceOutput::from(sweep).in_stores(&vault.versioned)),
@@ -406,6 +409,11 @@ impl VaultOutput {
         pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
         pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
         pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));
+        pairs.extend(
+            self.backlogs
+                .iter()
+                .map(|left| ("backlog", human::backlog(&left.task, left.bytes, left.seconds_left))),
+        );
         let text = human::pairs(&pairs);
         match self.stores.as_slice() {
             [] => text,

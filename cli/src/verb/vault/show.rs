@@ -67,6 +67,8 @@ struct VaultOutput {
     damaged_manifests: usize,
     /// None if the home's node does not know it.
     space: Option<SpaceOutput>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    backlogs: Vec<tresor_proto::v1::Backlog>,
     /// The vault's current stores, if it has several.
     copies: Vec<store_shown::StoreOutput>,
 }
@@ -129,6 +131,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         space: managed
             .sweep
             .map(|sweep| SpaceOutput::from(sweep).in_stores(&managed.versioned)),
+        backlogs: managed.backlogs,
         copies: store_shown::StoreOutput::all(managed.stores),
     };
     Ok(app.screen.answer(&shown, || text(&shown, app.now)))
@@ -187,8 +190,12 @@ fn text(shown: &VaultOutput, now: Timestamp) -> String {
     ];
     let space = shown.space.iter().flat_map(|space| space.pairs(&shown.vault, now));
     let space = space.filter(|(_, value)| !value.is_empty());
+    let backlogs = shown
+        .backlogs
+        .iter()
+        .map(|left| ("backlog", human::backlog(&left.task, left.bytes, left.seconds_left)));
     let mut text = String::new();
-    for (name, value) in lines.into_iter().chain(space) {
+    for (name, value) in lines.into_iter().chain(space).chain(backlogs) {
         text.push_str(&format!("{name:<12}{value}\n"));
     }
     for ignored in &shown.keys.ignored {
