@@ -14,6 +14,7 @@ use tresor_coordinator::state::work::{BackupJob, VerifyJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_coordinator::view::catalogue::Encoder;
 use tresor_coordinator::view::convert;
+use tresor_storage::batches::testing::LocalFleet;
 use tresor_storage::catalogue::{Catalogue, SoftDeletion};
 use tresor_storage::ids::ListId;
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
@@ -132,6 +133,9 @@ pub struct Cluster {
     /// Its indexes.
     pub indexes: [Arc<MemoryIndex>; INDEXES],
     pub(super) worker: WorkerId,
+    pub(super) is_divided: std::sync::atomic::AtomicBool,
+    /// The helpers of each divided job.
+    pub(super) fleets: Mutex<Vec<Arc<LocalFleet>>>,
 }
 
 impl Cluster {
@@ -193,6 +197,8 @@ impl Cluster {
             claim,
             indexes: std::array::from_fn(|_| Arc::default()),
             worker,
+            is_divided: false.into(),
+            fleets: Mutex::default(),
         };
         (cluster, JobId(job.unwrap()))
     }

@@ -534,6 +534,10 @@ impl Port {
 
 #[async_trait]
 impl SweepPort for Port {
+    fn move_sizes(&self) -> tresor_worker::sweep::MoveSizes {
+        self.cluster.move_sizes()
+    }
+
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
         let points = self.cluster.log.read(|state| {
             let row = state.stores().get(&self.vault.id);

@@ -14,6 +14,7 @@ use tresor_coordinator::state::locks::{LockResult, LockTask};
 use tresor_coordinator::state::work::LocksJob;
 use tresor_proto::v1;
 use tresor_storage::backend::{Lock, Versions as _};
+use tresor_storage::batches::testing::HelperFn;
 use tresor_storage::locks::{AsOf, Prover, Round};
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
@@ -122,6 +123,29 @@ impl Locked {
             .in_store(Arc::new(AsOf::new(self.bucket.clone(), StoreTime::MAX)))
     }
 
+    /// Runs the batches of a round.
+    fn helper(&self, lease: &port::LeaseVault, work: &v1::LocksWork) -> HelperFn {
+        let vault = Arc::clone(&self.cluster.ground.stage.vault);
+        let (known, has_key) = (
+            (self.bucket.clone(), lease.clone(), work.clone(), (vault, self.keys())),
+            self.has_key,
+        );
+        Box::new(move |task| {
+            let (store, lease, work, vault) = known.clone();
+            Box::pin(async move {
+                let needs = locks::needs_in(store.clone(), &lease, &work, vault, &[]).await;
+                let round = Round {
+                    vault: lease.id,
+                    policy: lease.locks.get(&work.url).copied(),
+                    needs: needs.ok().filter(|_| has_key),
+                    began: store.now().await.ok()?,
+                    store,
+                };
+                round.run_batch(task).await.ok()
+            })
+        })
+    }
+
     /// Runs a job.
     pub async fn runs(&mut self, task: LockTask) -> Result<(), String> {
         self.mirrors(true);
@@ -155,7 +179,8 @@ impl Locked {
             self.bucket.now().await.unwrap(),
             told.vault.locks.get(&work.url).copied(),
         );
-        let report = locks::maintain(
+        let divider = cluster.divider(lease, self.helper(&told.vault, work));
+        let report = locks::maintain_divided(
             &Round {
                 store: self.bucket.clone(),
                 vault: vault.id,
@@ -164,6 +189,7 @@ impl Locked {
                 began,
             },
             work,
+            divider,
         )
         .await;
         self.report = report

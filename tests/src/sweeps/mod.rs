@@ -11,6 +11,7 @@ mod bucket;
 mod cluster;
 mod cycle;
 mod faults;
+mod helpers;
 mod late;
 mod lease;
 mod locked;

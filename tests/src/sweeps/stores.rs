@@ -18,6 +18,7 @@ use tresor_proto::damage::Damage;
 use tresor_storage::backend::{
     AttemptPlacement as Where, Backend, Copies, Member, Memory, PackRun as Run, WriterOutput as Put,
 };
+use tresor_storage::batches::Divider;
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::vault::{Vault, VaultReader, names};
@@ -237,6 +238,7 @@ impl Cluster {
                 lease,
                 store,
                 rows: AtomicUsize::new(rows),
+                divider: self.copy_divider(lease, store),
                 gate: Arc::clone(&gate),
             }),
             claim: self.claim,
@@ -428,6 +430,7 @@ struct Port {
     cluster: Arc<Cluster>,
     lease: Lease,
     store: u16,
+    divider: Option<Divider>,
     /// Of so many rows it still hears.
     rows: AtomicUsize,
     /// Where it waits before it asks for rows.
@@ -447,6 +450,10 @@ impl Port {
 
 #[async_trait]
 impl CopyPort for Port {
+    fn divider(&self) -> Option<Divider> {
+        self.divider.clone()
+    }
+
     async fn owed(&self, after: u64) -> Result<Vec<LeaseBacklogRow>, ControlError> {
         self.gate.pass().await;
         let max = self.rows.load(Ordering::Relaxed);

@@ -8,7 +8,7 @@ use tresor_tests::sweeps::{Cluster, How, Locked, PERIOD_DAYS, STILL};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::Rule;
 
-use super::{MOVING, disk, forget, make_small_packs, needs, run, write_somewhere};
+use super::{MOVING, disk, forget, make_small_packs, needs, run, run_at_once, write_somewhere};
 
 /// After so many days, a lock that nobody extends has ended.
 const LAPSE: i64 = PERIOD_DAYS + 9;
@@ -149,24 +149,47 @@ fn an_older_worker_gets_no_lease() {
 #[test]
 fn each_object_is_extended_once_a_week_and_garbage_is_purged() {
     run(Box::pin(async {
-        let mut store = locked().await;
-        let garbage = back_up(&store.cluster, 2).await;
-        store.waits(7).await;
-        forget(&store.cluster, garbage);
-        for _ in 0..2 {
-            store.cluster.frees_space(STILL).await;
-        }
-        store.waits(1).await;
-        assert!(store.report.bytes_retained > 256 << 10);
-        store.extensions();
-        store.waits(21).await;
-        let counts = store
-            .extensions()
-            .into_iter()
-            .filter(|(name, _)| name.starts_with(PACKS) || name.starts_with(POINTS));
-        assert_eq!(Vec::from_iter(counts.map(|(_, count)| count)), [3; 8]);
-        assert_eq!((store.report.bytes_retained, store.report.foreign), (0, 0));
+        assert_eq!(extensions_in_three_weeks(&mut locked().await).await, [3; 8]);
     }));
+}
+
+#[test]
+fn a_divided_round_extends_and_purges_as_much_and_sees_foreign_changes() {
+    run_at_once(Box::pin(async {
+        let mut store = locked().await;
+        store.cluster.divides_work();
+        // A batch runs twice if its helper is late or killed.
+        let counts = extensions_in_three_weeks(&mut store).await;
+        assert!(
+            counts.len() == 8 && counts.iter().all(|count| (3..=6).contains(count)),
+            "{counts:?}"
+        );
+        assert!(store.cluster.helped_batches() > 0);
+        store.suffers(PACKS, true);
+        store.waits(LAPSE).await;
+        assert_eq!((store.report.foreign, store.promised().len()), (4, 4));
+        assert_eq!(store.loses().await, None);
+    }));
+}
+
+/// The extensions of each pack and manifest. Also checks that garbage is purged meanwhile.
+async fn extensions_in_three_weeks(store: &mut Locked) -> Vec<u32> {
+    let garbage = back_up(&store.cluster, 2).await;
+    store.waits(7).await;
+    forget(&store.cluster, garbage);
+    for _ in 0..2 {
+        store.cluster.frees_space(STILL).await;
+    }
+    store.waits(1).await;
+    assert!(store.report.bytes_retained > 256 << 10);
+    store.extensions();
+    store.waits(21).await;
+    let counts = store
+        .extensions()
+        .into_iter()
+        .filter(|(name, _)| name.starts_with(PACKS) || name.starts_with(POINTS));
+    assert_eq!((store.report.bytes_retained, store.report.foreign), (0, 0));
+    counts.map(|(_, count)| count).collect()
 }
 
 #[test]

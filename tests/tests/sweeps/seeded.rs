@@ -390,7 +390,10 @@ impl Drop for World {
 }
 
 async fn live(seed: u64, is_damaged: bool, format: u64) {
-    let mut world = World::new(seed, is_damaged, format).await;
+    Box::pin(live_in(World::new(seed, is_damaged, format).await)).await;
+}
+
+async fn live_in(mut world: World) {
     for _ in 0..STEPS {
         Box::pin(world.step()).await;
     }
@@ -423,4 +426,16 @@ fn patched_points_stay_whatever_happens() {
 #[test]
 fn a_part_that_outlives_its_cycle_does_not_block_the_next_one() {
     run(Box::pin(live(1_798_503_798_000_012, true, 1)));
+}
+
+#[test]
+fn what_counts_stays_when_moves_have_many_shares_and_batches() {
+    for seed in seeds(0..share(SEEDS)) {
+        let _replay = Replay(seed);
+        run(Box::pin(async move {
+            let world = World::new(seed, seed % 2 == 1, 1).await;
+            world.cluster.divides_work();
+            Box::pin(live_in(world)).await;
+        }));
+    }
 }

@@ -75,6 +75,8 @@ struct World {
     backups: Vec<Backup>,
     copies: Vec<Copying>,
     history: Vec<String>,
+    /// The jobs that share a step of a cycle.
+    jobs: u32,
 }
 
 impl World {
@@ -103,6 +105,7 @@ impl World {
             backups: Vec::new(),
             copies: Vec::new(),
             history: Vec::new(),
+            jobs: 1,
         }
     }
 
@@ -203,7 +206,14 @@ impl World {
     async fn free_space(&mut self) {
         if self.cluster.due() == Due::Nothing {
             let moves_max = *self.random.pick(&[0, u64::MAX]);
-            self.cluster.begins_cycle(SweepSpec { moves_max, ..STILL }).unwrap();
+            self.cluster
+                .begins_cycle(SweepSpec {
+                    moves_max,
+                    marks: self.jobs,
+                    moves: self.jobs,
+                    ..STILL
+                })
+                .unwrap();
             self.says("a cycle begins");
         }
         for _ in 0..1 + self.random.below(5) {
@@ -482,7 +492,10 @@ impl Drop for World {
 }
 
 async fn live(seed: u64) {
-    let mut world = Box::pin(World::new(seed)).await;
+    Box::pin(live_in(Box::pin(World::new(seed)).await)).await;
+}
+
+async fn live_in(mut world: World) {
     for step in 0..STEPS {
         match step {
             KEPT_AT => world.keep(),
@@ -504,4 +517,48 @@ fn each_store_alone_restores_what_it_shows_whatever_happens() {
 #[test]
 fn marks_are_written_to_a_slow_store() {
     run_at_once(Box::pin(live(1_798_584_841_000_003)));
+}
+
+#[test]
+fn each_store_alone_restores_what_it_shows_with_late_and_killed_helpers() {
+    for seed in seeds(0..share(SEEDS)) {
+        let _replay = Replay(seed);
+        run_at_once(Box::pin(async move {
+            let mut world = Box::pin(World::new(seed)).await;
+            let cluster = Arc::clone(&world.cluster);
+            cluster.divides_work();
+            world.jobs = 2;
+            Box::pin(live_in(world)).await;
+            let new = cluster.adds_store(true).await;
+            assert_eq!(cluster.misses_in(new).await, None);
+        }));
+    }
+}
+
+#[test]
+fn helpers_fill_a_new_store_and_work_off_its_backlog() {
+    run_at_once(Box::pin(async {
+        let (cluster, mut random) = (Cluster::new().await, Random::seeded(1));
+        cluster.divides_work();
+        let mut back_up = async || {
+            for _ in 0..8 {
+                let disk = Disk::random(&mut random, 100 << 10);
+                cluster
+                    .begins(cluster.protects(), &disk, How::default())
+                    .await
+                    .unwrap()
+                    .goes_on()
+                    .await
+                    .unwrap();
+            }
+        };
+        back_up().await;
+        let store = cluster.adds_store(true).await;
+        let of_resync = cluster.helped_batches();
+        back_up().await;
+        cluster.copies_to(store).await.unwrap();
+        assert!(0 < of_resync && of_resync < cluster.helped_batches());
+        assert!(cluster.has_everything(store));
+        assert_eq!(cluster.restored_by(store).await.len(), 16);
+    }));
 }
