@@ -4,6 +4,7 @@
 //! So only the job decides that an object is lost, or was deleted on purpose.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::Semaphore;
 
 use super::{CopyOutcome, SourceLookup, Sources};
 use crate::backend::Backend;
@@ -66,8 +67,11 @@ impl BatchCopier<'_> {
             true => (names::index_segment, SEGMENTS_AT_ONCE),
             false => (names::pack, PACKS_AT_ONCE),
         };
+        // Otherwise all copies download together and then upload together, and each direction of the link idles half the time.
+        let downloads = &Semaphore::new(at_once / 2);
         let copy = |id: PackId| async move {
-            let outcome = self.from.object(self.to, &name(id), None).await;
+            let wanted = self.from.wanted(name(id), None);
+            let outcome = self.from.bring_in_turn(self.to, &wanted, Some(downloads)).await;
             outcome.map(|outcome| (id, outcome))
         };
         let mut copies = stream::iter(decode_ids(&task.objects)?)

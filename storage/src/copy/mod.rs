@@ -17,6 +17,8 @@ mod seed;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
+use tokio::sync::Semaphore;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{VaultId, hex};
@@ -108,16 +110,28 @@ impl Sources<'_> {
     }
 
     async fn bring(&self, to: &dyn Backend, wanted: &ObjectToCopy) -> Result<CopyOutcome> {
+        self.bring_in_turn(to, wanted, None).await
+    }
+
+    /// Reads the source only with a permit of `downloads`.
+    async fn bring_in_turn(
+        &self,
+        to: &dyn Backend,
+        wanted: &ObjectToCopy,
+        downloads: Option<&Semaphore>,
+    ) -> Result<CopyOutcome> {
         match wanted.there(to).await? {
             DestinationState::Whole => return Ok(CopyOutcome::There),
             DestinationState::Damaged => return self.mend(to, wanted).await,
             DestinationState::Nothing => {}
         }
+        let permit = OptionFuture::from(downloads.map(Semaphore::acquire)).await;
         let bytes = match self.find(wanted).await? {
             SourceLookup::Whole(bytes) => bytes,
             SourceLookup::Damaged(_) => return Ok(CopyOutcome::Damaged),
             SourceLookup::Missing => return Ok(CopyOutcome::Missing),
         };
+        drop(permit);
         match to.create(&wanted.name, std::slice::from_ref(&bytes)).await {
             Ok(()) => {}
             // A concurrent copy wrote the same object first.

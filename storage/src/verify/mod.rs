@@ -24,6 +24,7 @@
 
 mod examine;
 mod finding;
+mod lengths;
 mod marks;
 mod names;
 mod progress;

@@ -3,11 +3,11 @@
 //! Garbage collection deletes packs and index segments. Only the encrypted pack list says which. So without keys, gaps mean nothing once it has run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::finding::{DamageSite, Fault, FindingKind};
+use super::lengths::Lengths;
 use super::screening::Screened;
 use crate::backend::ListedObject;
 use crate::bounds::PACKS_IN_FLIGHT;
@@ -28,9 +28,9 @@ const NOTES_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Names {
     /// Lengths of packs.
-    packs: BTreeMap<Writer, BTreeMap<u32, u32>>,
+    packs: BTreeMap<Writer, Lengths>,
     /// Lengths of index segments.
-    segments: BTreeMap<Writer, BTreeMap<u32, u32>>,
+    segments: BTreeMap<Writer, Lengths>,
     /// Lengths of manifests.
     points: BTreeMap<ItemId, BTreeMap<PointId, u64>>,
     /// Names and lengths of key revisions, claims, catalogues, checkpoints of slots, lists of packs, objects of `moved/`, and the header.
@@ -82,27 +82,27 @@ impl Names {
     }
 
     pub(super) fn pack_length(&self, pack: PackId) -> Option<u64> {
-        self.packs.get(&pack.writer)?.get(&pack.seq).copied().map(u64::from)
+        self.packs.get(&pack.writer)?.get(pack.seq).map(u64::from)
     }
 
     pub(super) fn packs(&self) -> impl Iterator<Item = (PackId, u64)> {
         self.packs.iter().flat_map(|(writer, packs)| {
             packs
-                .iter()
-                .map(|(seq, length)| (PackId::new(*writer, *seq), u64::from(*length)))
+                .entries()
+                .map(|(seq, length)| (PackId::new(*writer, seq), u64::from(length)))
         })
     }
 
     pub(super) fn segments(&self) -> impl Iterator<Item = (PackId, u64)> {
         self.segments.iter().flat_map(|(writer, segments)| {
             segments
-                .iter()
-                .map(|(seq, length)| (PackId::new(*writer, *seq), u64::from(*length)))
+                .entries()
+                .map(|(seq, length)| (PackId::new(*writer, seq), u64::from(length)))
         })
     }
 
     pub(super) fn pack_count(&self) -> usize {
-        self.packs.values().map(BTreeMap::len).sum()
+        self.packs.values().map(Lengths::len).sum()
     }
 
     /// The number and the bytes of some packs.
@@ -112,8 +112,8 @@ impl Names {
     }
 
     pub(super) fn packs_of(&self, writer: Writer) -> impl Iterator<Item = PackId> {
-        let packs = self.packs.get(&writer).into_iter().flat_map(BTreeMap::keys);
-        packs.map(move |seq| PackId::new(writer, *seq))
+        let packs = self.packs.get(&writer).into_iter().flat_map(Lengths::numbers);
+        packs.map(move |seq| PackId::new(writer, seq))
     }
 
     pub(super) fn pack_after(&self, pack: PackId) -> Option<PackId> {
@@ -124,15 +124,17 @@ impl Names {
         next_listed(&self.segments, segment)
     }
 
-    /// Panics unless the segment is listed.
     pub(super) fn segment_length(&self, segment: PackId) -> u64 {
-        self.segments[&segment.writer][&segment.seq].into()
+        self.segments
+            .get(&segment.writer)
+            .and_then(|segments| segments.get(segment.seq))
+            .map_or(0, u64::from)
     }
 
     /// The average over a writer's index segments.
     pub(super) fn packs_per_segment(&self, writer: Writer) -> usize {
-        let packs = self.packs.get(&writer).map_or(0, BTreeMap::len);
-        packs.div_ceil(self.segments.get(&writer).map_or(1, BTreeMap::len))
+        let packs = self.packs.get(&writer).map_or(0, Lengths::len);
+        packs.div_ceil(self.segments.get(&writer).map_or(1, Lengths::len))
     }
 
     /// Writers that have index segments, without a gap in their numbers.
@@ -140,7 +142,7 @@ impl Names {
         let whole = self
             .segments
             .iter()
-            .filter(|(_, segments)| gaps(segments.keys().copied(), |_| true).is_empty());
+            .filter(|(_, segments)| gaps(segments.numbers(), |_| true).is_empty());
         whole.map(|(writer, _)| *writer)
     }
 
@@ -216,7 +218,7 @@ impl Names {
         }
         for (writer, segments) in &self.segments {
             let has_none = !self.packs.contains_key(writer) && !let_go.has(PackId::new(*writer, 0));
-            if has_none || (!let_go.is_any() && !gaps(segments.keys().copied(), |_| true).is_empty()) {
+            if has_none || (!let_go.is_any() && !gaps(segments.numbers(), |_| true).is_empty()) {
                 suspects.insert(*writer);
             }
         }
@@ -224,17 +226,16 @@ impl Names {
     }
 
     /// Packs of a writer that no index segment lists.
-    fn unlisted(&self, writer: Writer, packs: &BTreeMap<u32, u32>, listed: Option<&IndexedPacks>) -> Vec<u32> {
+    fn unlisted(&self, writer: Writer, packs: &Lengths, listed: Option<&IndexedPacks>) -> Vec<u32> {
         match listed {
             Some(listed) if listed.unread.contains(&writer) => Vec::new(),
             Some(listed) => packs
-                .keys()
-                .copied()
+                .numbers()
                 .filter(|seq| !listed.packs.contains_key(&PackId { writer, seq: *seq }))
                 .filter(|seq| !self.screened.has_pack(PackId::new(writer, *seq)))
                 .collect(),
             None if self.segments.contains_key(&writer) => Vec::new(),
-            None => packs.keys().copied().collect(),
+            None => packs.numbers().collect(),
         }
     }
 
@@ -247,7 +248,7 @@ impl Names {
         let_go: &CollectedPacks<'_>,
     ) -> (Vec<Fault>, Vec<String>) {
         let (mut faults, mut notes) = (Vec::new(), Vec::new());
-        let none = BTreeMap::new();
+        let none = Lengths::default();
         for writer in suspects {
             let packs = self.packs.get(writer).unwrap_or(&none);
             let segments = self.segments.get(writer).unwrap_or(&none);
@@ -278,14 +279,14 @@ impl Names {
                 ));
             }
             // Index segments are uploaded sequentially.
-            let mut gone = gaps(segments.keys().copied(), |_| true);
+            let mut gone = gaps(segments.numbers(), |_| true);
             let unlisted = self.unlisted(*writer, packs, listed);
             if let_go.is_any() && unlisted.is_empty() {
                 // An index segment is deleted with the last of its packs.
                 gone.clear();
             }
             if is_finished && !unlisted.is_empty() && gone.is_empty() {
-                gone.push(segments.keys().next_back().map_or(0, |last| last.saturating_add(1)));
+                gone.push(segments.numbers().last().map_or(0, |last| last.saturating_add(1)));
             }
             for seq in gone {
                 let name = names::index_segment(PackId { writer: *writer, seq });
@@ -351,21 +352,20 @@ impl CollectedPacks<'_> {
     }
 }
 
-fn next_listed(listed: &BTreeMap<Writer, BTreeMap<u32, u32>>, id: PackId) -> Option<PackId> {
+fn next_listed(listed: &BTreeMap<Writer, Lengths>, id: PackId) -> Option<PackId> {
     listed.range(id.writer..).find_map(|(writer, numbers)| {
-        let from = if *writer == id.writer {
-            Bound::Excluded(id.seq)
+        let seq = if *writer == id.writer {
+            numbers.number_after(id.seq)
         } else {
-            Bound::Unbounded
+            numbers.numbers().next()
         };
-        let (seq, _) = numbers.range((from, Bound::Unbounded)).next()?;
-        Some(PackId::new(*writer, *seq))
+        Some(PackId::new(*writer, seq?))
     })
 }
 
 /// A writer's missing packs below its highest sequence number.
-fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u32>, let_go: &CollectedPacks<'_>) -> Vec<u32> {
-    gaps(packs.keys().copied(), |seq| !let_go.has(PackId::new(writer, seq)))
+fn missing_packs(writer: Writer, packs: &Lengths, let_go: &CollectedPacks<'_>) -> Vec<u32> {
+    gaps(packs.numbers(), |seq| !let_go.has(PackId::new(writer, seq)))
 }
 
 /// Missing numbers below the highest present one, filtered by `should_be`; at most [`GAPS_NAMED`].

@@ -31,6 +31,8 @@ const WINDOW_LEAVES: usize = 256;
 const READS_AT_ONCE: usize = 16;
 /// Rows of footers kept, about 56 B each: footers of a thousand packs of ordinary chunks.
 const ROWS_KEPT: usize = 1 << 20;
+/// The most footers kept, however small their packs are.
+const FOOTERS_KEPT: usize = 8192;
 
 #[derive(Debug, Default)]
 pub(super) struct RecipeWalkResult {
@@ -392,8 +394,8 @@ impl<'a> Walk<'a> {
     /// The result of reading a pack's footer, cached.
     async fn footing(&self, pack: PackId) -> Result<Arc<FooterState>> {
         let weigh = |footing: &Arc<FooterState>| match footing.as_ref() {
-            FooterState::Rows(rows) => rows.len() + 16,
-            _ => 16,
+            FooterState::Rows(rows) => (rows.len() + 16).max(ROWS_KEPT / FOOTERS_KEPT),
+            _ => ROWS_KEPT / FOOTERS_KEPT,
         };
         self.footings
             .get(pack, weigh, async || self.read_footing(pack).await.map(Arc::new))

@@ -368,6 +368,10 @@ impl<'a> Scan<'a> {
             objects.len() as u64,
             objects.iter().map(|(_, length)| length).sum(),
         );
+        // The progress of a divided verify continues where its batches have left it.
+        let (packs, bytes) = self.screened_packs();
+        self.progress.add_total(packs, bytes);
+        self.progress.skip(packs, bytes);
         let (light, heavy): (Vec<_>, Vec<_>) = objects.into_iter().partition(|(_, length)| *length <= SMALL);
         let backend = self.backend();
         for (objects, at_once) in [(light, SMALL_AT_ONCE), (heavy, 2)] {

@@ -17,26 +17,18 @@ impl Root {
     /// Sends all objects below `prefix`. Stops when the receiver is dropped.
     pub(super) fn walk(&self, prefix: &str, out: &mpsc::Sender<Result<Vec<ListedObject>, BackendError>>) {
         let mut batch = Vec::with_capacity(LIST_BATCH);
-        let mut folders = vec![prefix.to_owned()];
-        while let Some(folder) = folders.pop() {
-            match self.walk_folder(&folder, &mut folders, &mut batch, out) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => {
-                    let _ = out.blocking_send(Ok(batch));
-                    let _ = out.blocking_send(Err(error));
-                    return;
-                }
-            }
-        }
+        let walked = self.walk_folder(prefix, &mut batch, out);
         let _ = out.blocking_send(Ok(batch));
+        if let Err(error) = walked {
+            let _ = out.blocking_send(Err(error));
+        }
     }
 
     /// Returns `false` if the receiver was dropped.
     fn walk_folder(
         &self,
         folder: &str,
-        folders: &mut Vec<String>,
+
         batch: &mut Vec<ListedObject>,
         out: &mpsc::Sender<Result<Vec<ListedObject>, BackendError>>,
     ) -> Result<bool, BackendError> {
@@ -66,7 +58,10 @@ impl Root {
                         let source = "directories are nested too deeply (a link to a directory above?)";
                         return Err(BackendError::refused("list", folder, source));
                     }
-                    folders.push(format!("{folder}{name}/"));
+                    // A queue of directories would grow with the vault.
+                    if !self.walk_folder(&format!("{folder}{name}/"), batch, out)? {
+                        return Ok(false);
+                    }
                 }
                 FileType::RegularFile => {
                     let length = u64::try_from(stat.st_size).unwrap_or_default();
