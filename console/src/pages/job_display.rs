@@ -35,7 +35,7 @@ pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     };
     let begun = job.attempts.last().and_then(|attempt| attempt.started.parse().ok());
     let seconds = begun.map_or(0, |begun: Timestamp| now.duration_since(begun).as_secs());
-    if seconds >= BEGUN && done > 0 {
+    if job.seconds_left > 0 || seconds >= BEGUN && done > 0 {
         // The leader knows the rate better, because an attempt may resume earlier work.
         let rate = match job.seconds_left {
             0 => done as f64 / seconds as f64,

@@ -88,6 +88,14 @@ impl State {
         rows.map(|((_, id), batch)| (*id, batch))
     }
 
+    /// The workers that run batches of a job.
+    pub fn helpers_of(&self, job: JobId) -> impl Iterator<Item = WorkerId> {
+        self.batches_of(job).filter_map(|(_, batch)| match batch {
+            Batch::Open(id) => Some(self.jobs.get(id)?.running()?.worker),
+            Batch::Done(_) => None,
+        })
+    }
+
     /// For a batch, the divided job. For any other job, that job.
     pub fn whole_job<'s>(&'s self, job: &'s Job) -> &'s Job {
         let divided = job.spec.work.batch().and_then(|batch| self.jobs.get(&batch.of));

@@ -266,6 +266,8 @@ impl JobOutput {
             Some(left) => format!("{progress}, {left}"),
             None => progress,
         };
+        // A divided job has counted only the requests of its batches so far.
+        let moved = moved.filter(|_| progress.is_empty());
         let disk = |disk: &DiskOutput| {
             let read = how_read(disk.read.as_deref());
             format!("{} {}{read}", disk.name, human::size(disk.size))

@@ -168,6 +168,16 @@ fn runs(seen: ClusterView<'_>, id: JobId, job: &Job) -> Vec<String> {
             progress.bytes_total
         ));
     }
+    let helpers = Vec::from_iter(
+        seen.state
+            .helpers_of(id)
+            .map(|helper| convert::worker_name(seen.state, helper)),
+    );
+    match helpers.len() {
+        0 => {}
+        1..=WORKERS_NAMED => because.push(format!("Other workers run batches of it: {}.", helpers.join(", "))),
+        count => because.push(format!("{count} other workers run batches of it.")),
+    }
     for (store, relays) in relays(seen.state, seen.presence, attempt.worker, job, seen.now_ms) {
         let row = seen.state.stores().get(&job.spec.vault);
         let url = row
