@@ -98,7 +98,7 @@ long() {
         step releases scripts/previous.sh
         # One test measures the program as people run it. With these packages, the benchmarks share its build.
         if grep -q 'console::large::' "$work/chosen"; then
-            step 'release build' env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --locked -p tresor -p tresor-benches --bin tresor
+            step 'release build' env RUSTC_WORKSPACE_WRAPPER= cargo build --release --locked -p tresor -p tresor-benches --bin tresor
         fi
         step tests tests long -E "$filter"
     elif [ "$checks" = 0 ]; then
