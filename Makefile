@@ -30,6 +30,7 @@ help: ## show this list
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
 	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or scripts, benches, docs, libraries, licences, deployment."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
+	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
@@ -120,10 +121,12 @@ bench-space: ## measure what it costs to free space (a year of backups, and 100 
 	@release=$${CARGO_TARGET_DIR:-target}/release; \
 	"$$release/tresor-space" --tresor "$$release/tresor" --work "$(CACHE)/bench" --out benches/results
 
-bench-fleet: ## measure 4, 16 and 64 real workers under bandwidth limits (needs root, and ten minutes)
+bench-fleet: ## measure 4, 16 and 64 real workers under bandwidth limits (needs root, 16 GB of memory, and half an hour)
 	@scripts/install-deps.sh build
-	cargo build --release --locked -p tresor -p tresor-benches --bin tresor
-	@unshare --net sh -c 'ip link set lo up && exec /usr/bin/python3 -B benches/fleet/main.py "$$@"' - $(PROGRAM) "$(CACHE)/bench"
+	cargo build --release --locked -p tresor -p tresor-benches --bin tresor --bin tresor-many-packs
+	@for part in $(or $(ONLY),backups maintenance); do \
+		unshare --net --mount sh -c 'ip link set lo up && exec /usr/bin/python3 -B "$$@"' - benches/fleet/$$part.py $(PROGRAM) "$(CACHE)/bench" || exit; \
+	done
 
 bench-failover: ## measure replication, replicas and failback with two libvirt daemons (needs root, and ten minutes)
 	@scripts/install-deps.sh build machines

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import time
 import urllib.request
@@ -27,6 +28,7 @@ class Cluster:
     def __init__(self, program: Path, folder: Path, first_port: int) -> None:
         self.program, self.folder, self.first_port = program, folder, first_port
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.arguments: dict[str, Sequence[object]] = {}
         self.coordinators: list[str] = []
         self.workers: list[str] = []
         (folder / "disks").mkdir(parents=True)
@@ -59,9 +61,17 @@ class Cluster:
         return self.call("admin", "--cluster", "bench", *arguments)
 
     def spawn(self, name: str, *arguments: object) -> None:
+        self.arguments[name] = arguments
         command = [str(self.program), "--home", str(self.folder / name), *map(str, arguments)]
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def restart(self, name: str, stop: signal.Signals = signal.SIGINT) -> None:
+        """The new process runs the cluster's current program."""
+        self.processes[name].send_signal(stop)
+        self.processes[name].wait()
+        self.spawn(name, *self.arguments[name])
+        wait_until(f"{name} is ready again", lambda: self.page(name, "readyz").startswith("ready"))
 
     def save_token(self, name: str, token: str) -> Path:
         path = self.folder / f"{name}.token"
@@ -80,7 +90,8 @@ class Cluster:
         self.coordinators.append(name)
         wait_until(f"{name} is ready", lambda: self.page(name, "readyz").startswith("ready"))
 
-    def start(self, coordinators: int, workers: int) -> None:
+    def start(self, coordinators: int, workers: int, separate_index: bool = False) -> None:
+        """With `separate_index`, the first worker has all index slots, and runs no jobs."""
         first = self.address("c1")
         founded = self.call("c1", "cluster", "init", "bench", "--address", first, "--coordinator", "c1")
         self.start_coordinator("c1")
@@ -98,8 +109,11 @@ class Cluster:
             )
         joining = ["--join", ",".join(map(self.address, self.coordinators)), "--token-file", self.join_token("worker")]
         for name in (f"w{number}" for number in range(1, workers + 1)):
-            ports = ["--serve-address", self.address(name), "--metrics-address", self.address(name, 1)]
-            self.spawn(name, "worker", "start", "--name", name, "--label", "pool=all", *ports, *joining)
+            role = ["--serve-address", self.address(name)]
+            if separate_index:
+                role = ["--no-slots"] if self.workers else [*role, "--no-jobs"]
+            options = ["--label", "pool=all", "--metrics-address", self.address(name, 1), *role, *joining]
+            self.spawn(name, "worker", "start", "--name", name, *options)
             self.workers.append(name)
         wait_until(
             "all workers have joined", lambda: len(self.slots()) == workers and sum(self.slots().values()) == SLOTS
@@ -121,9 +135,48 @@ class Cluster:
         except OSError:
             return ""
 
+    def metric(self, process: str, name: str, **labels: str) -> float:
+        """The sum of the series with these labels."""
+        lines = [line for line in self.page(process, "metrics").splitlines() if line.startswith(name)]
+        wanted = [f'{label}="{value}"' for label, value in labels.items()]
+        return sum(float(line.split()[-1]) for line in lines if all(label in line for label in wanted))
+
+    def worker_metric(self, name: str, **labels: str) -> float:
+        return sum(self.metric(worker, name, **labels) for worker in self.workers)
+
     def heartbeats(self) -> float:
-        lines = (line for name in self.workers for line in self.page(name, "metrics").splitlines())
-        return sum(float(line.split()[-1]) for line in lines if line.startswith("tresor_worker_beats_total"))
+        return self.worker_metric("tresor_worker_beats_total")
+
+    def peak_memory(self, name: str) -> int:
+        """The most resident bytes since the process started."""
+        status = Path(f"/proc/{self.processes[name].pid}/status").read_text()
+        return int(status.partition("VmHWM:")[2].split()[0]) << 10
+
+    def limit_workers(self, bytes_per_second: int) -> None:
+        rate = f"{bytes_per_second}B/s"
+        for worker in self.workers:
+            self.run("limit", "set", "worker", worker, "--upload", rate, "--download", rate)
+
+    def is_idle(self) -> bool:
+        return not any(self.run("job", "list", "--state", state)["jobs"] for state in ("queued", "running"))
+
+    def is_replicated(self) -> bool:
+        stores = self.run("vault", "store", "list", "main")["stores"]
+        return all(store["state"] == "whole" and store["behind_points"] == 0 for store in stores)
+
+    def collect_garbage(self) -> None:
+        """Forgets one point, and waits for the vault's first run. That run condemns packs and moves none."""
+
+        def has_ended() -> bool:
+            space = self.run("vault", "show", "main")["space"]
+            return bool(space and space["ended_at"])
+
+        self.run("point", "remove", "--forget", "--yes", self.run("point", "list")["points"][0]["point"])
+        wait_until("the run ends", has_ended)
+
+    def add_replica(self, url: str) -> None:
+        """Starts the first copy, and does not wait for it."""
+        self.run("vault", "store", "add", "main", url, "--role", "follows", "--yes", "--detach")
 
     def worker_cpu_ms(self) -> float:
         """The processor time of all workers so far. Linux derives a process's clock from its id."""
@@ -154,8 +207,12 @@ class Cluster:
         self.run("apply", "-f", self.folder / "items.toml", "--yes")
         return items
 
+    def jobs(self, kind: str, state: str) -> list[Any]:
+        """At most one of them."""
+        return list(self.run("job", "list", "--kind", kind, "--state", state, "--limit", 1)["jobs"])
+
     def backups(self, state: str) -> list[Any]:
-        return list(self.run("job", "list", "--kind", "backup", "--state", state, "--limit", 1)["jobs"])
+        return self.jobs("backup", state)
 
     def back_up(self, group: str) -> float:
         """Backs up a group's items, and returns the seconds until the last has ended."""

@@ -1,7 +1,9 @@
 """The figures of the fleet benchmark, as a table and as a chart."""
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 
 
 @dataclass
@@ -34,6 +36,14 @@ ROWS: list[tuple[str, Column]] = [
     ("use of a shared store limit, %", lambda fleet: 100 * fleet.shared_limit_used),
     ("heartbeats for each backup under that limit", lambda fleet: fleet.heartbeats_per_backup),
 ]
+
+
+def machine() -> str:
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
+    model = next(
+        (line.partition(":")[2].strip() for line in lines if line.startswith("model name")), "an unknown processor"
+    )
+    return f"{os.cpu_count()} cores of {model}"
 
 
 def number(value: float) -> str:

@@ -1,6 +1,6 @@
 """Measures fleets of real workers: their throughput, the cost of a backup, and the cost of idling.
 
-Usage: main.py PROGRAM WORK_FOLDER [WORKERS...]. It uses fixed ports, so run it in a network namespace.
+Usage: backups.py PROGRAM WORK_FOLDER [WORKERS...]. It uses fixed ports, so run it in a network namespace.
 It writes a report to benches/results, and the chart to docs/images.
 """
 
@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from cluster import Cluster
-from report import FleetFigures, IdleVaultFigures, chart, markdown
+from report import FleetFigures, IdleVaultFigures, chart, machine, markdown
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 # One host runs all workers. With this little bandwidth, the limit holds each worker back, and not the processor.
@@ -95,14 +95,6 @@ def use_vaults(cluster: Cluster, numbers: range) -> None:
         cluster.create_vault(vault)
         cluster.protect(vault, ["w1"], 1 << 20, vault)
         cluster.back_up(vault)
-
-
-def machine() -> str:
-    lines = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next(
-        (line.partition(":")[2].strip() for line in lines if line.startswith("model name")), "an unknown processor"
-    )
-    return f"{os.cpu_count()} cores of {model}"
 
 
 def main() -> None:
