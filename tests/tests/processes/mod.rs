@@ -23,6 +23,7 @@ mod broken_hosts;
 mod chaos;
 mod console;
 mod damage;
+mod divided;
 mod drills;
 mod files;
 mod full_disk;

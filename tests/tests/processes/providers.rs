@@ -11,6 +11,10 @@ fn run(file: &str, case: &str) {
 }
 
 pub(super) fn run_case(script: &str, case: &str) {
+    run_case_with(script, case, &[]);
+}
+
+pub(super) fn run_case_with(script: &str, case: &str, arguments: &[&Path]) {
     // Tresor runs only root's providers.
     if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
         return;
@@ -22,6 +26,7 @@ pub(super) fn run_case(script: &str, case: &str) {
             .arg(script)
             .arg(program())
             .arg(case)
+            .args(arguments)
             .status()
             .unwrap()
             .success()
