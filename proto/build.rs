@@ -44,12 +44,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         "FailoverPreview",
         "KeyAccess",
         "Backlog",
+        "ItemCopies",
         "ApplyRecoveryPlanResponse",
     ];
     // The entries of a configuration file are these messages.
     let filed = [
         "PolicySpec",
         "DrillSchedule",
+        "BackupCopies",
         "DrillChecks",
         "ItemSpec",
         "AdminDisk",

@@ -41,7 +41,11 @@ pub mod consistency;
 pub mod counts;
 pub mod durable;
 pub mod escaped;
+#[doc(hidden)]
+pub mod exclusion;
 pub mod failure;
+#[doc(hidden)]
+pub mod glob;
 pub mod human;
 pub mod ids;
 pub mod key_file;
@@ -59,6 +63,8 @@ pub mod rule;
 pub mod seeded;
 pub mod shell;
 pub mod splitmix;
+#[doc(hidden)]
+pub mod storage_class;
 pub mod targets;
 pub mod trusted_program;
 #[doc(hidden)]

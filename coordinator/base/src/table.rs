@@ -176,6 +176,14 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         Some(row)
     }
 
+    /// Moves a row to another key, if it exists.
+    #[doc(hidden)]
+    pub fn rename(&mut self, from: &K, to: K) {
+        if let Some(row) = self.remove(from) {
+            self.insert(to, row);
+        }
+    }
+
     /// Like `get`, but a missing row is a refusal.
     pub fn known(&self, what: &str, key: &K) -> Result<&V, Refusal>
     where

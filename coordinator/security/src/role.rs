@@ -18,6 +18,7 @@
 //! | peer |  |  |  |  |  | x |  |
 //! | agent |  |  |  |  |  |  | x |
 //! | renew |  |  |  |  |  | x | x |
+//! | manage-channels | x |  |  |  |  |  |  |
 //!
 //! The roles follow common usage. An operator does the daily work, and can undo all of it. Only an admin may destroy recovery points
 //! permanently, give out keys, or grant rights. A restorer can read all backed-up data, so this role is separate from read-only.
@@ -83,6 +84,8 @@ pub enum Permission {
     Agent,
     /// Renew the caller's own certificate.
     Renew,
+    /// Notification channels. A tenant has this permission for its own channels.
+    ManageChannels,
 }
 
 impl Permission {
@@ -104,6 +107,7 @@ impl Permission {
             Self::Peer => "peer",
             Self::Agent => "agent",
             Self::Renew => "renew",
+            Self::ManageChannels => "manage-channels",
         }
     }
 }
@@ -125,7 +129,9 @@ pub fn allows(standing: CallerRole, permission: Permission) -> bool {
                 P::RunBackup | P::RunVerify | P::ManageJobs | P::ManageItems | P::ManagePolicies | P::ManageHolds => {
                     &[Role::Admin, Role::Operator]
                 }
-                P::RemovePoints | P::ManageVaults | P::ManageCluster | P::ManageTokens => &[Role::Admin],
+                P::RemovePoints | P::ManageVaults | P::ManageCluster | P::ManageTokens | P::ManageChannels => {
+                    &[Role::Admin]
+                }
                 P::Peer | P::Agent | P::Renew => &[],
             };
             roles.contains(&role)
@@ -141,7 +147,7 @@ mod tests {
 
     impl Permission {
         /// All of them, in the order of the table.
-        const ALL: [Self; 16] = [
+        const ALL: [Self; 17] = [
             Self::ReadState,
             Self::ReadAudit,
             Self::RunBackup,
@@ -158,6 +164,7 @@ mod tests {
             Self::Peer,
             Self::Agent,
             Self::Renew,
+            Self::ManageChannels,
         ];
     }
 
@@ -191,8 +198,8 @@ mod tests {
         let mut all = Permission::ALL.to_vec();
         all.sort_unstable();
         all.dedup();
-        // The last one is `Renew`; its number is how many come before it.
-        assert_eq!(all.len(), Permission::Renew as usize + 1);
+        // The last one is `ManageChannels`; its number is how many come before it.
+        assert_eq!(all.len(), Permission::ManageChannels as usize + 1);
     }
 
     #[test]

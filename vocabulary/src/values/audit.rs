@@ -126,12 +126,15 @@ closed_set! {
         SetLimit = "set limit",
         SetLocks = "set locks",
         SetQuota = "set quota",
+        SetStorageClass = "set storage class",
         SetSignIn = "set sign-in",
         SignIn = "sign in",
         SignOut = "sign out",
         SingleSignOn = "single sign-on",
         SkipStep = "skip step",
         StartBackup = "start backup",
+        StartBackupCopy = "start backup copy",
+        MoveItem = "move item",
         StartCatalogue = "start catalogue",
         StartDrill = "start drill",
         StartFailover = "start failover",
@@ -299,8 +302,11 @@ impl AuditAction {
             | Self::SetLimit
             | Self::SetLocks
             | Self::SetQuota
+            | Self::SetStorageClass
             | Self::SkipStep
             | Self::StartBackup
+            | Self::StartBackupCopy
+            | Self::MoveItem
             | Self::StartCatalogue
             | Self::StartDrill
             | Self::StartVerify

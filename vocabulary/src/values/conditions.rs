@@ -15,6 +15,7 @@ closed_set! {
         Lock = "lock",
         Drill = "drill",
         Plan = "recovery plan",
+        BackupCopy = "backup copy",
     }
 }
 
@@ -86,6 +87,19 @@ closed_set! {
         PlanRpoMissed = "plan rpo missed",
         /// A run has halted, a drill has failed, or a host has a problem.
         PlanNotReady = "plan not ready",
+        /// The plan does not accept an excluded disk of the VM.
+        PlanLacksDisk = "plan lacks disk",
+
+        CopiesCurrent = "copies current",
+        /// A point has been due for its backup copy for less than a day.
+        CopyPending = "copy pending",
+        NoCopy = "no copy",
+        CopyLate = "copy late",
+        CopyDamaged = "copy damaged",
+        /// A store, the key or the locks of the vault with the backup copies have a problem.
+        CopyAtRisk = "copy at risk",
+        /// The policy came from another site or a recovery, and this cluster lacks its target vault.
+        CopyTargetMissing = "copy target missing",
     }
 }
 
@@ -101,7 +115,7 @@ impl ConditionReason {
     }
 
     const fn meaning(self) -> (ConditionKind, ConditionState) {
-        use ConditionKind::{Drill, Key, Lock, Plan, Point, Replica, Source, Store};
+        use ConditionKind::{BackupCopy, Drill, Key, Lock, Plan, Point, Replica, Source, Store};
         use ConditionState::{False, True, Unknown};
         match self {
             Self::PointCurrent => (Point, True),
@@ -129,8 +143,11 @@ impl ConditionReason {
             Self::DrillFailed => (Drill, False),
             Self::DrillOverdue | Self::NoDrill => (Drill, Unknown),
             Self::PlanReady => (Plan, True),
-            Self::PlanRpoMissed | Self::PlanNotReady => (Plan, False),
+            Self::PlanRpoMissed | Self::PlanLacksDisk | Self::PlanNotReady => (Plan, False),
             Self::PlanSeeding => (Plan, Unknown),
+            Self::CopiesCurrent | Self::CopyPending => (BackupCopy, True),
+            Self::CopyLate | Self::CopyDamaged | Self::CopyTargetMissing => (BackupCopy, False),
+            Self::NoCopy | Self::CopyAtRisk => (BackupCopy, Unknown),
         }
     }
 }

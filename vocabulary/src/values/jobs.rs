@@ -62,6 +62,10 @@ closed_set! {
         /// A task of a recovery plan.
         Recovery = "recovery",
         Locks = "locks",
+        /// Copies a point into another vault.
+        BackupCopy = "backup copy",
+        /// Moves an item and its points into another vault.
+        Move = "move",
     }
 }
 

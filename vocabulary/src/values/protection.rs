@@ -123,5 +123,8 @@ closed_set! {
         Hold = "hold",
         KeepUntil = "keep-until",
         StandbyKey = "standby's key",
+        StorageClass = "storage class",
+        BackupCopy = "backup copy",
+        ExcludedDisk = "excluded disk",
     }
 }
