@@ -9,5 +9,6 @@ mod conformance;
 mod copies;
 mod proxy;
 mod renewal;
+mod storage_classes;
 mod throttled;
 mod versions;

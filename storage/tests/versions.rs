@@ -6,21 +6,26 @@ use tresor_vocabulary::lock::{LockPolicy, StoreTime};
 
 use super::answers::{Reply, Server};
 
-/// Lists two pages, puts a pack, and extends, reads and deletes a lock. Each of `expected` must be in one of the requests.
-async fn speaks(url: &str, pages: [String; 2], lock: &str, expected: &[&str]) {
-    let head = format!("ETag: \"1\"\r\nDate: Tue, 01 Jan 2030 00:00:00 GMT\r\n{lock}");
-    let bodies = pages.into_iter().chain(vec![String::new(); 5]);
-    let server = Server::start(bodies.map(|body| Reply::Say(200, head.clone(), body.into())).collect()).await;
+/// The settings for the provider that `url` names.
+pub(super) fn config_for(url: &str, server: &Server) -> StoreConfig {
     let is_google = url.starts_with("gs");
     let key = if is_google {
         r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#
     } else {
         "a2V5"
     };
-    let config = StoreConfig {
+    StoreConfig {
         secret_access_key: Some(Secret::new(key)),
         ..server.config(1)
-    };
+    }
+}
+
+/// Lists two pages, puts a pack, and extends, reads and deletes a lock. Each of `expected` must be in one of the requests.
+async fn speaks(url: &str, pages: [String; 2], lock: &str, expected: &[&str]) {
+    let head = format!("ETag: \"1\"\r\nDate: Tue, 01 Jan 2030 00:00:00 GMT\r\n{lock}");
+    let bodies = pages.into_iter().chain(vec![String::new(); 5]);
+    let server = Server::start(bodies.map(|body| Reply::Say(200, head.clone(), body.into())).collect()).await;
+    let config = config_for(url, &server);
     let policy = LockPolicy {
         period: 86_400,
         is_governance: false,

@@ -21,6 +21,7 @@ use object_store::{
     GetOptions, GetRange, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
 use tresor_vocabulary::lock::LockPolicy;
+use tresor_vocabulary::storage_class::{PACK_BYTES_MIN, StorageClass};
 
 use super::metered::Counters;
 use super::renewal::Client;
@@ -35,6 +36,13 @@ use super::{Lock, Versions as _};
 use crate::locks::is_locked_at_put;
 use crate::throttle::{Direction, ThrottleChain};
 
+/// What a vault asks of the objects that it puts into a bucket.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PutTerms {
+    pub(super) lock: Option<LockPolicy>,
+    pub(super) pack_class: Option<StorageClass>,
+}
+
 /// A store under a prefix of a bucket.
 #[derive(Clone)]
 pub struct ObjectBackend {
@@ -47,6 +55,7 @@ pub struct ObjectBackend {
     pace: ThrottleChain,
     counters: Arc<Counters>,
     lock: Option<LockPolicy>,
+    pack_class: Option<StorageClass>,
     /// The version that ranged reads get.
     version: Option<String>,
 }
@@ -65,15 +74,17 @@ impl ObjectBackend {
             patience: Arc::new(Retrier::new(config.retry, Some(Arc::clone(&counters)))),
             counters,
             lock: None,
+            pack_class: None,
             version: None,
             pace: ThrottleChain::default(),
         }
     }
 
-    pub(super) fn paced(&self, pace: ThrottleChain, lock: Option<LockPolicy>) -> Self {
+    pub(super) fn paced(&self, pace: ThrottleChain, terms: PutTerms) -> Self {
         Self {
             pace,
-            lock,
+            lock: terms.lock,
+            pack_class: terms.pack_class,
             ..self.clone()
         }
     }
@@ -106,6 +117,12 @@ impl ObjectBackend {
             ..PutOptions::default()
         };
         options.extensions.insert(PacedBody::new(payload.clone(), &self.pace));
+        let is_large_pack = name.starts_with(crate::vault::names::PACKS) && payload.content_length() >= PACK_BYTES_MIN;
+        if let Some(class) = self.pack_class.filter(|_| is_large_pack) {
+            options
+                .attributes
+                .insert(object_store::Attribute::StorageClass, class.name().into());
+        }
         if let Some(policy) = self.lock.filter(|_| is_locked_at_put(name)) {
             let lock = Lock::at(self.now().await?, policy);
             options.extensions.insert(PutLock(self.client.stores().versions, lock));

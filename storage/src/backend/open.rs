@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tresor_vocabulary::lock::{LockPolicy, StoreTime};
+use tresor_vocabulary::storage_class::StorageClass;
 use url::Url;
 use zeroize::Zeroizing;
 
 use super::flight::{Bounded, FlightBounds, FlightPermits};
 use super::metered::{Counters, Metered};
+use super::object::PutTerms;
 use super::relay::{Relay, Relayed};
 use super::renewal::{Client, Renewal};
 use super::retry::{RetryPolicy, Retrying};
@@ -97,11 +99,11 @@ pub struct OpenStore {
     stack: Stack,
     folder: Option<FileBackend>,
     versions: Option<Arc<dyn Versions>>,
-    lock: Option<LockPolicy>,
+    terms: PutTerms,
 }
 
 /// Makes the store with its wrappers for a job.
-type Stack = Arc<dyn Fn(ThrottleChain, Option<LockPolicy>) -> Arc<dyn Backend> + Send + Sync>;
+type Stack = Arc<dyn Fn(ThrottleChain, PutTerms) -> Arc<dyn Backend> + Send + Sync>;
 
 impl OpenStore {
     /// Opens a read-only store through a relay.
@@ -114,13 +116,13 @@ impl OpenStore {
             &counters,
         );
         Self {
-            backend: stack(ThrottleChain::default(), None),
+            backend: stack(ThrottleChain::default(), PutTerms::default()),
             counters,
             url: url.to_owned(),
             stack,
             folder: None,
             versions: None,
-            lock: None,
+            terms: PutTerms::default(),
         }
     }
 
@@ -136,7 +138,7 @@ impl OpenStore {
     #[must_use]
     pub fn throttled(&self, pace: ThrottleChain) -> Self {
         Self {
-            backend: (self.stack)(pace, self.lock),
+            backend: (self.stack)(pace, self.terms),
             ..self.clone()
         }
     }
@@ -145,10 +147,21 @@ impl OpenStore {
     #[must_use]
     pub fn locked(self, policy: LockPolicy) -> Self {
         Self {
-            lock: Some(policy),
+            terms: PutTerms {
+                lock: Some(policy),
+                ..self.terms
+            },
             ..self
         }
         .throttled(ThrottleChain::default())
+    }
+
+    /// As [`Self::locked`], for a view that puts packs into a storage class.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_pack_class(mut self, class: StorageClass) -> Self {
+        self.terms.pack_class = Some(class);
+        self.throttled(ThrottleChain::default())
     }
 
     /// The versions of a bucket. Fails for any other store.
@@ -163,12 +176,12 @@ impl OpenStore {
     pub fn behind<B: Backend>(self, wrap: impl Fn(Arc<dyn Backend>) -> B + Send + Sync + 'static) -> Self {
         Self {
             backend: Arc::new(wrap(self.backend)),
-            stack: Arc::new(move |pace, lock| Arc::new(wrap((self.stack)(pace, lock)))),
+            stack: Arc::new(move |pace, terms| Arc::new(wrap((self.stack)(pace, terms)))),
             counters: self.counters,
             url: self.url,
             folder: self.folder,
             versions: self.versions,
-            lock: self.lock,
+            terms: self.terms,
         }
     }
 }
@@ -248,35 +261,35 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
                     let counters = Arc::clone(&counters);
                     Arc::new(move |pace, _| {
                         Arc::new(Metered::new(
-                            past.through(Arc::new(store.paced(pace, None))),
+                            past.through(Arc::new(store.paced(pace, PutTerms::default()))),
                             Arc::clone(&counters),
                         ))
                     })
                 }
-                None => stack(move |pace, lock| store.paced(pace, lock), config, bounds, &counters),
+                None => stack(move |pace, terms| store.paced(pace, terms), config, bounds, &counters),
             }
         }
     };
     Ok(OpenStore {
-        backend: stack(ThrottleChain::default(), None),
+        backend: stack(ThrottleChain::default(), PutTerms::default()),
         counters,
         url: normal,
         stack,
         folder,
         versions,
-        lock: None,
+        terms: PutTerms::default(),
     })
 }
 
 fn stack<B: Backend>(
-    paced: impl Fn(ThrottleChain, Option<LockPolicy>) -> B + Send + Sync + 'static,
+    paced: impl Fn(ThrottleChain, PutTerms) -> B + Send + Sync + 'static,
     config: &StoreConfig,
     bounds: FlightBounds,
     counters: &Arc<Counters>,
 ) -> Stack {
     let (counters, retry, flight) = (Arc::clone(counters), config.retry, Arc::new(FlightPermits::new(bounds)));
-    Arc::new(move |pace, lock| {
-        let metered = Metered::new(paced(pace.clone(), lock), Arc::clone(&counters));
+    Arc::new(move |pace, terms| {
+        let metered = Metered::new(paced(pace.clone(), terms), Arc::clone(&counters));
         let limited = Bounded::sharing(metered, bounds, Arc::clone(&flight), pace);
         Arc::new(Retrying::new(limited, retry).counting(Arc::clone(&counters)))
     })
