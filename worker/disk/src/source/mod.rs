@@ -201,6 +201,12 @@ pub trait DiskSource: Send + Sync + 'static {
         DiskAttributes::default()
     }
 
+    /// Whether this is the disk of a recovery point, which no restore can be writing to.
+    #[doc(hidden)]
+    fn is_point(&self) -> bool {
+        false
+    }
+
     /// Extents inside `within` that may hold non-zero data: ascending, disjoint, none adjacent. Everything else reads as zeros.
     ///
     /// `within` is cut at the disk's end. Costs a few calls per extent: ask for large ranges (a GiB) at once.

@@ -8,11 +8,9 @@
 //!
 //! The log forgets removed points after some time. So old points that we removed while the store was offline return in the same way, except short ones.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::BytesMut;
 use tresor_proto::stored_texts::Hold;
 use tresor_storage::index::MemoryIndex;
 use tresor_storage::manifest::Manifest;
@@ -21,13 +19,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
-use tresor_worker_disk::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
-use tresor_worker_host::extent::Extent;
-use tresor_worker_pipeline::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
+use tresor_worker_pipeline::backup::{self, BackupRequest, Engine, point_source};
 use tresor_worker_pipeline::control::catalogue::read_newest_whole;
 use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session, manifests};
 use tresor_worker_pipeline::error::WorkerError;
-use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
 
 use super::{Copier, CopyError, names_in};
 use crate::sweep::deleting::delete_all;
@@ -140,47 +135,7 @@ impl Copier<'_> {
     async fn request(&self, branch: &Manifest) -> Result<BackupRequest, WorkerError> {
         let reader = Arc::new(VaultReader::new(Arc::clone(&self.there), None));
         reader.moves().list().await;
-        let disks = branch.disks.iter().map(|disk| BackupDisk {
-            name: disk.name.clone(),
-            source: Arc::new(PointSource {
-                disk: PointDisk::new(Arc::clone(&reader), disk.root),
-                is_live: branch.live,
-                description: SourceDescription {
-                    kind: if disk.source_kind == "nbd" {
-                        SourceKind::Nbd
-                    } else {
-                        SourceKind::File
-                    },
-                    format: disk.source_format.parse().unwrap_or(DiskFormat::Raw),
-                    path: branch.object_name().into(),
-                    looks_like: None,
-                },
-            }),
-            changes: Changes::Unknown,
-            follows: None,
-            sector_size: disk.sector_size,
-        });
-        let mut files = Vec::new();
-        for name in BTreeSet::from_iter(branch.attachments.iter().map(|part| &part.name)) {
-            let bytes = attachments::read(&reader, branch, name).await?;
-            files.extend(bytes.map(|bytes| (name.clone(), bytes.into())));
-        }
-        Ok(BackupRequest {
-            item: branch.item,
-            item_name: branch.item_name.clone(),
-            point: self.saved_id(branch.point),
-            disks: disks.collect(),
-            files,
-            parent: None,
-            time: branch.time.clone(),
-            keep_until: branch.keep_until.clone(),
-            consistency: branch.consistency,
-            consistency_reason: branch.consistency_reason.clone(),
-            allow_live: true,
-            effort: Effort::default(),
-            when_read: None,
-            lineage: branch.lineage,
-        })
+        point_source::request(&reader, branch, self.saved_id(branch.point)).await
     }
 
     /// ◆ Two returning stores may have the same point. With one id, the job of each would replace the manifest of the other.
@@ -209,62 +164,6 @@ impl Control for Uncommitted {
     }
 
     async fn close_session(&self, _: SessionId) {}
-}
-
-/// A disk of a point, as the source of a backup.
-struct PointSource {
-    disk: PointDisk,
-    /// The disk changed while the point was made.
-    is_live: bool,
-    description: SourceDescription,
-}
-
-impl PointSource {
-    fn failed(&self, error: tresor_storage::Error) -> SourceError {
-        SourceError::Io {
-            operation: "read",
-            path: self.description.path.clone(),
-            source: std::io::Error::other(error),
-        }
-    }
-}
-
-#[async_trait]
-impl DiskSource for PointSource {
-    fn size(&self) -> u64 {
-        self.disk.size()
-    }
-
-    fn description(&self) -> &SourceDescription {
-        &self.description
-    }
-
-    async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
-        // Holes read as zeros without any request, and a backup stores no zeros.
-        let length = within.length.min(self.size().saturating_sub(within.offset));
-        Ok(Vec::from_iter((length > 0).then_some(Extent { length, ..within })))
-    }
-
-    async fn read(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, SourceError> {
-        let pieces = self.disk.read(offset, buffer.len() as u64).await;
-        buffer.clear();
-        for piece in pieces.map_err(|error| self.failed(error))? {
-            match piece {
-                Piece::Data(bytes) => buffer.extend_from_slice(&bytes),
-                Piece::Hole(length) => buffer.resize(buffer.len() + length as usize, 0),
-            }
-        }
-        Ok(buffer)
-    }
-
-    async fn finish(&self) -> Result<ReadStability, SourceError> {
-        Ok(match self.is_live {
-            true => ReadStability::Changed {
-                why: String::from("the saved point was live"),
-            },
-            false => ReadStability::Steady,
-        })
-    }
 }
 
 /// Whether this is a short point from before the failover. This site had it, and has given it up.

@@ -12,7 +12,7 @@
 //! The rest handles special cases. `deferred` waits for chunks that other sessions are storing. `revalidate` repeats lookups after
 //! index slots have moved. `damage` tracks damaged locations. `undeclared` refuses disks of ambiguous format, and `unfinished` refuses
 //! half-restored disks. `attachments` stores small files with a point. `level` chooses the compression level.
-//! `patch` and `grain_cache` store small writes in a vault of format 2.
+//! `patch` and `grain_cache` store small writes in a vault of format 2. `point_source` and `point_copy` back up a point again.
 
 pub mod attachments;
 mod cached_fingerprint;
@@ -27,6 +27,10 @@ mod packer;
 mod patch;
 mod pipeline;
 mod plan;
+#[doc(hidden)]
+pub mod point_copy;
+#[doc(hidden)]
+pub mod point_source;
 mod ranges;
 mod read;
 mod refill;

@@ -333,7 +333,7 @@ async fn may_count(engine: &Engine, point: PointId) -> bool {
     })
 }
 
-fn kind_name(kind: SourceKind) -> &'static str {
+pub(super) fn kind_name(kind: SourceKind) -> &'static str {
     match kind {
         SourceKind::File => "file",
         SourceKind::BlockDevice => "block device",

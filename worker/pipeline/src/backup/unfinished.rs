@@ -41,7 +41,7 @@ pub(super) async fn refuse(disks: &[BackupDisk], looks: Vec<UnfinishedCheck>) ->
 
 async fn mark_of(ids: &IdKeys, source: &dyn DiskSource) -> Result<Option<Mark>, SourceError> {
     let size = source.size();
-    if size < HEAD + TAIL {
+    if size < HEAD + TAIL || source.is_point() {
         return Ok(None);
     }
     let Some(mark) = Mark::of(&source.read(0, buffer(SECTOR)).await?) else {
