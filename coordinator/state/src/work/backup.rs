@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::Refusal;
 use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, VaultId};
 use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -230,7 +231,7 @@ impl State {
 }
 
 /// Builds the lease message for one item. `moment` identifies its consistency group's snapshot; 0: no group.
-fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v1::BackupWork, LeaseError> {
+pub(super) fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v1::BackupWork, LeaseError> {
     let item = state.items().get(&id).ok_or(LeaseError::Missing("the item"))?;
     // The session pins each item's parent. The backup may inherit only from that point, even if a newer one exists by now.
     let mut parent = None;
@@ -272,7 +273,10 @@ fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v
         allow_live: item.spec.allow_live,
         allow_backing: item.spec.allow_backing,
         helpers: Vec::new(),
-        machine: row.map(|row| machine(&row, together, moment)),
+        machine: row.map(|row| v1::MachineWork {
+            exclude_disks: DiskPattern::texts(state.excluded_disks(id)),
+            ..machine(&row, together, moment)
+        }),
         lineage: tresor_proto::site::lineage_message(lineage),
         together: Vec::new(),
     })

@@ -81,6 +81,7 @@ impl JobKind for ClaimJob {
             state.note_damage(vault, damage, false);
         }
         state.sweep_under_claim(vault, list);
+        state.update_min_age(vault, 0);
         state.find_stores_again(vault, done.inherited);
         Ok(AttemptEnding::Done(Counts::default()))
     }

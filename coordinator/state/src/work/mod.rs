@@ -1,6 +1,7 @@
 //! The kinds of jobs. Each kind has one file here, with its payload and its [`JobKind`].
 
 mod backup;
+mod backup_copy;
 mod batch;
 mod catalogue;
 mod claim;
@@ -25,6 +26,8 @@ use tresor_vocabulary::values;
 use super::entry::Time;
 
 pub use backup::{BackupJob, GroupBackupJob, MemberBackupCounts};
+#[doc(hidden)]
+pub use backup_copy::{BackupCopyJob, CopyPurpose};
 #[doc(hidden)]
 pub use batch::BatchJob;
 pub use drill::DrillJob;
@@ -108,6 +111,7 @@ pub enum Work {
     Offered(OfferJob),
     Locks(LocksJob),
     Batch(BatchJob),
+    BackupCopy(BackupCopyJob),
 }
 
 impl Work {
@@ -132,6 +136,7 @@ impl Work {
             Self::Offered(job) => job,
             Self::Locks(job) => job,
             Self::Batch(job) => job,
+            Self::BackupCopy(job) => job,
         }
     }
 
@@ -207,11 +212,20 @@ impl Work {
         }
     }
 
-    /// The items that the job backs up; empty for other kinds.
+    #[doc(hidden)]
+    pub fn backup_copy(&self) -> Option<&BackupCopyJob> {
+        match self {
+            Self::BackupCopy(job) => Some(job),
+            _ => None,
+        }
+    }
+
+    /// The items that get points from the job: those that it backs up, or a copy item.
     pub fn items(&self) -> &[ItemId] {
         match self {
             Self::Backup(BackupJob { item, .. }) => std::slice::from_ref(item),
             Self::Offered(job) => std::slice::from_ref(&job.backup.item),
+            Self::BackupCopy(job) => std::slice::from_ref(&job.item),
             Self::Together(GroupBackupJob { items, .. }) => items,
             _ => &[],
         }

@@ -8,6 +8,7 @@ use tresor_coordinator_base::texts::{check_label, check_labels, check_line, chec
 use tresor_proto::stored_texts;
 use tresor_proto::stored_texts::RestoreFormat;
 use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::provider::TARGET;
 use tresor_vocabulary::values;
@@ -244,6 +245,7 @@ impl RestoreTarget {
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,
+            exclude_disks: DiskPattern::texts(state.excluded_disks(state.source_of(point.item).unwrap_or(point.item))),
         })
     }
 }

@@ -5,6 +5,7 @@ use tresor_coordinator_base::reply::Refusal;
 use tresor_coordinator_site::{Progress, Run, SITES_FORM, SiteTask};
 use tresor_proto::site::SiteOperation;
 use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId};
 use tresor_vocabulary::values;
 use tresor_vocabulary::values::AuditAction;
@@ -114,6 +115,7 @@ impl JobKind for SiteJob {
                 manifest: manifest.into(),
                 old_addresses: known.old_addresses,
                 addresses: known.addresses,
+                exclude_disks: DiskPattern::texts(state.excluded_disks(*item)),
             }
         };
         let mut stores = state.regions(vault);
