@@ -46,11 +46,12 @@ impl Scope {
     }
 
     pub fn has_item(&self, item: &ItemSpec) -> bool {
-        self.allows_vault(item.vault)
-            && self
-                .labels
-                .iter()
-                .all(|(key, value)| item.labels.get(key) == Some(value))
+        self.has_items_with(item.vault, &item.labels)
+    }
+
+    #[doc(hidden)]
+    pub fn has_items_with(&self, vault: VaultId, labels: &BTreeMap<String, String>) -> bool {
+        self.allows_vault(vault) && self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
     pub fn check(&self, role: &str) -> Result<(), Refusal> {

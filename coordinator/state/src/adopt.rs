@@ -1,6 +1,6 @@
 //! Adopts points that were in a vault before the cluster knew it. They come from a catalogue, or from a standalone home.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_batch, cleaned};
@@ -15,18 +15,8 @@ use super::{ITEMS_MAX, State};
 /// Builds an item for adopted points. It has no backups and no expiry until a user configures it.
 fn item_of(found: &AdoptedPoint, vault: VaultId, version: u64, now: Time) -> Item {
     let name = cleaned(&found.item_name);
-    let spec = ItemSpec {
-        name: if name.is_empty() { found.item.to_string() } else { name },
-        vault,
-        policy: None,
-        host: String::new(),
-        worker_labels: BTreeMap::new(),
-        labels: BTreeMap::new(),
-        disks: Vec::new(),
-        allow_live: false,
-        allow_backing: false,
-    };
-    Item::new(spec, version, now)
+    let name = if name.is_empty() { found.item.to_string() } else { name };
+    Item::new(ItemSpec::named(name, vault), version, now)
 }
 
 impl State {
@@ -94,13 +84,14 @@ impl State {
             }
             if !self.items.contains(&found.item) {
                 self.set_item(found.item, item_of(found, vault, self.clock.applied, now));
+                self.link_adopted_item(found, vault);
             }
             let row = Point {
                 item: found.item,
                 // These times come from another clock. Clamp them, or a point dated in the future would stay the newest.
                 // A point that was soft-deleted long ago by that clock gets the full undelete period again.
                 time: found.time.min(now),
-                hidden: found.hidden.map(|_| now),
+                hidden: (found.hidden.is_some() || self.is_surplus_copy(found.point, found.item)).then_some(now),
                 keep_until: found.keep_until,
                 manifest: found.manifest,
                 consistency: found.consistency,

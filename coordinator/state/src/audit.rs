@@ -59,7 +59,7 @@ impl AuditDescription {
             Command::Enqueue(job) if matches!(job.work, Work::Drill(_)) => false,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
             // Also when an auto-protection rule did it.
-            Command::ProtectMachine { .. } => true,
+            Command::ProtectMachine { .. } | Command::Extended(..) => true,
             // Changes to a vault's stores are audited even if the cluster made them.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
             Command::DoubtStore { .. } | Command::Access(_) => true,
@@ -99,6 +99,7 @@ fn changed_values(state: &State, command: &Command) -> Option<String> {
             of_policy(spec),
         )),
         Command::UpdateItem { item: id, spec, .. } => item(id, spec, None),
+        Command::Extended(command, _) => changed_values(state, command),
         Command::SetMachine {
             item: id,
             spec,
@@ -407,6 +408,18 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
             )
         }
         Command::ConfirmKeyCopy => (AuditAction::ConfirmKeyCopy, String::new()),
+        Command::Extended(command, extension) => {
+            let (action, object) = describe(state, command);
+            (action, object + &state.describe_extension(command, extension))
+        }
+        Command::SetStorageClass { vault, store, class } => (
+            AuditAction::SetStorageClass,
+            format!(
+                "{}: {}",
+                store_name(state, *vault, *store),
+                class.map_or("default", |class| class.name())
+            ),
+        ),
         Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),
         Command::NoteDeleted { points, .. } => (AuditAction::NoteDeleted, points.len().to_string()),

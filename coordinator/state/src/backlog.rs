@@ -284,8 +284,7 @@ impl State {
         if placed.parts.len() > PARTS_MAX || placed.relies.len() > RUNS_MAX {
             return Err(Refusal::invalid("placed", "names too many packs"));
         }
-        let parents = self.sessions.get(&session).map(|row| row.pins.as_slice());
-        let parents = parents.unwrap_or_default();
+        let parents = self.parents_in(session, work);
         let is_whole = |number: &u16| {
             let store = row.stores.get(number);
             let counts = store.is_some_and(|store| match store.standing {

@@ -15,6 +15,7 @@ use tresor_coordinator_base::texts::{
 use tresor_vocabulary::ids::{ItemId, MemberId, VaultId, WorkerId};
 
 use super::State;
+use super::access::Scope;
 use super::entry::Time;
 
 #[doc(hidden)]
@@ -22,6 +23,9 @@ pub use crate::released::channels::*;
 
 /// The most channels per cluster. Each costs a metric series, and one concurrent request of the leader.
 pub const CHANNELS_MAX: usize = 50;
+/// The most channels of one tenant, and of all tenants. The others stay free for the admins.
+const TENANT_CHANNELS_MAX: u64 = 3;
+const ALL_TENANT_CHANNELS_MAX: u64 = 40;
 /// The most queued messages per channel: enough for a day's receiver outage, or half an hour of a failing cluster. The oldest go first.
 pub const WAITING_MAX: usize = 100;
 /// The most objects that a message lists. It only counts the others.
@@ -167,6 +171,8 @@ pub enum ReportKey {
     Suspect(ItemId),
     /// A request waits for an approval.
     Request(u64),
+    /// An item's backup copy is late.
+    BackupCopy(ItemId),
 }
 
 impl ReportKey {
@@ -178,7 +184,12 @@ impl ReportKey {
     pub fn is_warning(self) -> bool {
         matches!(
             self,
-            Self::Key(_) | Self::Secret(_) | Self::Locks(..) | Self::Suspect(_) | Self::Request(_)
+            Self::Key(_)
+                | Self::Secret(_)
+                | Self::Locks(..)
+                | Self::Suspect(_)
+                | Self::Request(_)
+                | Self::BackupCopy(_)
         )
     }
 }
@@ -206,6 +217,7 @@ impl RowKey for ReportKey {
             Self::Locks(vault, number) => (10, (*vault, u64::from(*number)).to_bytes()),
             Self::Suspect(id) => (11, id.to_bytes()),
             Self::Request(id) => (12, id.to_bytes()),
+            Self::BackupCopy(id) => (13, id.to_bytes()),
         };
         [vec![kind], key].concat()
     }
@@ -231,6 +243,7 @@ impl RowKey for ReportKey {
                 .and_then(|(vault, number)| Some(Self::Locks(vault, number.try_into().ok()?))),
             11 => ItemId::from_bytes(key).map(Self::Suspect),
             12 => u64::from_bytes(key).map(Self::Request),
+            13 => ItemId::from_bytes(key).map(Self::BackupCopy),
             _ => None,
         }
     }
@@ -375,6 +388,22 @@ impl State {
         self.told.get(&ReportKey::Newest).map_or(0, |told| told.number)
     }
 
+    /// The tenant that has added a channel.
+    #[doc(hidden)]
+    pub fn channel_owner(&self, name: &str) -> Option<&Scope> {
+        self.channel_owners.get(&name.to_owned())
+    }
+
+    pub(super) fn check_room_for_channel_of(&self, tenant: &Scope) -> Result<(), Refusal> {
+        let own = self.channel_owners.values().filter(|owner| *owner == tenant).count();
+        Refusal::check_room("channels of your team", own, TENANT_CHANNELS_MAX)?;
+        Refusal::check_room(
+            "channels of tenants",
+            self.channel_owners.len(),
+            ALL_TENANT_CHANNELS_MAX,
+        )
+    }
+
     fn check_channel(&self, spec: &ChannelSpec) -> Result<(), Refusal> {
         check_name(&spec.name)?;
         match &spec.target {
@@ -432,6 +461,7 @@ impl State {
         if self.channels.remove(&name.to_owned()).is_none() {
             return Err(Refusal::missing("channel", name));
         }
+        self.channel_owners.remove(&name.to_owned());
         self.outbox.retain(|_, parcel| parcel.channel != name);
         if self.channels.is_empty() {
             // No channel is left to receive the recovery messages. The next new channel is notified of the problems of that time.
@@ -455,7 +485,7 @@ impl State {
         for (of, told) in &telling.told {
             let is_there = match of {
                 ReportKey::Locks(vault, _) => self.vaults.contains(vault),
-                ReportKey::Suspect(item) => self.items.contains(item),
+                ReportKey::Suspect(item) | ReportKey::BackupCopy(item) => self.items.contains(item),
                 ReportKey::Request(_) => true,
                 ReportKey::Failing(item) | ReportKey::Late(item) | ReportKey::Secret(item) => self.items.contains(item),
                 ReportKey::Finding(vault) | ReportKey::Store(vault, _) | ReportKey::Key(vault) => {

@@ -12,7 +12,7 @@ use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::values::AuditAction;
 
 use super::bounds::BOUNDS_FORM;
-use super::channels::{ChannelSpec, NotificationBatch, SendOutcome};
+use super::channels::{ChannelSpec, NotificationBatch, ReportKey, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
 use super::drills::DRILLS_FORM;
 use super::entry::Time;
@@ -507,6 +507,14 @@ pub enum Command {
         epoch: Epoch,
         change: super::divisions::DivisionChange,
     },
+    /// `None`: the default class of the bucket.
+    SetStorageClass {
+        vault: VaultId,
+        store: u16,
+        class: Option<tresor_vocabulary::storage_class::StorageClass>,
+    },
+    /// A command, and one more setting of its object.
+    Extended(Box<Command>, super::extensions::Extension),
 }
 
 impl Command {
@@ -523,9 +531,12 @@ impl Command {
         }
     }
 
-    /// The variant's position, which is also the start of its encoding.
+    /// The variant's position. An extension does not count, so a retry finds its reply with or without one.
     pub fn kind(&self) -> u8 {
-        CommandKind::from(self) as u8
+        match self {
+            Self::Extended(command, _) => command.kind(),
+            _ => CommandKind::from(self) as u8,
+        }
     }
 
     /// The oldest log version that supports this command; a member with an older program would stop at it.
@@ -565,6 +576,14 @@ impl Command {
             } => OBSERVATIONS_FORM,
             Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
             Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
+            Self::Tell(telling)
+                if telling
+                    .told
+                    .iter()
+                    .any(|(of, _)| matches!(of, ReportKey::BackupCopy(_))) =>
+            {
+                OBSERVATIONS_FORM
+            }
             Self::Tell(telling) if telling.told.iter().any(|(of, _)| of.is_warning()) => KEYS_FORM,
             Self::Tell(telling) if telling.is_of_outages() => CONDITIONS_FORM,
             Self::SetStore {

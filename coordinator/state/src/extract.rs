@@ -43,6 +43,10 @@ pub enum RowSelector {
     SourceChange(ItemId),
     Protections(VaultId),
     SiteEvidence(VaultId),
+    PolicyCopies(PolicyId),
+    CopyLink(ItemId),
+    Origin(PointId),
+    ExcludedDisks(ItemId),
 }
 
 impl State {
@@ -58,8 +62,16 @@ impl State {
     /// The stored rows of a vault's auto-protection rules, each with the policy that it assigns.
     pub fn stored_rules(&self, vault: VaultId) -> Vec<(PolicyId, RowChange)> {
         let rules = self.rules.iter().filter(|(_, rule)| rule.spec.vault == vault);
-        let stored = rules.filter_map(|(name, rule)| Some((rule.spec.policy, self.rules.stored(24, name)?)));
-        stored.collect()
+        let mut stored = Vec::new();
+        for (name, rule) in rules {
+            let rows = self
+                .rule_options
+                .stored(70, name)
+                .into_iter()
+                .chain(self.rules.stored(24, name));
+            stored.extend(rows.map(|row| (rule.spec.policy, row)));
+        }
+        stored
     }
 
     /// The stored rows of VMs that a user has unprotected in a vault.
@@ -104,6 +116,10 @@ impl State {
             RowSelector::Location(id) => self.locations.stored(52, &id),
             RowSelector::Protections(id) => self.protections.stored(58, &id),
             RowSelector::SourceChange(id) => self.source_changes.stored(59, &id),
+            RowSelector::PolicyCopies(id) => self.policy_copies.stored(64, &id),
+            RowSelector::CopyLink(id) => self.copy_links.stored(65, &id),
+            RowSelector::Origin(id) => self.origins.stored(66, &id),
+            RowSelector::ExcludedDisks(id) => self.exclusions.stored(69, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

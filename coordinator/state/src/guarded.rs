@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 use tresor_coordinator_site::SiteChange;
-use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::exclusion::DiskPattern;
+use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::Role;
@@ -15,9 +16,11 @@ use super::entry::{Actor, Entry, Time};
 use super::key_slots::{CHECK, KeyChange};
 use super::locks::LockTask;
 use super::rows::VaultState;
+use crate::backup_copies::CopyRule;
 use crate::command::JobSpec;
+use crate::extensions::{Extension, plain_entry};
 use crate::protections::is_weaker;
-use crate::work::StoreJob;
+use crate::work::{CopyPurpose, StoreJob};
 
 /// The ids and values of a guarded command, and those that its audit text lacks. Both omit what differs in each repetition.
 pub(super) type Guarded = (Vec<u8>, String);
@@ -56,6 +59,8 @@ fn work(work: &Work) -> Option<Guarded> {
         Work::Delete => Some(guarded(work, "")),
         Work::Keys(job) => (job.revision != CHECK).then(|| guarded(&job.what, "")),
         Work::Store(job) => (job.task == StoreTask::Empty).then(|| guarded(work, "")),
+        // ◆ A move removes the points from their vault, and the other vault may have no locks.
+        Work::BackupCopy(job) => (job.purpose == CopyPurpose::Move).then(|| guarded(&job.source, "")),
         Work::Locks(job) => matches!(job.task, LockTask::Lock(..)).then(|| guarded(work, "")),
         Work::Backup(_) | Work::Together(_) | Work::Offered(_) | Work::Verify(_) | Work::Claim | Work::Catalogue => {
             None
@@ -66,25 +71,92 @@ fn work(work: &Work) -> Option<Guarded> {
 }
 
 impl State {
+    /// Describes a change that ends backup copies, sends them to another vault, or keeps fewer of them.
+    fn changes_copies(
+        &self,
+        before: (&PolicySpec, Option<&CopyRule>),
+        after: (&PolicySpec, Option<&CopyRule>),
+    ) -> Option<String> {
+        match (before.1, after.1) {
+            (None, None) => None,
+            (Some(old), Some(new)) if old.vault == new.vault => Some(format!(
+                "{} for its backup copies",
+                weakens(&old.as_policy(before.0), &new.as_policy(after.0))?
+            )),
+            (old, new) => Some(format!(
+                "from backup copies [{}] to [{}]",
+                self.describe_copy_rule(old),
+                self.describe_copy_rule(new)
+            )),
+        }
+    }
+
+    /// `copies` is the policy's copy rule after the change.
+    fn changes_policy(&self, policy: PolicyId, spec: &PolicySpec, copies: Option<&CopyRule>) -> Option<Guarded> {
+        let before = &self.policies.get(&policy)?.spec;
+        let of_copies = self.changes_copies((before, self.copy_rule(policy)), (spec, copies));
+        let detail = weakens(before, spec)
+            .into_iter()
+            .chain(of_copies)
+            .reduce(|a, b| format!("{a}, and {b}"))?;
+        Some(guarded(&(policy, spec), format!("{} goes {detail}", before.name)))
+    }
+
+    /// ◆ Backups without the important disk would push the points that have it out.
+    fn excludes_more(&self, command: &Command, patterns: &[DiskPattern]) -> Option<Guarded> {
+        let (Command::ProtectMachine { spec, machine, .. } | Command::SetMachine { spec, machine, .. }) = command
+        else {
+            return None;
+        };
+        // A rule needs an approval itself, so a new item may take its patterns.
+        let mut rules = self.rules.iter().filter(|(_, rule)| rule.spec.vault == spec.vault);
+        let is_new = matches!(command, Command::ProtectMachine { .. })
+            && self.former_item(&spec.name, spec.vault, Some(machine)).is_none();
+        if is_new && rules.any(|(name, _)| self.rule_options(name).excluded_disks == patterns) {
+            return None;
+        }
+        let kept = self.kept_exclusions(command);
+        patterns
+            .iter()
+            .any(|pattern| !kept.contains(pattern))
+            .then(|| guarded(&(spec, &machine.at), ""))
+    }
+
+    /// An approval covers the extension's values, too.
+    fn guard_extended(&self, plain: &Entry, extension: &Extension) -> Option<Guarded> {
+        let (values, detail) = match extension {
+            Extension::Copies(rule) => {
+                let (policy, spec) = plain.command.policy()?;
+                self.changes_policy(policy, spec, rule.as_ref())?
+            }
+            Extension::ExcludedDisks(patterns) => self
+                .guard(plain)
+                .or_else(|| self.excludes_more(&plain.command, patterns))?,
+            Extension::Rule(_) | Extension::ChannelOwner(_) => self.guard(plain)?,
+        };
+        Some(guarded(&(values, extension), detail))
+    }
+
     /// ◆ With another source, scheduled backups of junk would push the real points out.
     fn changes_item(&self, item: ItemId, new: &ItemSpec, machine: Option<&MachineSpec>) -> Option<Guarded> {
         let policy = |spec: &ItemSpec| Some(&self.policies.get(&spec.policy?)?.spec);
-        let (old, after) = (
-            &self
-                .items
-                .get(&item)
-                .filter(|_| self.points_of(item).next().is_some())?
-                .spec,
-            policy(new)?,
-        );
+        let rule = |spec: &ItemSpec| self.copy_rule(spec.policy?);
+        let old = &self
+            .items
+            .get(&item)
+            .filter(|_| self.points_of(item).next().is_some())?
+            .spec;
+        let keeps_all = PolicySpec::default();
+        let (before, after) = (policy(old).unwrap_or(&keeps_all), policy(new).unwrap_or(&keeps_all));
+        let expires = !after.retention.is_empty() || rule(new).is_some();
         let at = machine.map(|machine| &machine.at);
         let has_other_source = self.machines.get(&item).map(|row| &row.spec.at) != at
             || at.is_none() && (&old.host, &old.disks) != (&new.host, &new.disks);
-        let source =
-            (has_other_source && !after.retention.is_empty()).then(|| String::from("to other disks or another VM"));
+        let source = (has_other_source && expires).then(|| String::from("to other disks or another VM"));
         let detail = source
             .into_iter()
-            .chain(weakens(policy(old).unwrap_or(&PolicySpec::default()), after))
+            .chain(weakens(before, after))
+            .chain(self.changes_copies((before, rule(old)), (after, rule(new))))
             .reduce(|a, b| format!("{a}, and {b}"))?;
         Some(guarded(
             &(item, new, at, after),
@@ -102,6 +174,8 @@ impl State {
                 .is_some_and(|row| row.inherited_delay.is_some())
         };
         let has_item = |item: &ItemId| self.items.get(item).is_some_and(|row| inherits(&row.spec.vault));
+        let has_item_or_copies =
+            |item: &ItemId| has_item(item) || self.copy_items_of(*item).any(|copy| has_item(&copy));
         let has_point = |point: &PointId| self.points.get(point).is_some_and(|row| has_item(&row.item));
         let lock_of = |vault, store| {
             let pending = self.pending_lock(vault, self.store_url(vault, store).ok()?);
@@ -117,6 +191,7 @@ impl State {
                     })
             );
             is_deletion && inherits(&spec.vault)
+                || spec.work.backup_copy().is_some_and(|copy| inherits(&copy.source_vault))
         };
         match command {
             C::HidePoints { points, .. }
@@ -124,13 +199,18 @@ impl State {
             | C::GiveUpPoints { points }
             | C::LosePoints { points, .. } => points.iter().any(has_point),
             C::Hold { point, .. } | C::Release { point } => has_point(point),
-            C::AcceptItem { item, .. } | C::UpdateItem { item, .. } | C::SetMachine { item, .. } => has_item(item),
-            C::Protect { spec, .. } | C::ProtectMachine { spec, .. } => inherits(&spec.vault),
+            C::AcceptItem { item, .. } | C::UpdateItem { item, .. } | C::SetMachine { item, .. } => {
+                has_item_or_copies(item)
+            }
+            C::Protect { spec, .. } | C::ProtectMachine { spec, .. } => {
+                let rule = spec.policy.and_then(|policy| self.copy_rule(policy));
+                inherits(&spec.vault) || rule.is_some_and(|rule| inherits(&rule.vault))
+            }
             C::AddRule { spec, .. } => inherits(&spec.vault),
             C::UpdatePolicy { policy, .. } | C::SetTogether { policy, .. } | C::SetPolicy { policy, .. } => self
                 .items
-                .values()
-                .any(|item| item.spec.policy == Some(*policy) && inherits(&item.spec.vault)),
+                .iter()
+                .any(|(id, item)| item.spec.policy == Some(*policy) && has_item_or_copies(id)),
             C::RemoveVault { vault }
             | C::Site { vault, .. }
             | C::RemoveStore {
@@ -147,6 +227,8 @@ impl State {
             C::Enqueue(spec) => deletes(spec),
             C::Retry { job } => self.jobs.get(job).is_some_and(|job| deletes(&job.spec)),
             C::Approval(_) => true,
+            C::Extended(_, Extension::Copies(Some(rule))) if inherits(&rule.vault) => true,
+            C::Extended(command, _) => self.is_under_inherited_rule(command),
             _ => false,
         }
     }
@@ -172,6 +254,8 @@ impl State {
             }
             C::Release { .. } | C::AcceptItem { .. } | C::RemoveChannel { .. } | C::RemoveMember { .. } => whole(true),
             C::SetStore { .. } | C::RemoveStore { .. } | C::TurnStores { .. } | C::SetLock { .. } => whole(true),
+            // A class may keep the packs in one zone only, and it changes what garbage collection spares.
+            C::SetStorageClass { .. } => whole(true),
             // After the removal of a store, the quorum follows the stores that are left.
             C::SetLeast { vault, least } => {
                 whole(usize::from(*least) < self.stores.get(vault)?.written(|_, store| !store.follows))
@@ -196,13 +280,8 @@ impl State {
                 .then(|| guarded(vault, "it deletes unneeded data without the grace period")),
             C::UpdatePolicy { policy, spec, .. }
             | C::SetTogether { policy, spec, .. }
-            | C::SetPolicy { policy, spec, .. } => {
-                let before = &self.policies.get(policy)?.spec;
-                Some(guarded(
-                    &(policy, spec),
-                    format!("{} goes {}", before.name, weakens(before, spec)?),
-                ))
-            }
+            | C::SetPolicy { policy, spec, .. } => self.changes_policy(*policy, spec, self.copy_rule(*policy)),
+            C::Extended(command, extension) => self.guard_extended(&plain_entry(entry, command), extension),
             C::UpdateItem { item, spec, .. } => {
                 self.changes_item(*item, spec, self.machines.get(item).map(|row| &row.spec))
             }

@@ -25,6 +25,8 @@ pub(super) struct SecondaryIndexes {
     /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
+    /// Each source's copy items.
+    pub(super) copy_items: BTreeMap<ItemId, BTreeSet<ItemId>>,
     pub(super) vault_names: BTreeMap<String, VaultId>,
     pub(super) policy_names: BTreeMap<String, PolicyId>,
     /// Workers that are not removed, by name.
@@ -105,6 +107,9 @@ impl SecondaryIndexes {
         }
         for (&id, machine) in state.machines.iter() {
             views.note_machine(Comes, id, machine);
+        }
+        for (&id, link) in state.copy_links.iter() {
+            put_under(&mut views.copy_items, link.source, id, Comes);
         }
         for (&id, vault) in state.vaults.iter() {
             views.vault_names.insert(vault.spec.name.clone(), id);

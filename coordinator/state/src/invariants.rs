@@ -23,6 +23,7 @@
 //! 20. Drill schedules and records belong to existing policies and items.
 //! 21. A site's row belongs to an existing vault, and each standby has one. A tag belongs to a point that exists or is given up.
 //! 22. Only an open job is divided. Each of its batches has a result, or an open job.
+//! 23. A copy item exists, and is not protected. Origins and copy rules belong to existing points and policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,7 @@ impl State {
                 return Err(format!("job {id} is {state:?} and ended at {:?}", job.ended));
             }
             if let JobState::Done { point } = state {
-                let backs_up = job.spec.work.backup().is_some();
+                let backs_up = job.spec.work.backup().is_some() || job.spec.work.backup_copy().is_some();
                 if backs_up != point.is_some() || point.is_some_and(|point| !made.insert(point)) {
                     return Err(format!("job {id} is done and made {point:?}"));
                 }
@@ -190,6 +191,7 @@ impl State {
         self.check_visits()?;
         self.check_hosts()?;
         self.check_drills()?;
+        self.check_backup_copies()?;
         self.check_left_out()?;
         let lacks_site = |id: &VaultId| self.is_standby(*id) && !self.sites.contains(id);
         if self.sites.iter().any(|(id, _)| !self.vaults.contains(id))

@@ -12,6 +12,7 @@ use super::indexes::Change;
 use super::machines::Machine;
 use super::rows::Item;
 use super::{ITEMS_MAX, State};
+use crate::backup_copies::CopyRole;
 use crate::command::DiskSpec;
 
 const DISKS_MAX: usize = 128;
@@ -26,10 +27,11 @@ impl State {
 
     /// Finds an unprotected item of that name and vault. Among several (from other clusters), picks the one with the newest point.
     /// A VM's identity overrides the name: a renamed VM matches, and a different VM with the same name does not.
-    pub(super) fn former_item(&self, name: &str, vault: VaultId, machine: Option<&MachineSpec>) -> Option<ItemId> {
+    #[doc(hidden)]
+    pub fn former_item(&self, name: &str, vault: VaultId, machine: Option<&MachineSpec>) -> Option<ItemId> {
         let is_former = |id: &ItemId| {
             let item = self.items.get(id);
-            item.is_some_and(|item| item.spec.vault == vault && !item.protected)
+            item.is_some_and(|item| item.spec.vault == vault && !item.protected) && !self.copy_links.contains(id)
         };
         let newest = |id: &ItemId| {
             let newest = self.points_of(*id).next();
@@ -48,7 +50,7 @@ impl State {
         named.filter(|id| !is_another(id)).max_by_key(newest)
     }
 
-    fn check_item(&self, id: ItemId, spec: &ItemSpec, also: bool, is_machine: bool) -> Result<(), Refusal> {
+    pub(super) fn check_item(&self, id: ItemId, spec: &ItemSpec, also: bool, is_machine: bool) -> Result<(), Refusal> {
         check_label("name", &spec.name)?;
         self.lasting_vault(spec.vault)?;
         self.check_policy_of(spec)?;
@@ -140,6 +142,7 @@ impl State {
         item.since = now;
         self.set_item(id, item);
         self.put_machine(id, machine.map(Machine::new));
+        self.exclusions.remove(&id);
         self.catalogue_falls_behind(spec.vault);
         Ok(Reply::Item(id))
     }
@@ -173,6 +176,13 @@ impl State {
             if policy_only != *spec {
                 let why = format!("item {name} is not protected, so you can only change its policy");
                 return Err(Refusal::held(why));
+            }
+            if self.copying_policy(id).is_some()
+                || self.copy_link(id).is_some_and(|link| link.role == CopyRole::MoveTarget)
+            {
+                return Err(Refusal::held(format!(
+                    "these copies follow the policy of item {name} itself"
+                )));
             }
             self.check_policy_of(spec)?;
         }
@@ -213,13 +223,22 @@ impl State {
         let empty = self.items.get(&id).is_some_and(|item| !item.protected)
             && self.points_of(id).next().is_none()
             && self.open_backup(id).is_none();
-        if empty && let Some(item) = self.items.remove(&id) {
+        if empty {
+            self.remove_item(id);
+        }
+    }
+
+    /// Removes an item without points, and all of its rows.
+    pub(super) fn remove_item(&mut self, id: ItemId) {
+        if let Some(item) = self.items.remove(&id) {
             self.views.note_item(Change::Goes, id, &item);
             self.put_machine(id, None);
             self.hosts.remove(&id);
             self.item_drills.remove(&id);
             self.signals.remove(&id);
             self.source_changes.remove(&id);
+            self.pending_copies.remove(&id);
+            self.set_copy_link(id, None);
         }
     }
 }

@@ -90,6 +90,9 @@ impl State {
 
     /// Queues a validated job.
     pub(super) fn queue(&mut self, index: u64, actor: &Actor, spec: &JobSpec) -> Reply {
+        if let Some(copy) = spec.work.backup_copy() {
+            self.prepare_copy(spec.vault, copy);
+        }
         let id = JobId(index);
         let job = Job {
             spec: spec.clone(),
@@ -163,6 +166,9 @@ impl State {
         spec.occurrence = None;
         self.check_work(&spec)?;
         self.check_room_for_job()?;
+        if let Some(copy) = spec.work.backup_copy() {
+            self.prepare_copy(spec.vault, copy);
+        }
         let (now, index) = (self.clock.now, self.clock.applied);
         self.change_job(id, |job| {
             job.spec.work.part(index);
@@ -206,6 +212,7 @@ impl State {
         }
         self.limits.remove(&LimitSubject::Job(id));
         self.end_division(id);
+        self.end_copy(id, state);
         for _ in 0..self.views.ended.len().saturating_sub(ENDED_JOBS_MAX).min(2) {
             if let Some(&(_, oldest)) = self.views.ended.first() {
                 self.forget_job(oldest);

@@ -131,7 +131,8 @@ impl State {
     fn pins_of(&self, vault: VaultId, work: &Work) -> Result<Vec<PointId>, Refusal> {
         if let Some(point) = work.point() {
             self.points.known("point", &point)?;
-            return Ok(vec![point]);
+            // A backup copy reads one point, and has a parent in its own vault.
+            return Ok([vec![point], self.parents_of(vault, work.items())].concat());
         }
         let is_protected = |item| self.items.get(item).is_some_and(|item| item.protected);
         match work.items() {
@@ -139,6 +140,14 @@ impl State {
             items if items.iter().all(is_protected) => Ok(self.parents_of(vault, items)),
             _ => Err(Refusal::held("the item is no longer protected")),
         }
+    }
+
+    /// The pinned points from which a session may inherit data. The point that a backup copy reads is in another vault.
+    #[doc(hidden)]
+    pub fn parents_in(&self, session: SessionId, work: &Work) -> Vec<PointId> {
+        let origin = work.backup_copy().map(|copy| copy.point);
+        let pins = self.sessions.get(&session).into_iter().flat_map(|row| &row.pins);
+        pins.copied().filter(|point| Some(*point) != origin).collect()
     }
 
     /// The running attempt, if its epoch is `epoch`.
@@ -309,7 +318,9 @@ impl State {
         let vault = job.spec.vault;
         let work = job.spec.work.clone();
         let started = attempt.started;
-        let is_manual = job.spec.occurrence.is_none() && !self.approvals.is_empty();
+        // A backup copy is manual or suspect only as `commit_copy` says.
+        let is_copy = work.backup_copy().is_some();
+        let is_manual = job.spec.occurrence.is_none() && !is_copy && !self.approvals.is_empty();
         let (outcome, placed, inherited) = completion.outcome.parts();
         let done = Completed {
             index,
@@ -325,7 +336,9 @@ impl State {
             inherited,
         };
         let ending = work.kind().complete(self, &done)?;
-        if let Outcome::Measured(_, samples) = &completion.outcome {
+        if let Outcome::Measured(_, samples) = &completion.outcome
+            && !is_copy
+        {
             samples
                 .iter()
                 .for_each(|(point, sample)| _ = self.observe(*point, *sample));

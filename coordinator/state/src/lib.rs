@@ -25,7 +25,7 @@
 //! | 13 | drills |
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
-//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans |
+//! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans, backup copies, storage classes, excluded disks, offers to tenants |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -51,6 +51,8 @@ mod adopt;
 pub mod approvals;
 mod audit;
 pub mod backlog;
+#[doc(hidden)]
+pub mod backup_copies;
 pub mod bounds;
 pub mod certificates;
 pub mod channels;
@@ -65,6 +67,8 @@ mod differences;
 pub mod divisions;
 pub mod drills;
 mod ephemeral;
+#[doc(hidden)]
+pub mod extensions;
 mod extract;
 pub mod groups;
 mod guarded;
@@ -104,6 +108,7 @@ mod site_runs;
 mod sites;
 mod slots;
 mod specs;
+mod storage_classes;
 mod store_membership;
 mod store_roles;
 mod store_sweeps;
@@ -287,6 +292,18 @@ pub struct State {
     divisions: Table<JobId, divisions::Division>,
     /// By the divided job, and that job's id for the batch.
     batches: Table<(JobId, u64), divisions::Batch>,
+    policy_copies: Table<PolicyId, backup_copies::PolicyCopies>,
+    /// By the copy item.
+    copy_links: Table<ItemId, backup_copies::CopyLink>,
+    origins: Table<PointId, backup_copies::Origin>,
+    /// By the source item.
+    pending_copies: Table<ItemId, backup_copies::PendingCopy>,
+    storage_classes: Table<VaultId, storage_classes::StorageClasses>,
+    /// The excluded disks of items that are VMs.
+    exclusions: Table<ItemId, Vec<tresor_vocabulary::exclusion::DiskPattern>>,
+    rule_options: Table<String, rules::RuleOptions>,
+    /// The tenants that have added channels. Other channels have no row.
+    channel_owners: Table<String, access::Scope>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -296,7 +313,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 64;
+const TABLES: u8 = 72;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -312,7 +329,9 @@ macro_rules! with_tables {
             (43, locks) (44, point_locks) (45, approvals) (46, manual) (47, signals)
             (48, token_access) (49, provider) (50, grants) (51, quotas)
             (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes)
-            (60, ephemeral) (61, site_evidence) (62, divisions) (63, batches))
+            (60, ephemeral) (61, site_evidence) (62, divisions) (63, batches)
+            (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
+            (69, exclusions) (70, rule_options) (71, channel_owners))
     };
 }
 
@@ -544,9 +563,13 @@ impl State {
             Command::AddStoreAt { vault, spec, at } => self.add_store_at(*vault, spec, *at),
             Command::Keys { vault, change } => self.change_keys(actor, *vault, change),
             Command::SetLock { vault, store, policy } => self.set_lock(*vault, *store, *policy),
+            Command::SetStorageClass { vault, store, class } => self.set_storage_class(*vault, *store, *class),
             Command::Approval(change) => self.change_approvals(actor, change),
             Command::AcceptItem { item, clean } => self.accept_item(*item, *clean),
             Command::Access(change) => self.change_access(change),
+            Command::Extended(command, extension) => {
+                self.decide_extended(index, &extensions::plain_entry(entry, command), extension)
+            }
             Command::Observe(observation) => self.record(observation),
             Command::LocateItem { item, worker } => self.locate_item(*item, worker),
             Command::ConfirmKeyCopy => {

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_count, check_label, check_path};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
 use tresor_vocabulary::provider;
 
@@ -198,6 +199,23 @@ impl State {
         self.views.machine_items.get(&machine).into_iter().flatten().copied()
     }
 
+    /// The patterns of the disks that an item's backups leave out.
+    #[doc(hidden)]
+    pub fn excluded_disks(&self, item: ItemId) -> &[DiskPattern] {
+        // Scans of all items ask for this, and most clusters exclude nothing.
+        (!self.exclusions.is_empty())
+            .then(|| self.exclusions.get(&item))
+            .flatten()
+            .map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn set_excluded_disks(&mut self, item: ItemId, patterns: &[DiskPattern]) {
+        match patterns {
+            [] => self.exclusions.remove(&item),
+            _ => self.exclusions.insert(item, patterns.to_vec()),
+        };
+    }
+
     /// This VM's protected item; the first one if several vaults protect it.
     pub fn protected_machine(&self, machine: MachineId) -> Option<ItemId> {
         let is_protected = |id: &ItemId| self.items.get(id).is_some_and(|item| item.protected);
@@ -225,7 +243,13 @@ impl State {
     }
 
     /// Checks that no other item protects the VM in the same vault, or, without `also`, in any.
-    fn check_machine(&self, id: ItemId, vault: VaultId, spec: &MachineSpec, also: bool) -> Result<(), Refusal> {
+    pub(super) fn check_machine(
+        &self,
+        id: ItemId,
+        vault: VaultId,
+        spec: &MachineSpec,
+        also: bool,
+    ) -> Result<(), Refusal> {
         check_machine_spec(spec)?;
         let others = spec
             .at
@@ -329,6 +353,8 @@ impl State {
     pub(super) fn put_machine(&mut self, id: ItemId, row: Option<Machine>) {
         if self.machines.get(&id).map(|known| &known.spec.at) != row.as_ref().map(|row| &row.spec.at) {
             self.locations.remove(&id);
+            // ◆ In another VM, the same target is another disk.
+            self.exclusions.remove(&id);
         }
         self.place_anew(id, |state| {
             if let Some(before) = state.machines.remove(&id) {

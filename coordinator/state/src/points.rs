@@ -194,6 +194,7 @@ impl State {
             let vault = self.vault_of(&point);
             self.views.note_point(Goes, id, &point, vault);
             self.notes.remove(&id);
+            self.origins.remove(&id);
             self.tags.remove(&id);
             self.manual.remove(&id);
             self.hold_owners.remove(&id);

@@ -100,11 +100,13 @@ impl State {
             let why = format!("policy {name} belongs to {items} items; give them another policy first");
             return Err(Refusal::held(why));
         }
+        self.check_not_offered(id, &name)?;
         self.check_unruled(&format!("policy {name}"), |rule| rule.policy == id)?;
         self.views.policy_names.remove(&name);
         self.policies.remove(&id);
         self.together.remove(&id);
         self.policy_drills.remove(&id);
+        self.policy_copies.remove(&id);
         Ok(Reply::Done)
     }
 }

@@ -12,11 +12,13 @@ use tresor_coordinator_base::{Actor, Time};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::lock::LockPolicy;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{AuditAction, Protection};
 
 use crate::access::AccessChange;
 use crate::approvals::{ApprovalRule, DEFAULT_DELAY};
 use crate::audit::{AuditDescription, vault_name};
+use crate::backup_copies::CopyLink;
 
 use crate::State;
 use crate::observations::OBSERVATIONS_FORM;
@@ -33,6 +35,9 @@ pub enum Carried {
     SuspectMark(ItemId, Box<Signal>),
     PointLock(PointId, String, Time),
     KeepUntil(PointId, Time),
+    CopyItem(ItemId, CopyLink),
+    /// By the store's URL.
+    StorageClass(String, StorageClass),
 }
 
 /// A proof that found objects with a shorter lock than promised.
@@ -75,8 +80,14 @@ impl Carried {
     fn check(&self) -> Result<(), Refusal> {
         match self {
             Self::TwoPersonRule(Some(..=0)) => Err(Refusal::invalid("delay", "must be longer than 0")),
-            Self::StoreLock(url, _) | Self::PointLock(_, url, _) => check_long_line("url", url, LONG_LINE_MAX),
-            Self::TwoPersonRule(_) | Self::Quota(_) | Self::SuspectMark(..) | Self::KeepUntil(..) => Ok(()),
+            Self::StoreLock(url, _) | Self::StorageClass(url, _) | Self::PointLock(_, url, _) => {
+                check_long_line("url", url, LONG_LINE_MAX)
+            }
+            Self::TwoPersonRule(_)
+            | Self::Quota(_)
+            | Self::SuspectMark(..)
+            | Self::KeepUntil(..)
+            | Self::CopyItem(..) => Ok(()),
         }
     }
 }
@@ -166,8 +177,17 @@ impl State {
                     .map(|(until, point)| Carried::KeepUntil(point, until))
                     .collect()
             }
+            Protection::StorageClass => {
+                let record = |url: &str| Some(Carried::StorageClass(url.to_owned(), self.storage_class(vault, url)?));
+                self.urls_of(vault).filter_map(record).collect()
+            }
+            Protection::BackupCopy => {
+                let links = self.copy_links.iter().filter(|(item, _)| self.has_item(vault, **item));
+                links.map(|(item, link)| Carried::CopyItem(*item, *link)).collect()
+            }
             // A catalogue has its own field for holds, and the key slots are in the vault.
-            Protection::Hold | Protection::StandbyKey => Vec::new(),
+            // Each point names its excluded disks itself.
+            Protection::ExcludedDisk | Protection::Hold | Protection::StandbyKey => Vec::new(),
         }
     }
 
@@ -207,6 +227,17 @@ impl State {
                     .is_none_or(|known| is_weaker(known, *policy))
             }
             Carried::Quota(_) => self.quota(vault).is_none(),
+            Carried::StorageClass(url, class) => self.storage_class(vault, url) != Some(*class),
+            Carried::CopyItem(item, link) => {
+                let is_unprotected = self
+                    .items
+                    .get(item)
+                    .is_some_and(|row| row.spec.vault == vault && !row.protected);
+                // Catalogues from before and after a move link two items to each other.
+                let makes_cycle = self.copy_link(link.source).is_some_and(|back| back.source == *item);
+                is_unprotected && self.copy_link(*item).is_none() && !makes_cycle
+            }
+
             Carried::SuspectMark(item, _) => self.has_item(vault, *item) && self.suspect(*item).is_none(),
             Carried::PointLock(point, url, until) => {
                 let known = self.point_locks.get(point).and_then(|locks| locks.get(url));
@@ -233,6 +264,8 @@ impl State {
                     self.change_protections(vault, |row| _ = row.pending_locks.insert(url.clone(), *policy));
                 }
                 Carried::Quota(bytes) => _ = self.change_access(&AccessChange::Quota(vault, Some(*bytes))),
+                Carried::CopyItem(item, link) => self.set_copy_link(*item, Some(*link)),
+                Carried::StorageClass(url, class) => self.inherit_storage_class(vault, url, *class),
                 Carried::SuspectMark(item, signal) => _ = self.signals.insert(*item, Signal::clone(signal)),
                 Carried::PointLock(point, url, until) => {
                     self.change_protections(vault, |row| row.has_inherited_point_locks = true);
@@ -279,7 +312,7 @@ impl State {
         self.protections.remove(&vault);
     }
 
-    fn has_item(&self, vault: VaultId, item: ItemId) -> bool {
+    pub(super) fn has_item(&self, vault: VaultId, item: ItemId) -> bool {
         self.items.get(&item).is_some_and(|row| row.spec.vault == vault)
     }
 

@@ -52,6 +52,8 @@ pub struct JobClass {
     pub is_maintenance: bool,
     /// For a batch, the divided job.
     pub batch_of: Option<JobId>,
+    /// The vault that a backup copy reads.
+    pub source_vault: Option<VaultId>,
 }
 
 /// Jobs of one kind, ordered by earliest start time.
@@ -97,6 +99,7 @@ fn place_and_kind(job: &Job, needs: PlacementTables<'_>) -> (JobLocation, JobCla
         is_key_job: matches!(job.spec.work, Work::Keys(_)),
         is_maintenance: job.spec.work.is_maintenance(),
         batch_of: job.spec.work.batch().map(|batch| batch.of),
+        source_vault: job.spec.work.backup_copy().map(|copy| copy.source_vault),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.
@@ -205,6 +208,7 @@ impl State {
             state.views.note_item(Comes, id, &item);
             state.items.insert(id, item);
         });
+        self.update_copy_items(id);
     }
 
     /// Applies `change` to an item, and re-indexes its open backup in the queue.

@@ -189,6 +189,7 @@ impl State {
         self.source_changes.retain(|id, _| items.contains(id));
         self.protections.retain(|id, _| vaults.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
+        self.storage_classes.retain(|id, _| vaults.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
         self.site_evidence.retain(|id, _| vaults.contains(id));
         self.vault_keys.retain(|id, _| vaults.contains(id));
@@ -202,8 +203,18 @@ impl State {
         self.left_out.retain(|(_, id), _| points.contains(id));
         self.together.retain(|id, _| policies.contains(id));
         self.policy_drills.retain(|id, _| policies.contains(id));
+        // ◆ A copy rule outlives its target vault. So its points wait, and the verdict asks for another target.
+        self.policy_copies.retain(|id, _| policies.contains(id));
+        self.copy_links
+            .retain(|id, _| items.get(id).is_some_and(|item| !item.protected));
+        self.pending_copies.retain(|id, _| items.contains(id));
+        self.origins.retain(|id, _| points.contains(id));
         self.rules
             .retain(|_, rule| vaults.contains(&rule.spec.vault) && policies.contains(&rule.spec.policy));
+        self.rule_options.retain(|name, _| self.rules.contains(name));
+        self.rule_options
+            .change_all(|options| options.offered_policies.retain(known));
+        self.exclusions.retain(|id, _| self.machines.contains(id));
     }
 
     /// Resolves name conflicts between catalogues that were written at different times. The newer object keeps its name.
@@ -265,6 +276,8 @@ impl State {
                 self.drop_item_if_empty(*item);
             }
         }
+        // These copies have not failed, so they need no pause.
+        self.pending_copies.retain(|_, _| false);
         ended
     }
 

@@ -151,10 +151,15 @@ impl State {
         self.signals.get(&item)?.suspect.as_ref()
     }
 
+    /// A copy item is left out while its source has the mark, too.
     pub fn suspects(&self) -> impl Iterator<Item = (ItemId, &Suspect)> {
         self.signals
             .iter()
             .filter_map(|(item, signal)| Some((*item, signal.suspect.as_ref()?)))
+            .filter(|(item, _)| {
+                self.source_of(*item)
+                    .is_none_or(|source| self.suspect(source).is_none())
+            })
     }
 
     /// Whether a short point outlives its plan's `keep`: it is held or locked, or the signal keeps it or measures from it.
@@ -240,6 +245,11 @@ impl State {
             self.change_point(point, |row| {
                 _ = row.held.take_if(|why| Hold::of(why) == Hold::LastClean);
             });
+        }
+        for copy_item in Vec::from_iter(self.copy_items_of(item)) {
+            if let Some(clean) = self.suspect(copy_item).map(|suspect| suspect.clean) {
+                self.accept_item(copy_item, clean)?;
+            }
         }
         Ok(Reply::Done)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_count, check_name, shortened};
 use tresor_coordinator_site::{MEMBERS_MAX, Member, Plan, Progress, Record, Site, SiteChange, SiteEvidence};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::AuditAction;
@@ -15,6 +16,8 @@ use super::command::{GroupQuiesce, MachineSpec, PolicySpec, VaultSpec};
 use super::entry::Actor;
 use super::machines::Machine;
 use super::rows::VaultState;
+use crate::backup_copies::CopyRule;
+use crate::command::ItemSpec;
 
 type Settings = (
     BTreeMap<String, String>,
@@ -62,13 +65,19 @@ impl State {
             let (item, machine) = (&self.items.get(id)?.spec, &self.machines.get(id)?.spec);
             let policy = |id| Some((&self.policies.get(&id)?.spec, self.together.get(&id)));
             let settings = (&item.labels, machine, item.policy.and_then(policy));
+            let mut settings = postcard::to_extend(&settings, Vec::new()).ok()?;
+            // Earlier versions ignore the bytes that follow their settings.
+            let (excluded, copies) = (self.excluded_disks(*id), item.policy.and_then(|id| self.copy_rule(id)));
+            if !excluded.is_empty() || copies.is_some() {
+                settings = postcard::to_extend(&(excluded, copies), settings).ok()?;
+            }
             Some((
                 *id,
                 Member {
                     name: item.name.clone(),
                     uuid: machine.at.id()?,
                     step,
-                    settings: postcard::to_extend(&settings, Vec::new()).ok()?,
+                    settings,
                 },
             ))
         };
@@ -180,7 +189,10 @@ impl State {
     fn demote(&mut self, vault: VaultId, site: &mut Site, record: &Record, reader: JobId) {
         let is_over = |id: &JobId| {
             let job = self.jobs.get(id).filter(|job| job.spec.vault == vault && *id != reader);
-            job.is_some_and(|job| job.spec.work.point().is_none() || job.spec.work.site().is_some())
+            job.is_some_and(|job| {
+                let work = &job.spec.work;
+                work.point().is_none() || work.site().is_some() || work.backup_copy().is_some()
+            })
         };
         for job in self.open_jobs().filter(is_over).collect::<Vec<_>>() {
             self.abort(job);
@@ -237,12 +249,17 @@ impl State {
 
     /// Protects a VM with the settings that it had at the other site.
     pub(super) fn import(&mut self, id: ItemId, member: &Member) {
-        let settings = postcard::from_bytes::<Settings>(&member.settings).ok();
-        let Some((mut item, (labels, machine, policy))) = self.items.get(&id).cloned().zip(settings) else {
+        let settings = postcard::take_from_bytes::<Settings>(&member.settings).ok();
+        let Some((mut item, ((labels, machine, policy), rest))) = self.items.get(&id).cloned().zip(settings) else {
             return;
         };
+        let later = postcard::from_bytes::<(Vec<DiskPattern>, Option<CopyRule>)>(rest).ok();
+        let (excluded, copies) = later.filter(|_| self.tracks_protections()).unwrap_or_default();
         (item.spec.name, item.spec.labels) = (member.name.clone(), labels);
         item.spec.policy = policy.and_then(|(spec, together)| self.import_policy(spec, together));
+        if let Some((policy, rule)) = item.spec.policy.zip(copies) {
+            self.import_copy_rule(policy, &rule);
+        }
         self.set_item(id, item);
         self.set_protected(id, true);
         self.put_machine(
@@ -252,6 +269,15 @@ impl State {
                 ..Machine::new(&machine)
             }),
         );
+        self.set_excluded_disks(id, &excluded);
+    }
+
+    /// ◆ This site may lack the target vault. Then due points wait for the failback, and the verdict asks for another target.
+    fn import_copy_rule(&mut self, policy: PolicyId, rule: &CopyRule) {
+        let is_local = |item: &ItemSpec| item.policy == Some(policy) && !self.sites.contains(&item.vault);
+        if self.copy_rule(policy).is_none() && !self.items.values().any(|item| is_local(&item.spec)) {
+            self.set_copy_rule(policy, Some(rule));
+        }
     }
 
     /// ◆ A policy here may have the same name and a shorter retention. So only one with equal settings is used.
@@ -277,6 +303,7 @@ impl State {
         let id = blake3::keyed_hash(hash.as_bytes(), &self.clock.applied.to_le_bytes());
         let id = PolicyId(*id.as_bytes().first_chunk()?);
         self.set_together(self.clock.applied, id, None, &spec, together).ok()?;
+
         Some(id)
     }
 }

@@ -114,6 +114,23 @@ pub struct ItemSpec {
     pub allow_backing: bool,
 }
 
+impl ItemSpec {
+    /// The spec of an item that only has points.
+    pub(crate) fn named(name: String, vault: VaultId) -> Self {
+        Self {
+            name,
+            vault,
+            policy: None,
+            host: String::new(),
+            worker_labels: BTreeMap::new(),
+            labels: BTreeMap::new(),
+            disks: Vec::new(),
+            allow_live: false,
+            allow_backing: false,
+        }
+    }
+}
+
 /// A point that was in a vault before the cluster knew it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdoptedPoint {

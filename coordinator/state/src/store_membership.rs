@@ -417,6 +417,7 @@ impl State {
         if let Ok(url) = self.store(id, number).map(|(_, store)| store.url.clone()) {
             self.note_leaving_store(id, &url);
         }
+        self.forget_storage_class(id, number);
         self.forget_condition(id, number);
         self.forget_left_out_of(id, number);
         self.stores.change(&id, |row| {

@@ -31,6 +31,7 @@ impl Subject {
         };
         match command {
             Command::AddMember(_) => made.map_or(Self::Other, |made| Self::Member(MemberId(made))),
+            Command::Extended(command, _) => Self::of(command, reply),
             Command::AddStandby(spec) => Self::Vault(spec.vault),
             Command::RemoveMember { member } => Self::Member(*member),
             Command::AddVault(_) | Command::Enqueue(_) | Command::Keys { .. } => {
@@ -47,6 +48,7 @@ impl Subject {
             | Command::RemoveStore { vault, .. }
             | Command::TurnStores { vault, .. }
             | Command::SetLock { vault, .. }
+            | Command::SetStorageClass { vault, .. }
             | Command::SetLeast { vault, .. } => Self::Vault(*vault),
             Command::CreatePolicy { policy, .. }
             | Command::UpdatePolicy { policy, .. }

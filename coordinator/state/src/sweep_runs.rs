@@ -400,6 +400,7 @@ impl State {
             at: self.clock.now,
         };
         for point in points {
+            self.withdraw_from_move(*point);
             self.give_up(*point);
         }
         self.forgotten.insert(index, row);
@@ -411,11 +412,14 @@ impl State {
         let Some(point) = self.points.get(&id) else {
             return;
         };
-        let (item, at) = (point.item, self.clock.now);
+        let (item, at, was_removed) = (point.item, self.clock.now, point.hidden.is_some());
         if let Some(vault) = self.vault_of(point) {
             self.given_up.insert(id, GivenUp { vault, item, at });
             self.views.note_given_up(Comes, vault);
             self.catalogue_falls_behind(vault);
+        }
+        if was_removed {
+            self.withdraw_from_move(id);
         }
         self.drop_point(id);
         self.drop_item_if_empty(item);

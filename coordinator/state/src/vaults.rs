@@ -124,6 +124,7 @@ impl State {
                 "job {job} reads vault {name}; cancel it, or wait"
             )));
         }
+        self.check_no_copies(id, name)?;
         self.check_unruled(&format!("vault {name}"), |rule| rule.vault == id)
     }
 
@@ -233,6 +234,7 @@ impl State {
         self.vault_keys.remove(&id);
         self.locks.remove(&id);
         self.quotas.remove(&id);
+        self.storage_classes.remove(&id);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }
@@ -260,15 +262,8 @@ impl State {
             for point in points {
                 self.drop_point(point);
             }
-            if left > 0
-                && let Some(row) = self.items.remove(&item)
-            {
-                self.views.note_item(Goes, item, &row);
-                self.put_machine(item, None);
-                self.hosts.remove(&item);
-                self.item_drills.remove(&item);
-                self.signals.remove(&item);
-                self.source_changes.remove(&item);
+            if left > 0 {
+                self.remove_item(item);
                 left -= 1;
             }
         }
