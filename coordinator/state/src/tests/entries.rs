@@ -62,7 +62,7 @@ fn an_unknown_kind_is_damage() {
         command: Command::ConfirmClock,
     };
     let mut bytes = entry.encode();
-    *bytes.last_mut().unwrap() = KINDS;
+    *bytes.last_mut().unwrap() = crate::command::CommandKind::Extended as u8 + 1;
     assert!(matches!(Entry::decode(&bytes), Err(EntryError::Damaged(_))));
 }
 

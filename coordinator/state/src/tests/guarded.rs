@@ -5,13 +5,14 @@ use strum::VariantArray as _;
 use super::samples::Dice;
 use super::*;
 use crate::command::CommandKind;
+use crate::extensions::Extension;
 
 const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock CreateJoinToken ForgetPoints GiveUpPoints \
     HidePoints LocateItem LosePoints Release RemoveChannel RemoveMember RemoveStore SetLock SetStore \
-    TurnStores";
+    SetStorageClass TurnStores";
 
 /// Their values or the state decide. The leader's tests have the cases.
-const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueue Hold Keys Protect ProtectMachine QueueForSite \
+const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueue Extended Hold Keys Protect ProtectMachine QueueForSite \
     RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
 
 const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVault AddWorker AdoptPoints \
@@ -39,7 +40,12 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                 now: bench.now,
                 actor: Actor::Founder,
                 key: None,
-                command: dice.command(*kind as u8),
+                command: match kind {
+                    CommandKind::Extended => dice
+                        .command(CommandKind::SetPolicy as u8)
+                        .extended(Some(Extension::Copies(None))),
+                    _ => dice.command(*kind as u8),
+                },
             };
             assert!(marks[1] || bench.state.guard(&entry).is_some() == marks[0], "{entry:?}");
         }

@@ -23,7 +23,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 94;
+pub(super) const KINDS: u8 = 95;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -639,7 +639,7 @@ impl Dice {
             73 => Command::NoteHosts {
                 hosts: self.some(|dice| (ItemId(dice.bytes()), dice.text())),
             },
-            74 | 75 => self.store_command(kind, vault),
+            74 | 75 | 94 => self.store_command(kind, vault),
             76 => Command::ConfirmKeyCopy,
             77 => Command::SetPolicy {
                 policy,

@@ -1,5 +1,6 @@
 //! A game that has a row of every table and an entry of every kind: what the golden encodings are of.
 
+mod backup_copies;
 mod conditions;
 mod copies;
 mod detached;

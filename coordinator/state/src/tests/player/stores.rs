@@ -2,6 +2,7 @@
 
 use super::super::stores::put_in;
 use super::*;
+use crate::command::CommandKind;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::level::Level;
 
@@ -79,6 +80,7 @@ impl Player {
                 };
                 Command::AddStore { vault, spec }
             }
+            2 if is_rare => self.dice.store_command(CommandKind::SetStorageClass as u8, vault),
             2 => {
                 let is_so = self.dice.one_in(3);
                 let changes = [

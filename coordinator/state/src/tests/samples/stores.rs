@@ -4,10 +4,11 @@ use super::*;
 use crate::divisions::DivisionChange;
 use crate::work::StoreJob;
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::storage_class::StorageClass;
 
 impl Dice {
-    /// Of the kinds from 63 on, and of kind 74.
-    pub(super) fn store_command(&mut self, kind: u8, vault: VaultId) -> Command {
+    /// Of the kinds from 63 on, and of kinds 74, 75 and 94.
+    pub(in crate::tests) fn store_command(&mut self, kind: u8, vault: VaultId) -> Command {
         let store = self.store();
         match kind {
             63 => Command::AddStore {
@@ -67,6 +68,11 @@ impl Dice {
                     2 => StoreFinding::Evicting(self.damage()),
                     _ => StoreFinding::Evicted(self.next()),
                 },
+            },
+            94 => Command::SetStorageClass {
+                vault,
+                store,
+                class: self.maybe(|_| StorageClass::AzureCold),
             },
             _ => panic!("there are {KINDS} kinds"),
         }

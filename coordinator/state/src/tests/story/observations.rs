@@ -161,6 +161,7 @@ pub(in super::super) fn observations() -> (Vec<Entry>, Bench) {
     bench.completes(leased, Outcome::Backup(point));
     spec.disks[0].path.push_str(".new");
     bench.does(Command::UpdateItem { item, version: 0, spec });
+    super::backup_copies::copy_and_exclude(&mut bench);
     (bench.log.take().unwrap(), bench)
 }
 
