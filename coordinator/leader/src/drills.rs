@@ -148,7 +148,7 @@ fn hosts<'s>(state: &'s State, presence: &Presence, now_ms: u64) -> Vec<Host<'s>
     let host = |(&id, &memory): (&WorkerId, &u64)| {
         let row = state.workers().get(&id).filter(|row| !row.removed && memory > 0)?;
         let is_busy = drilling.contains(row.name.as_str())
-            || runs(state, id, |work| !work.items().is_empty() || work.restore().is_some());
+            || runs(state, id, |work| work.is_backup() || work.restore().is_some());
         unfit_apart(state, presence, id, row, now_ms).is_none().then_some(Host {
             id,
             row,

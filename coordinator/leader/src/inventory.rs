@@ -55,6 +55,8 @@ pub struct ReportedVm {
     pub copy: VmCopy,
     /// The item from whose point a restore created this VM.
     pub restored_from: Option<ItemId>,
+    /// Empty for a provider's machine, and from a worker of an earlier version.
+    pub disk_names: Vec<tresor_vocabulary::exclusion::DiskNames>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -222,6 +224,7 @@ mod tests {
             missing_secret: None,
             copy: doing.into(),
             restored_from: None,
+            disk_names: Vec::new(),
         }
     }
 

@@ -17,6 +17,7 @@
 //! - `index_warmup`: whether backups wait for slot owners;
 //! - [`sweeps`]: when garbage collection runs, and which jobs it has;
 //! - [`copies`]: replication between the stores of a vault;
+//! - `backup_copies`: which points a policy copies into another vault;
 //! - `checks`: when the claims and objects of stores are checked;
 //! - `hosts`: records the hosts of items before their jobs are pruned;
 //! - [`capabilities`]: features that all nodes must support before the cluster uses them;
@@ -40,6 +41,8 @@
 //! A consistency group's job counts as one job, and has up to 64 VMs. Heartbeats divide a shared limit among workers by their demand.
 #![allow(missing_docs, reason = "inner crate")]
 
+#[doc(hidden)]
+pub mod backup_copies;
 pub mod capabilities;
 pub mod capacity;
 pub mod certificates;

@@ -131,7 +131,7 @@ pub fn is_host_of(subject: &LimitSubject, worker: &Worker) -> bool {
 
 /// Running jobs whose transfers fall under a limit, per worker. A host limit covers only jobs that read or write the host's disks.
 pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64> {
-    let touches_disks = |work: &Work| !work.items().is_empty() || work.restore().is_some();
+    let touches_disks = |work: &Work| work.is_backup() || work.restore().is_some();
     running_of(state, subject, |work| {
         !matches!(subject, LimitSubject::Host(_)) || touches_disks(work)
     })
@@ -151,7 +151,15 @@ fn running_of(state: &State, subject: &LimitSubject, counts_work: impl Fn(&Work)
     for id in state.leases() {
         let Some(job) = state.jobs().get(&id) else { continue };
         let Some(attempt) = job.running() else { continue };
-        let is_bound = binds(state, subject, attempt.worker, job.spec.vault) || *subject == LimitSubject::Job(id);
+        let mut vaults = job
+            .spec
+            .work
+            .backup_copy()
+            .map(|copy| copy.source_vault)
+            .into_iter()
+            .chain([job.spec.vault]);
+        let is_bound =
+            vaults.any(|vault| binds(state, subject, attempt.worker, vault)) || *subject == LimitSubject::Job(id);
         if is_bound && counts_work(&job.spec.work) {
             *counts.entry(attempt.worker).or_insert(0) += 1;
         }

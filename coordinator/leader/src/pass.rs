@@ -1,5 +1,6 @@
 //! The leader's periodic scan for due backups, expired leases, expired points and vault maintenance.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_schedule::retention::Verdict;
@@ -9,13 +10,14 @@ use tresor_coordinator_state::command::{Command, JobSpec, VmLocator, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::groups::TOGETHER_MAX;
 use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
-use tresor_coordinator_state::rows::{Item, Policy, VaultState};
+use tresor_coordinator_state::rows::{Item, Point, Policy, VaultState};
 use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId, WorkerId};
 use tresor_vocabulary::rule::{Rule, holds};
 
+use super::backup_copies::PolicyCopies;
 use super::plans::Plans;
 use super::presence::Presence;
 use super::retries;
@@ -268,6 +270,30 @@ pub fn expired_in(state: &State, plans: &Plans, vault: VaultId, now: Time) -> Ve
     expired.commands(state, now)
 }
 
+/// The points of an item that its retention judges, the newest first.
+pub(crate) fn retention_input(state: &State, item: ItemId) -> Vec<PointView<PointId>> {
+    let has_plan = state
+        .items()
+        .get(&item)
+        .is_some_and(|item| state.recovery_plan(item.spec.vault).is_some());
+    state
+        .points_of(item)
+        .filter_map(|id| retention_view(state, id, state.points().get(&id)?, has_plan))
+        .collect()
+}
+
+/// ◆ A short point or a branch point must not take the place of a point that the policy keeps.
+fn retention_view(state: &State, id: PointId, point: &Point, has_plan: bool) -> Option<PointView<PointId>> {
+    let is_short = has_plan && state.tag(id).lineage.is_short;
+    (state.is_current(id) && !is_short).then(|| PointView {
+        id,
+        time: point.time.timestamp(),
+        keep_until: point.keep_until.map(Time::timestamp),
+        held: point.held.is_some(),
+        damaged: point.harmed,
+    })
+}
+
 /// Applies a retention. ◆ Under the two-person rule, seven junk backups must not empty `last 7`.
 /// So a manual backup never displaces a scheduled point, and it displaces manual ones only after the rule's delay.
 pub fn verdicts(
@@ -347,27 +373,24 @@ impl Expired {
                     self.given_up.push(point_id);
                 }
                 Some(_) => {}
-                // ◆ A short point or a branch point must not take the place of a point that the policy keeps.
-                None if !state.is_current(point_id) || has_plan && state.tag(point_id).lineage.is_short => {}
-                None => views.push(PointView {
-                    id: point_id,
-                    time: point.time.timestamp(),
-                    keep_until: point.keep_until.map(Time::timestamp),
-                    held: point.held.is_some(),
-                    damaged: point.harmed,
-                }),
+                None => views.extend(retention_view(state, point_id, point, has_plan)),
             }
         }
-        // An item without a policy keeps everything, and so does an item whose policy is unreadable.
-        let Some(Ok(policy)) = item.spec.policy.and_then(|policy| plans.get(policy)) else {
-            return points;
-        };
-        if views.len() >= 2 && policy.retention.is_some() {
-            let verdicts = verdicts(state, &views, policy.retention.as_ref(), &policy.zone, now);
+        if views.len() >= 2
+            && let Some((retention, zone)) = plans.retention_of(state, id, item)
+        {
+            let verdicts = verdicts(state, &views, Some(retention), zone, now);
+            // ◆ A point that is due for its backup copy stays until it has one.
+            let awaiting_copy =
+                LazyCell::new(|| PolicyCopies::of(state, plans, id).map_or_else(Vec::new, |copies| copies.due(now)));
             let expired = verdicts
                 .iter()
                 .filter(|verdict| !verdict.is_kept() && !crate::sites::is_needed(state, vault, id, verdict.id));
-            self.hidden.extend(expired.map(|verdict| verdict.id));
+            self.hidden.extend(
+                expired
+                    .map(|verdict| verdict.id)
+                    .filter(|point| !awaiting_copy.contains(point)),
+            );
         }
         points
     }

@@ -176,7 +176,10 @@ fn window_is_open(state: &State, plans: &Plans, job: &Job, now: Time) -> bool {
 /// Since when a queued job could have begun: its earliest start, or the opening of its backup window if later.
 /// None if it is not queued or may not begin now. Also None for store maintenance, which is meant to wait for backups.
 pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) -> Option<Time> {
-    if matches!(job.spec.work, Work::Sweep(_) | Work::Store(_) | Work::Batch(_)) {
+    if matches!(
+        job.spec.work,
+        Work::Sweep(_) | Work::Store(_) | Work::Batch(_) | Work::BackupCopy(_)
+    ) {
         return None;
     }
     let JobState::Queued { not_before } = job.state else {
@@ -332,6 +335,13 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     ) && presence.without_checks.contains(&id)
     {
         return Some(Unfit::Old);
+    }
+    if let Some(copy) = job.spec.work.backup_copy() {
+        // Workers of earlier versions report no host.
+        let is_old = state.worker_host(id).is_none() && !presence.is_of_home();
+        let unreached =
+            || unreached_for(state, worker, job).or_else(|| unreached_store(state, worker, copy.source_vault));
+        return is_old.then_some(Unfit::Old).or_else(unreached);
     }
     // ◆ A released worker would write manifests and catalogues without their term.
     if state.sites().contains(&job.spec.vault) && presence.without_checks.contains(&id) {
@@ -538,6 +548,7 @@ pub fn choose(
                 || in_vault > 0 && is_being_deleted(state, kind.vault)
                 || best.is_some_and(|(found, ..)| urgency > found)
                 || kind.reach.needs_key() && presence.lacks_key(state, kind.vault)
+                || kind.source_vault.is_some_and(|vault| presence.lacks_key(state, vault))
             {
                 continue;
             }
@@ -603,10 +614,19 @@ pub fn explain(
         return Some(WaitReason::Alone);
     }
     let is_key_job = matches!(job.spec.work, Work::Keys(_));
-    if job.spec.work.reach().needs_key() && lacks_key(state, presence, job.spec.vault, is_key_job) {
+    let vaults = [
+        Some(job.spec.vault),
+        job.spec.work.backup_copy().map(|copy| copy.source_vault),
+    ];
+    if job.spec.work.reach().needs_key()
+        && let Some(locked) = vaults
+            .into_iter()
+            .flatten()
+            .find(|vault| lacks_key(state, presence, *vault, is_key_job))
+    {
         return Some(
             state
-                .managed_keys(job.spec.vault)
+                .managed_keys(locked)
                 .map_or(WaitReason::Key, |_| WaitReason::KeyManager),
         );
     }

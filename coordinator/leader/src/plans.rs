@@ -10,8 +10,8 @@ use tresor_coordinator_schedule::{
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::PolicySpec;
 use tresor_coordinator_state::entry::Time;
-use tresor_coordinator_state::rows::Policy;
-use tresor_vocabulary::ids::PolicyId;
+use tresor_coordinator_state::rows::{Item, Policy};
+use tresor_vocabulary::ids::{ItemId, PolicyId};
 use tresor_vocabulary::zone;
 
 use super::limits::LimitPlans;
@@ -52,6 +52,8 @@ pub struct Plan {
     pub zone: TimeZone,
     /// When drills may start. None: always.
     drill_hours: Option<OpenHours>,
+    /// The retention of backup copies.
+    pub(crate) copy_retention: Option<Retention>,
 }
 
 impl Plan {
@@ -70,6 +72,7 @@ impl Plan {
             retention,
             zone,
             drill_hours: None,
+            copy_retention: None,
         })
     }
 
@@ -128,7 +131,12 @@ impl Plans {
             .map(|row| &row.schedule.windows)
             .filter(|windows| !windows.is_empty());
         let drill_hours = windows.and_then(|windows| OpenHours::new(&windows.join("; ").parse().ok()?).ok());
-        let plan = Plan::of(&policy.spec, policy.since).map(|plan| Plan { drill_hours, ..plan });
+        let copy_retention = state.copy_rule(id).and_then(|rule| rule.retention.parse().ok());
+        let plan = Plan::of(&policy.spec, policy.since).map(|plan| Plan {
+            drill_hours,
+            copy_retention,
+            ..plan
+        });
         if let Err(error) = &plan {
             // The policy was validated when set, but a newer time zone database may lack the zone.
             tracing::error!(policy = policy.spec.name, %error, "a policy has errors");
@@ -138,6 +146,19 @@ impl Plans {
 
     pub fn limits(&self) -> &LimitPlans {
         &self.limits
+    }
+
+    /// The retention of an item's points, with its time zone. `None` keeps everything: the item has no policy, or an unreadable one.
+    #[doc(hidden)]
+    pub fn retention_of(&self, state: &State, id: ItemId, item: &Item) -> Option<(&Retention, &TimeZone)> {
+        let copying = state.copying_policy(id);
+        let plan = self.get(copying.or(item.spec.policy)?)?.ok()?;
+        let retention = if copying.is_some() {
+            &plan.copy_retention
+        } else {
+            &plan.retention
+        };
+        Some((retention.as_ref()?, &plan.zone))
     }
 
     /// A policy's plan, or the error if it no longer compiles.

@@ -153,6 +153,8 @@ pub struct Presence {
     pub rooms: StoreCapacities,
     pub checks: super::checks::Checks,
     pub drills: super::drills::Drills,
+    /// The last item that the pass for backup copies examined.
+    pub(crate) copy_cursor: Option<tresor_vocabulary::ids::ItemId>,
     pub health: super::health::WorkerHealth,
     pub key_checks: Arc<super::key_access::KeyChecks>,
     /// Vaults whose key job has a key of its own, such as a recovery kit.

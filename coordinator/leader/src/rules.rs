@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_state::command::{Command, ItemSpec, RuleSpec};
 use tresor_coordinator_state::entry::Time;
+use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::rows::Worker;
-use tresor_coordinator_state::rules::Rule;
+use tresor_coordinator_state::rules::{Rule, RuleOptions};
 use tresor_coordinator_state::{ITEMS_MAX, State};
+pub use tresor_vocabulary::glob::fits;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
 use super::inventory::ReportedVm;
@@ -100,7 +102,8 @@ pub fn matching<'r>(
 
 /// The item from whose point a restore created a VM. It may be gone, or belong to another cluster.
 pub fn restored_from(state: &State, machine: MachineId, seen: &ReportedVm) -> Option<ItemId> {
-    seen.restored_from.or_else(|| state.restored_from(machine))
+    let item = seen.restored_from.or_else(|| state.restored_from(machine))?;
+    Some(state.source_of(item).unwrap_or(item))
 }
 
 /// The rule that protects a new VM: like [`matching`], but a restored VM stays in the vault of its source item.
@@ -118,6 +121,40 @@ pub fn protecting<'r>(
     matching(&own, seen, worker)
 }
 
+/// The item that a rule makes of a VM.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Assignment {
+    pub spec: ItemSpec,
+    pub options: RuleOptions,
+}
+
+impl Assignment {
+    pub fn of(
+        state: &State,
+        rules: &[(&str, &Rule)],
+        (machine, seen): (MachineId, &ReportedVm),
+        worker: &Worker,
+    ) -> Option<Self> {
+        let (name, rule) =
+            protecting(state, rules, (machine, seen), worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
+        let options = state.rule_options(name);
+        let source = restored_from(state, machine, seen).and_then(|item| state.items().get(&item));
+        let spec = ItemSpec {
+            name: free_name(state, seen, machine, rule.vault, !options.labels.is_empty()),
+            vault: rule.vault,
+            policy: Some(rule.policy),
+            host: String::new(),
+            worker_labels: BTreeMap::new(),
+            labels: source.map_or(&options.labels, |item| &item.spec.labels).clone(),
+            disks: Vec::new(),
+            allow_live: false,
+            allow_backing: false,
+        };
+        Some(Self { spec, options })
+    }
+}
+
 /// The providers through which restores have begun. They may list a new machine before the log knows its source.
 fn restoring_providers(state: &State) -> BTreeSet<&str> {
     let jobs = state.open_jobs().filter_map(|id| state.jobs().get(&id));
@@ -125,34 +162,6 @@ fn restoring_providers(state: &State) -> BTreeSet<&str> {
         .filter(|job| !job.attempts.is_empty())
         .filter_map(|job| job.spec.work.restore());
     restores.filter_map(|(_, _, target)| target.provider()).collect()
-}
-
-/// Whether a name fits a pattern, in which `*` stands for any characters and `?` for one.
-pub fn fits(pattern: &str, name: &str) -> bool {
-    let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
-    let (mut at, mut read) = (0, 0);
-    // The latest `*` and the end of its match. On a mismatch, backtrack and let it match one more character.
-    let mut star: Option<(usize, usize)> = None;
-    while read < name.len() {
-        match pattern.get(at) {
-            Some('*') => {
-                star = Some((at, read));
-                at += 1;
-            }
-            Some(c) if *c == '?' || *c == name[read] => {
-                at += 1;
-                read += 1;
-            }
-            _ => {
-                let Some((from, taken)) = star else {
-                    return false;
-                };
-                star = Some((from, taken + 1));
-                (at, read) = (from + 1, taken + 1);
-            }
-        }
-    }
-    pattern[at..].iter().all(|c| *c == '*')
 }
 
 /// Commands that protect the new VMs that match a rule.
@@ -168,8 +177,8 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
         if ProtectionStatus::of(state, machine, seen, worker) != ProtectionStatus::New {
             return None;
         }
-        let (_, rule) =
-            protecting(state, &rules, (machine, seen), worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
+        let Assignment { spec, options } =
+            Assignment::of(state, &rules, (machine, seen), worker).filter(|given| !given.options.awaits_tenant)?;
         if seen
             .metadata
             .get(PROVIDER_KEY)
@@ -177,23 +186,14 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
         {
             return None;
         }
-        let source = restored_from(state, machine, seen).and_then(|item| state.items().get(&item));
-        Some(Command::ProtectMachine {
-            item: item_id(machine, rule.vault, now),
-            spec: ItemSpec {
-                name: free_name(state, seen, machine, rule.vault),
-                vault: rule.vault,
-                policy: Some(rule.policy),
-                host: String::new(),
-                worker_labels: BTreeMap::new(),
-                labels: source.map(|item| item.spec.labels.clone()).unwrap_or_default(),
-                disks: Vec::new(),
-                allow_live: false,
-                allow_backing: false,
-            },
+        let command = Command::ProtectMachine {
+            item: item_id(machine, spec.vault, now),
+            spec,
             machine: presence.machines().spec(machine),
             also: true,
-        })
+        };
+        let excluded = Some(options.excluded_disks).filter(|patterns| !patterns.is_empty());
+        Some(command.extended(excluded.map(Extension::ExcludedDisks)))
     });
     due.take(PROTECTED_MAX).collect()
 }
@@ -208,14 +208,18 @@ fn item_id(machine: MachineId, vault: VaultId, now: Time) -> ItemId {
 }
 
 /// The VM's name. If another item of the vault has that name, appends a prefix of the VM's UUID, or all of it.
-fn free_name(state: &State, seen: &ReportedVm, machine: MachineId, vault: VaultId) -> String {
+fn free_name(state: &State, seen: &ReportedVm, machine: MachineId, vault: VaultId, has_labels: bool) -> String {
     let name = seen.name.as_str();
-    // ◆ With the name of an unprotected item, a restored VM would continue that item, and its owner would get those points.
+    // ◆ With the name of an unprotected item, the VM would continue that item. A tenant may have chosen the name, and would get those points.
     let is_restored = restored_from(state, machine, seen).is_some();
-    let is_free = |name: &str| {
-        let mut items = state.items_named(name).filter_map(|id| state.items().get(&id));
-        !items.any(|item| (item.protected || is_restored) && item.spec.vault == vault)
+    let blocks = |id: ItemId| {
+        let is_foreign = is_restored || has_labels && state.items_of_machine(machine).all(|own| own != id);
+        state
+            .items()
+            .get(&id)
+            .is_some_and(|item| (item.protected || is_foreign) && item.spec.vault == vault)
     };
+    let is_free = |name: &str| !state.items_named(name).any(blocks);
     if is_free(name) {
         return name.to_owned();
     }

@@ -21,6 +21,7 @@ fn seen(name: &str) -> ReportedVm {
         missing_secret: None,
         copy: PowerState::Running.into(),
         restored_from: None,
+        disk_names: Vec::new(),
     }
 }
 

@@ -5,6 +5,8 @@
 //! `preflight` holds a release until both sites are ready, and `reports` tells the other site. `preview` describes what a run does to each VM.
 
 mod choice;
+#[doc(hidden)]
+pub mod exclusions;
 mod periodic;
 mod power;
 mod preflight;

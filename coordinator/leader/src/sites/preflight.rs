@@ -6,7 +6,7 @@ use tresor_vocabulary::values::PlanConditionKind;
 
 use super::choice::peer;
 use super::runs::{Pending, wait_for};
-use super::{MINUTE, SiteView};
+use super::{MINUTE, SiteView, exclusions};
 
 /// How long the standby has for its report. It reads its store at least once a minute, and then checks its hosts.
 const REPORT_TIMEOUT: i64 = 5 * MINUTE;
@@ -23,6 +23,8 @@ impl SiteView<'_> {
         let found = self.readiness(&run.plan);
         wait_for(!found.is_checking, "the checks of the hosts")?;
         self.check_releasable(run)?;
+        let unaccepted = exclusions::unaccepted(self.state, &run.plan, self.site.record.members.keys().copied());
+        fail_with(&Vec::from_iter(unaccepted.into_iter().map(|(_, problem)| problem)))?;
         fail_with(&found.condition(PlanConditionKind::LastPoints).problems)
     }
 

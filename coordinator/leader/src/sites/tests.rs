@@ -310,6 +310,7 @@ fn reported(name: String) -> ReportedVm {
         missing_secret: None,
         copy: crate::inventory::PowerState::Running.into(),
         restored_from: None,
+        disk_names: Vec::new(),
     }
 }
 

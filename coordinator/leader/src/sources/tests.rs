@@ -86,6 +86,7 @@ impl Leader {
                 storage: Some(storage),
             },
             restored_from: None,
+            disk_names: Vec::new(),
         };
         self.lists(host, BTreeMap::from([(VM, seen)]));
     }

@@ -51,6 +51,7 @@ impl World {
             missing_secret: None,
             copy: PowerState::Running.into(),
             restored_from: None,
+            disk_names: Vec::new(),
         };
         let machines = numbers
             .into_iter()

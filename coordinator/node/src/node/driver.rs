@@ -14,7 +14,7 @@ use tresor_coordinator_leader::plans::Plans;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::slots::SlotBalancer;
 use tresor_coordinator_leader::timing::Timing;
-use tresor_coordinator_leader::{certificates, copies, departures, hosts, pass, rules, sweeps};
+use tresor_coordinator_leader::{backup_copies, certificates, copies, departures, hosts, pass, rules, sweeps};
 use tresor_coordinator_raft::raft::{
     self, ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Outgoing, Refused,
     SendSnapshot, Ticket,
@@ -439,6 +439,7 @@ impl<T: Tables> Driver<T> {
                     let expired = pass::expired_points(state, plans, cursor, at);
                     commands.extend(pass::spare_read(presence, expired));
                     commands.extend(rules::due(state, presence, at));
+                    commands.extend(backup_copies::due(state, plans, presence, at));
                     commands.extend(departures::forget_vanished(state, presence, at, now.ms));
                     commands.extend(tresor_coordinator_leader::drills::due(
                         state, plans, presence, at, now.ms,
