@@ -21,8 +21,9 @@ use tresor_coordinator_view::compliance::{ComplianceEvaluator, ItemState, count}
 use tresor_coordinator_view::convert::item_of;
 use tresor_coordinator_view::verdict::{self, verdict};
 use tresor_vocabulary::human;
-use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::ids::{ItemId, JobId, VaultId};
 
+use super::audience::Audience;
 use super::outages::{self, Outages};
 use super::text::{DRILLS_FAILED, OUTAGES, RESTORES_FAILED, VERIFIES_FAILED, WARNINGS};
 
@@ -178,7 +179,7 @@ pub fn due(
         }
         things.sort_by(|a, b| (&a.note.name, &a.note.vault).cmp(&(&b.note.name, &b.note.vault)));
         for (name, channel) in state.channels().iter() {
-            if let Some(message) = message(cause, &channel.spec, &things, now) {
+            if let Some(message) = message(state, cause, &channel.spec, &things, now) {
                 telling.messages.push((name.clone(), message));
             }
         }
@@ -494,18 +495,19 @@ pub(crate) fn sentence(text: &str) -> String {
     line
 }
 
-fn is_for(channel: &ChannelSpec, vault: VaultId) -> bool {
-    channel.vaults.is_empty() || channel.vaults.contains(&vault)
-}
-
 /// The message of a cause for one channel, if the channel subscribes to any of the events.
-fn message(cause: Cause, channel: &ChannelSpec, things: &[PendingNotice], now: Time) -> Option<Message> {
+fn message(state: &State, cause: Cause, channel: &ChannelSpec, things: &[PendingNotice], now: Time) -> Option<Message> {
     if !channel.on.contains(&cause) {
         return None;
     }
-    let things = things
-        .iter()
-        .filter(|thing| thing.vault.is_none_or(|vault| is_for(channel, vault)));
+    let audience = Audience::of(state, channel);
+    let things = things.iter().filter(|thing| match thing.told.first() {
+        Some((key, _)) => audience.hears(*key, thing.vault),
+        None => state
+            .jobs()
+            .get(&JobId(thing.note.job))
+            .is_some_and(|job| audience.has_job(job)),
+    });
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for word in things.clone().filter_map(|thing| thing.counted) {
         *counts.entry(word).or_default() += 1;
@@ -516,7 +518,7 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[PendingNotice], now: T
         cause,
         at: now,
         more: notes.count() as u64,
-        notes: named,
+        notes: audience.redacted(named),
         counts: counts
             .into_iter()
             .map(|(word, count)| (word.to_owned(), count))
@@ -527,12 +529,12 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[PendingNotice], now: T
 
 /// Builds a channel's digest: the status of its items, and the backups between the previous digest and `at`.
 fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at: Time, now: Time) -> Message {
-    let spec = &channel.spec;
+    let audience = Audience::of(state, &channel.spec);
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut by_state = tresor_proto::v1::ItemCounts::default();
     let mut warnings = tresor_coordinator_view::intruder::warnings(state, now)
         .into_iter()
-        .filter(|found| found.vault.is_none_or(|vault| is_for(spec, vault)));
+        .filter(|found| audience.hears(found.key, found.vault));
     let mut wrong = Vec::from_iter(
         warnings
             .by_ref()
@@ -541,7 +543,7 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
     );
     let mut more = warnings.count() as u64;
     for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
-        let Some(item) = state.items().get(&id).filter(|item| is_for(spec, item.spec.vault)) else {
+        let Some(item) = state.items().get(&id).filter(|item| audience.has_item(item)) else {
             continue;
         };
         if !item.protected {
@@ -575,7 +577,7 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
     let ended = state.ended_since(channel.digest_at).take_while(|(time, _)| *time < at);
     for (_, id) in ended.take(JOBS_MAX) {
         let job = state.jobs().get(&id);
-        let Some(job) = job.filter(|job| is_for(spec, job.spec.vault) && !job.spec.work.items().is_empty()) else {
+        let Some(job) = job.filter(|job| audience.has_job(job) && job.spec.work.is_backup()) else {
             continue;
         };
         match job.state {
@@ -585,7 +587,7 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
         }
         stored += job.counts.bytes_stored;
     }
-    let harmed = state.vaults().iter().filter(|(id, _)| is_for(spec, **id));
+    let harmed = state.vaults().iter().filter(|(id, _)| audience.has_whole_vault(**id));
     let harmed: u64 = harmed.map(|(id, _)| state.points_in(*id).harmed).sum();
     let words = [
         "protected",
@@ -603,7 +605,11 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
         ("points harmed", harmed),
     ];
     // The verdict is encoded as a count, because older coordinators know no other field.
-    let vaults = state.vaults().iter().map(|(id, _)| *id).filter(|id| is_for(spec, *id));
+    let vaults = state
+        .vaults()
+        .iter()
+        .map(|(id, _)| *id)
+        .filter(|id| audience.has_whole_vault(*id));
     let state = verdict(state, vaults, &by_state).state;
     let of_verdict = [(verdict::NOT_SAFE, 1), (verdict::DAMAGED, 1)]
         .into_iter()
@@ -612,7 +618,7 @@ fn digest(state: &State, board: &ComplianceEvaluator<'_>, channel: &Channel, at:
     Message {
         cause: Cause::Digest,
         at: now,
-        notes: wrong,
+        notes: audience.redacted(wrong),
         more,
         counts: counts.map(|(word, count)| (word.to_owned(), count)).collect(),
     }

@@ -10,6 +10,7 @@
 //! the next one sends the message again with the same number. So it arrives at least once, and receivers can recognise it.
 #![allow(missing_docs, reason = "inner crate")]
 
+mod audience;
 pub mod decide;
 pub mod mail;
 pub(crate) mod outages;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tresor_coordinator_leader::backup_copies::LATE_MS;
 use tresor_coordinator_leader::capabilities::Capabilities;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_state::State;
@@ -76,6 +77,24 @@ impl Outages {
         {
             add(found.key, shortened(found.note));
         }
+        let late = state
+            .pending_copies(now)
+            .filter(|(_, pending)| now.since(pending.since) >= LATE_MS);
+        for (id, item) in late.filter_map(|(id, _)| Some((id, state.items().get(&id)?))) {
+            let found = note(
+                NotifiedKind::Item,
+                &item.spec.name,
+                "its backup copy is more than a day late",
+                "`tresor job list` shows why its copies fail or wait",
+            );
+            add(
+                ReportKey::BackupCopy(id),
+                MessageEntry {
+                    vault: convert::vault_name(state, item.spec.vault),
+                    ..found
+                },
+            );
+        }
         for (id, vault) in state.vaults().iter() {
             if let Some(warning) = tresor_coordinator_view::keys::warnings(state, presence, *id).first() {
                 let found = note(NotifiedKind::Vault, &vault.spec.name, &warning.why, &warning.cure);
@@ -134,7 +153,7 @@ pub(super) fn ended(state: &State, of: ReportKey, since: Time) -> Option<Message
             let name = &*state.vaults().get(&id)?.spec.name;
             (NotifiedKind::Vault, name, name)
         }
-        ReportKey::Secret(id) => {
+        ReportKey::Secret(id) | ReportKey::BackupCopy(id) => {
             let spec = &state.items().get(&id).filter(|row| row.protected)?.spec;
             (
                 NotifiedKind::Item,

@@ -1,6 +1,8 @@
 //! What is told, to whom, and when; and how it reads.
 
+mod backup_copies;
 mod secrets;
+mod tenants;
 
 use super::decide::{Digests, GROUP_MS, QUIET_MS, REPEAT_MS, due};
 use super::outages::Outages;

@@ -9,7 +9,7 @@ const HIDDEN: &str = "(other)";
 
 /// The names of the workers that have no item of the caller, and of their hosts.
 #[derive(Debug, Default)]
-pub struct ForeignHosts(pub(crate) BTreeSet<String>);
+pub struct ForeignHosts(pub BTreeSet<String>);
 
 impl ForeignHosts {
     pub fn hide(&self, text: &mut String) {

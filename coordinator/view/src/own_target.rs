@@ -1,7 +1,7 @@
 //! The restore targets that belong to a point's own item. Pure.
 
 use jiff::tz::TimeZone;
-use tresor_coordinator_leader::placement::unreached;
+use tresor_coordinator_leader::placement::{machine_of, unreached};
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::access::Scope;
@@ -13,7 +13,7 @@ use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
 
 use super::error::{RequestError, found};
-use super::scope::own_machine_at;
+use super::scope::{has_item, own_machine_at};
 use super::{convert, resolve};
 
 /// Fills in an empty path, and refuses every target that `scope` does not allow.
@@ -33,11 +33,24 @@ pub fn settle(
     }
     let point = resolve::point_within(state, scope, &request.point, &TimeZone::UTC)?;
     let id = found(state.points().get(&point), "point", point)?.item;
+    // A backup copy has the targets of its source.
+    let id = state
+        .source_of(id)
+        .filter(|source| has_item(state, scope, *source))
+        .unwrap_or(id);
     let item = found(state.items().get(&id), "item", id)?;
     // ◆ The target was checked for this point, so a newer one or a renamed item must not take its place.
     request.point = point.to_string();
+    let own_vm = machine_of(state, id).filter(|_| item.protected).map(|machine| {
+        let seen = presence.machines().place(machine);
+        seen.map_or(&item.spec.name, |(_, seen)| &seen.name)
+    });
+    if let Some(name) = own_vm.filter(|_| is_open && request.machine.is_none() && request.disk.is_empty()) {
+        replace_own_vm(name, request);
+    }
     if scope.is_limited() {
         check_tenant(state, id, request)?;
+        confine_name(&item.spec.name, own_vm, request);
         // The machine of that item may be lost, and its next backup would read this one.
         if !state.foreign_items_of(machine_id(&request.provider), scope).is_empty() {
             return Err(RequestError::invalid(
@@ -56,6 +69,11 @@ pub fn settle(
         machine(state, presence, (id, &item.spec), is_bound, request)
     } else if replaces && item.protected && !state.machines().contains(&id) {
         disk(state, &item.spec, is_bound, request)
+    } else if own_vm.is_some() && is_open {
+        Err(RequestError::invalid(
+            "disk",
+            "cannot be restored alone over a VM; restore all disks, or a new VM",
+        ))
     } else if is_bound {
         // An unprotected item's path may belong to somebody else by now.
         Err(foreign())
@@ -77,6 +95,26 @@ pub fn displaced_machine(state: &State, job: JobId) -> Option<Failure> {
         message: format!("the machine of item {name} is lost, and another tenant's restored machine now has its id"),
         hint: format!("restore the item as a new machine, and protect that; then run: tresor item unprotect {name}"),
     })
+}
+
+/// The item of a VM names no files. So a restore over it replaces the VM's definition, and writes the disks into its own directory.
+fn replace_own_vm(name: &str, request: &mut v1::StartRestoreRequest) {
+    request.machine = Some(v1::MachineTarget {
+        name: name.to_owned(),
+        same_identity: true,
+        ..Default::default()
+    });
+    (request.overwrite, request.in_place) = (true, false);
+}
+
+/// A host refuses a name that it has. So a tenant's new VM begins with the name of its item, or the tenant could probe for foreign VMs.
+fn confine_name(item: &str, own_vm: Option<&String>, request: &mut v1::StartRestoreRequest) {
+    let Some(target) = request.machine.as_mut().filter(|target| !target.name.is_empty()) else {
+        return;
+    };
+    if !target.name.starts_with(item) && Some(&target.name) != own_vm {
+        target.name = format!("{item}-{}", target.name);
+    }
 }
 
 fn foreign() -> RequestError {

@@ -100,7 +100,11 @@ pub fn has_job(state: &State, scope: &Scope, job: &Job) -> bool {
 
 /// Why a backup may not begin, if its vault has reached its quota.
 pub fn over_quota(state: &State, job: JobId) -> Option<Failure> {
-    let spec = &state.jobs().get(&job).filter(|job| job.spec.work.is_backup())?.spec;
+    let spec = &state
+        .jobs()
+        .get(&job)
+        .filter(|job| !job.spec.work.items().is_empty())?
+        .spec;
     let (quota, used) = state.quota(spec.vault).filter(|(quota, used)| used >= quota)?;
     // A quota must not halt a planned move, whose VMs may be down already.
     let run = state.sites().get(&spec.vault).and_then(|site| site.active_run());
@@ -137,6 +141,12 @@ impl Holdings {
             vaults: scope.vaults.iter().map(|id| (*id, 0)).collect(),
             ..Self::default()
         };
+        for (rule, options) in crate::self_service::rules_of(state, scope) {
+            for policy in options.offered_policies {
+                all.vaults.entry(rule.vault).or_default();
+                all.policies.entry(policy).or_default();
+            }
+        }
         for (id, item) in state.items().iter().filter(|(_, item)| scope.has_item(&item.spec)) {
             *all.vaults.entry(item.spec.vault).or_default() += u64::from(item.protected);
             item.spec

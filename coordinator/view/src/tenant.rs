@@ -69,6 +69,15 @@ rules! { tenant, m;
     start_restore | plan_restore: StartRestoreRequest => tenant.point(&mut m.point),
     open_files: OpenFilesRequest => without("a host", m.host.is_empty()).and_then(|()| tenant.point(&mut m.point)),
     start_verify: StartVerifyRequest => tenant.verify(m),
+    verify_store: VerifyStoreRequest => tenant.whole_vault(&mut m.vault),
+    list_machines: ListMachinesRequest => Ok(()),
+    protect_item: ProtectItemRequest => tenant.protect(m),
+    update_item: UpdateItemRequest => tenant.change_item(m),
+    list_channels: ListChannelsRequest => Ok(()),
+    // The handler checks the receiver.
+    add_channel: AddChannelRequest => tenant.add_channel(m),
+    remove_channel: RemoveChannelRequest => tenant.channel(&mut m.name),
+    test_channel: TestChannelRequest => tenant.channel(&mut m.name),
     start_drill: StartDrillRequest => tenant.drill(m),
     list_jobs: ListJobsRequest => tenant.item(&mut m.item, &m.vault),
     get_job: GetJobRequest => tenant.job(m.id).map(drop),
@@ -89,7 +98,7 @@ impl Tenant<'_> {
         Holdings::of(self.state, self.presence, self.scope).unwrap_or_default()
     }
 
-    fn vault(&self, name: &str) -> Checked {
+    pub(crate) fn vault(&self, name: &str) -> Checked {
         let id = resolve::named(name, |name| resolve::vault(self.state, name))?;
         let is_own = |id| self.scope.vaults.contains(&id) || self.holdings().has_vault(id);
         found(id.is_none_or(is_own).then_some(()), "vault", name)
@@ -157,6 +166,8 @@ impl Tenant<'_> {
     fn preview(&self, request: &mut v1::PreviewPolicyRequest) -> Checked {
         self.policy(&request.name)?;
         request.spec.iter().try_for_each(|spec| self.policy(&spec.name))?;
+        // The answer would tell which vaults exist.
+        request.spec.iter_mut().for_each(|spec| spec.copies = None);
         self.item(&mut request.item, "")
     }
 
@@ -182,15 +193,20 @@ impl Tenant<'_> {
         if !request.point.is_empty() {
             return self.point(&mut request.point);
         }
+        self.whole_vault(&mut request.vault)
+    }
+
+    fn whole_vault(&self, name: &mut String) -> Checked {
+        self.vault(name)?;
         let only = self
             .scope
             .vaults
             .first()
             .filter(|_| self.scope.vaults.len() == 1)
             .copied();
-        let vault = resolve::named(&request.vault, |name| resolve::vault(self.state, name))?.or(only);
+        let vault = resolve::named(name, |name| resolve::vault(self.state, name))?.or(only);
         let vault = vault.filter(|vault| self.scope.owns_vault(*vault));
-        request.vault = vault
+        *name = vault
             .ok_or_else(|| RequestError::denied("name a point, or a vault that is yours alone"))?
             .to_string();
         Ok(())
