@@ -256,6 +256,14 @@ impl Encoder {
         for limit in state.stored_limits(self.vault) {
             self.write_row(limit);
         }
+        let vault = self.vault;
+        let rules = state
+            .rules_in_order()
+            .into_iter()
+            .filter(|(_, rule)| rule.spec.vault == vault);
+        for policy in rules.flat_map(|(name, _)| state.rule_options(name).offered_policies) {
+            self.write_policy(state, policy);
+        }
         for (policy, rule) in state.stored_rules(self.vault) {
             self.write_policy(state, policy);
             self.write_row(rule);
@@ -283,6 +291,8 @@ impl Encoder {
                 RowSelector::Signal,
                 RowSelector::Location,
                 RowSelector::SourceChange,
+                RowSelector::CopyLink,
+                RowSelector::ExcludedDisks,
             ];
             if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;
@@ -350,6 +360,7 @@ impl Encoder {
             || self.write(state, RowSelector::Policy(policy))
                 && self.write(state, RowSelector::Together(policy))
                 && self.write(state, RowSelector::PolicyDrills(policy))
+                && self.write(state, RowSelector::PolicyCopies(policy))
     }
 
     fn write_point(&mut self, state: &State, point: PointId) -> bool {
@@ -357,6 +368,7 @@ impl Encoder {
             && self.write(state, RowSelector::Note(point))
             && self.write(state, RowSelector::Tag(point))
             && self.write(state, RowSelector::PointLocks(point))
+            && self.write(state, RowSelector::Origin(point))
     }
 
     /// Writes a row, and returns false if it does not fit, which ends the encoding. A row that was deleted meanwhile counts as written.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use jiff::SignedDuration;
+use tresor_coordinator_leader::backup_copies::PolicyCopies;
 use tresor_coordinator_leader::plans::Plans;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_schedule::{CalendarInstant, CompiledCalendar, Decision};
@@ -19,7 +20,9 @@ use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 use tresor_vocabulary::values::{ConditionKind, ConditionReason};
 
 use super::policy::span_in_words;
-use crate::conditions::{Backups, Condition, Conditions, VaultEvidence, overdue_verifies};
+use crate::conditions::{
+    Backups, Condition, Conditions, VaultEvidence, backup_copy, copies_into_own_vault, overdue_verifies,
+};
 
 /// Grace period for a due backup to start, run and perhaps retry, milliseconds. A smaller `late_after` shortens it.
 pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
@@ -127,10 +130,9 @@ impl<'p> ComplianceEvaluator<'p> {
         evaluator
     }
 
-    fn conditions(&self, state: &State, (id, item): (ItemId, &Item), backups: Backups) -> Conditions {
-        let collect = || VaultEvidence::of(state, item.spec.vault, &self.overdue, self.now);
-        let of = |vault: &VaultEvidence| Conditions::of(state, vault, (id, item), backups, self.now);
-        match self.vaults.get(&item.spec.vault) {
+    fn with_evidence<T>(&self, state: &State, vault: VaultId, of: impl FnOnce(&VaultEvidence) -> T) -> T {
+        let collect = || VaultEvidence::of(state, vault, &self.overdue, self.now);
+        match self.vaults.get(&vault) {
             Some(vault) => of(vault.get_or_init(collect)),
             // The vault was added during a scan.
             None => of(&collect()),
@@ -168,8 +170,17 @@ impl<'p> ComplianceEvaluator<'p> {
         let backups = Backups {
             newest,
             late_since: standing.late_since,
+            copies: PolicyCopies::of(state, self.plans, id)
+                .map(|copies| {
+                    self.with_evidence(state, copies.vault, |target| {
+                        backup_copy(state, &copies, target, self.now)
+                    })
+                })
+                .or_else(|| copies_into_own_vault(state, item)),
         };
-        standing.conditions = self.conditions(state, (id, item), backups);
+        standing.conditions = self.with_evidence(state, item.spec.vault, |vault| {
+            Conditions::of(state, vault, (id, item), backups, self.now)
+        });
         standing.needs_drill = standing
             .conditions
             .get(ConditionKind::Drill)

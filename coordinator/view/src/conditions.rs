@@ -6,6 +6,7 @@
 mod text;
 mod vault;
 
+use tresor_coordinator_leader::backup_copies::{CopyLag, PolicyCopies};
 use tresor_coordinator_leader::drills::{Proof, deadline, proof};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::entry::Time;
@@ -36,6 +37,8 @@ pub struct Conditions([Option<Condition>; ConditionKind::ALL.len()]);
 pub(crate) struct Backups {
     pub(crate) newest: Option<(PointId, Time)>,
     pub(crate) late_since: Option<Time>,
+    /// The condition of its backup copies, which needs the evidence of another vault.
+    pub(crate) copies: Option<Condition>,
 }
 
 impl Condition {
@@ -78,6 +81,7 @@ impl Conditions {
             ConditionKind::Lock => vault.lock,
             ConditionKind::Drill => drill(state, id, item, now),
             ConditionKind::Plan => vault.plan.get(&id).copied(),
+            ConditionKind::BackupCopy => newest.and(backups.copies),
         }))
     }
 
@@ -135,6 +139,47 @@ fn source(state: &State, id: ItemId, newest: Time) -> Condition {
     } else {
         Condition::new(Reason::SourceConfirmed, newest)
     }
+}
+
+/// A policy may serve items of several vaults. Those in its target get no copies, although the policy promises them.
+pub(crate) fn copies_into_own_vault(state: &State, item: &Item) -> Option<Condition> {
+    let rule = state.copy_rule(item.spec.policy.filter(|_| state.has_copy_rules())?)?;
+    (rule.vault == item.spec.vault).then(|| Condition::new(Reason::CopyTargetMissing, None))
+}
+
+/// The copies count only if their own vault could restore the newest of them.
+pub(crate) fn backup_copy(state: &State, copies: &PolicyCopies<'_>, target: &VaultEvidence, now: Time) -> Condition {
+    if !state.vaults().contains(&copies.vault) {
+        return Condition::new(Reason::CopyTargetMissing, None);
+    }
+    let newest = state
+        .newest_point(copies.item)
+        .and_then(|id| Some((id, state.points().get(&id)?)));
+    let lag = copies.lag(now);
+    let Some(((id, point), item)) = newest.zip(state.items().get(&copies.item)) else {
+        return Condition::new(
+            if lag == CopyLag::Late {
+                Reason::CopyLate
+            } else {
+                Reason::NoCopy
+            },
+            None,
+        );
+    };
+    let evidence = [
+        Some(target.store(state, (id, point.time))),
+        Some(target.key(item)),
+        target.replica(state, id),
+        target.lock,
+    ];
+    let reason = match lag {
+        CopyLag::Late => Reason::CopyLate,
+        _ if point.harmed => Reason::CopyDamaged,
+        _ if !evidence.into_iter().flatten().all(Condition::is_true) => Reason::CopyAtRisk,
+        CopyLag::Pending => Reason::CopyPending,
+        CopyLag::Current => Reason::CopiesCurrent,
+    };
+    Condition::new(reason, point.time)
 }
 
 /// A drill that somebody has started by hand adds a condition only if it fails.

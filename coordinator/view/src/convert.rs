@@ -1,20 +1,19 @@
 //! Converts rows into messages, and requests into rows. Pure.
 
+mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_leader::health::WorkerFault;
 use tresor_coordinator_leader::placement;
-use tresor_coordinator_leader::presence::{JobProgress, Presence};
+use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_state::channels::{Channel, Target};
-use tresor_coordinator_state::command::{DiskSpec, GroupQuiesce, ItemSpec, Work};
+use tresor_coordinator_state::command::{DiskSpec, GroupQuiesce, ItemSpec};
 use tresor_coordinator_state::entry::Actor;
-use tresor_coordinator_state::rows::{
-    Attempt, AuditRecord, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
-};
-use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
+use tresor_coordinator_state::rows::{AuditRecord, Item, Point, Policy, Token, TokenUse, Vault, VaultState, Worker};
 use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 use tresor_vocabulary::values;
 use tresor_vocabulary::values::{ChannelKind, TokenKind, WorkerState};
 
@@ -23,7 +22,10 @@ use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
 use super::{drills, machine, resolve, stores, sweep};
-use crate::conditions;
+use crate::{backup_copies, conditions};
+
+pub(crate) use jobs::items_text;
+pub use jobs::{attempt_message, item_of, job, job_state_text, zone_of_job};
 
 #[doc(hidden)]
 pub use crate::released::convert::*;
@@ -54,7 +56,7 @@ pub fn item_name(state: &State, id: ItemId) -> String {
 
 /// The time zone of an item's policy; empty without a policy.
 pub(crate) fn zone_of(state: &State, id: Option<ItemId>) -> String {
-    let item = id.and_then(|id| state.items().get(&id));
+    let item = id.and_then(|id| state.items().get(&state.source_of(id).unwrap_or(id)));
     let policy = item.and_then(|item| state.policies().get(&item.spec.policy?));
     policy.map(|policy| policy.spec.zone.clone()).unwrap_or_default()
 }
@@ -92,6 +94,7 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
             false => "",
         }),
         quota: state.quota(id).map_or(0, |(quota, _)| quota),
+        storage_classes: state.storage_class_names(id),
         quota_used: state.quota(id).map_or(0, |(_, used)| used),
         locks: super::intruder::vault_locks(state, id),
         backlogs: super::backlogs::of_vault(state, presence, id)
@@ -127,12 +130,15 @@ pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
     words.extend(together.map(|together| together_words(together).to_owned()));
     let schedule = state.policy_drills(id).map(|row| &row.schedule);
     words.extend(schedule.map(drills::words));
+    let copies = state.copy_rule(id);
+    words.extend(copies.map(|rule| backup_copies::words(state, rule)));
     v1::Policy {
         id: id.to_string(),
         version: policy.version,
         spec: Some(v1::PolicySpec {
             together: together.map(|together| together.word().to_owned()).unwrap_or_default(),
             drills: schedule.map(drills::schedule_message),
+            copies: copies.map(|rule| backup_copies::rule_message(state, rule)),
             ..spec_message(&policy.spec)
         }),
         items: state.items_under(id),
@@ -184,6 +190,10 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         version: item.version,
         spec: Some(item_spec_message(state, id, &item.spec)),
         protected: item.protected,
+        copy_of: state
+            .copy_link(id)
+            .map(|link| link.source.to_string())
+            .unwrap_or_default(),
         state: standing.shown_state().into(),
         newest_point: standing.newest.map(|(point, _)| point.to_string()).unwrap_or_default(),
         newest_time: time_text(standing.newest.map(|(_, time)| time)),
@@ -201,6 +211,9 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         // Callers that have the workers' VM inventory fill this in.
         machine_at: String::new(),
         changes_since: String::new(),
+        copies: Vec::new(),
+        excluded_disks: Vec::new(),
+        warnings: Vec::new(),
         key_access: String::new(),
         distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),
         // The item search fills these in on request.
@@ -228,7 +241,7 @@ pub fn item_spec_message(state: &State, id: ItemId, spec: &ItemSpec) -> v1::Item
         disks: spec.disks.iter().map(disk).collect(),
         allow_live: spec.allow_live,
         allow_backing: spec.allow_backing,
-        machine: state.machines().get(&id).map(|row| machine::spec_message(&row.spec)),
+        machine: machine::of_item(state, id),
     }
 }
 
@@ -269,6 +282,11 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
         hidden_at: time_text(point.hidden),
         undo_until: time_text(point.hidden.map(|hidden| hidden.plus(UNDO_MS))),
         harmed: point.harmed,
+        origin: state
+            .origin(id)
+            .map(|origin| origin.point.to_string())
+            .unwrap_or_default(),
+        copied_to: backup_copies::vaults_with_copy(state, id, point.item, point.time),
         manifest: point.manifest.to_vec().into(),
         zone: zone_of(state, Some(point.item)),
         reason: note.less.into(),
@@ -309,156 +327,6 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
 
 /// The wire names of job states.
 pub const JOB_STATES: [&str; 5] = values::JobState::WORDS;
-
-pub fn job_state_text(state: JobState) -> &'static str {
-    job_state(state).word()
-}
-
-fn job_state(state: JobState) -> values::JobState {
-    match state {
-        JobState::Queued { .. } => values::JobState::Queued,
-        JobState::Leased => values::JobState::Running,
-        JobState::Done { .. } => values::JobState::Done,
-        JobState::Failed => values::JobState::Failed,
-        JobState::Cancelled => values::JobState::Cancelled,
-    }
-}
-
-pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
-    match &job.spec.work {
-        Work::Backup(BackupJob { item, .. }) => Some(*item),
-        Work::Offered(job) => Some(job.backup.item),
-        work => Some(state.points().get(&work.point()?)?.item),
-    }
-}
-
-/// Like `zone_of`, for a job's item. All VMs of one job share a policy.
-pub fn zone_of_job(state: &State, job: &Job) -> String {
-    let several = job.spec.work.items().first().copied();
-    zone_of(state, item_of(state, job).or(several))
-}
-
-pub(crate) fn items_text(state: &State, items: &[ItemId]) -> String {
-    let names: Vec<String> = items.iter().map(|item| item_name(state, *item)).collect();
-    names.join(", ")
-}
-
-/// `progress` is the worker's latest report, if the job is running.
-pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) -> v1::Job {
-    let running = job.running();
-    let progress = progress.filter(|_| running.is_some()).cloned().unwrap_or_default();
-    let point = match (&job.spec.work, job.state) {
-        (_, JobState::Done { point: Some(made) }) => Some(made),
-        (work, _) => work.point(),
-    };
-    let target = match job.spec.work.restore() {
-        Some((_, host, target)) => Some(format!("{host}:{}", target.path)),
-        None => match job.spec.work.site() {
-            Some(work) => Some(format!("{} on {}", work.task.word(), work.host)),
-            None => job.spec.work.host().map(str::to_owned),
-        },
-    };
-    let last_failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
-    let last_failure = job.failure.as_ref().or(last_failure);
-    let why = match job.state {
-        JobState::Failed | JobState::Queued { .. } => last_failure.map(|failure| failure.message.clone()),
-        _ => None,
-    };
-    let mut counts = v1::JobCounts::from(job.counts);
-    counts.bytes_stored = counts.bytes_stored.max(progress.bytes_stored);
-    let not_before = match job.state {
-        JobState::Queued { not_before } => not_before,
-        _ => job.spec.not_before,
-    };
-    let older = usize::try_from(job.attempts_made)
-        .unwrap_or(0)
-        .saturating_sub(job.attempts.len());
-    let numbered = (older + 1..).zip(&job.attempts);
-    let item = item_of(state, job);
-    v1::Job {
-        id: id.0,
-        kind: job.spec.work.profile().word.to_owned(),
-        vault: vault_name(state, job.spec.vault),
-        item: match item {
-            Some(item) => item_name(state, item),
-            None => items_text(state, &job.spec.work.all_items()),
-        },
-        item_id: item.map(|item| item.to_string()).unwrap_or_default(),
-        zone: zone_of_job(state, job),
-        point: point.map(|point| point.to_string()).unwrap_or_default(),
-        state: job_state_text(job.state).to_owned(),
-        created: job.created.to_string(),
-        not_before: not_before.to_string(),
-        ended: time_text(job.ended),
-        why: why.unwrap_or_default(),
-        priority: job.spec.priority,
-        attempts: numbered
-            .map(|(number, attempt)| attempt_message(state, number, attempt))
-            .collect(),
-        worker: running
-            .map(|attempt| worker_name(state, attempt.worker))
-            .unwrap_or_default(),
-        seconds_left: super::backlogs::seconds_left(state, job, &progress),
-        stage: progress.stage,
-        bytes_done: progress.bytes_done,
-        bytes_total: progress.bytes_total,
-        counts: Some(counts),
-        target: target.unwrap_or_default(),
-        cancel_requested: job.cancel_requested,
-        findings: job.findings,
-        // The report is not in the log. Callers that show a single job add it.
-        report: None,
-        machines: machines_of_job(state, job),
-        served: progress.served,
-        suspect: point
-            .and_then(|point| super::intruder::suspect_point(state, point))
-            .unwrap_or_default(),
-        drill: drills::of_job(state, id, job),
-    }
-}
-
-/// The VMs of a group backup.
-fn machines_of_job(state: &State, job: &Job) -> Vec<v1::JobMachine> {
-    let Work::Together(GroupBackupJob { made, .. }) = &job.spec.work else {
-        return Vec::new();
-    };
-    let workers: BTreeMap<ItemId, WorkerId> = state.backed_up(job).into_iter().collect();
-    let machine = |item: ItemId| {
-        let made = made.iter().find(|made| made.item == item);
-        v1::JobMachine {
-            item_id: item.to_string(),
-            is_made: made.is_some(),
-            counts: made.map(|made| v1::JobCounts {
-                bytes_logical: made.bytes_logical,
-                bytes_read: made.bytes_read,
-                bytes_new: made.bytes_new,
-                bytes_stored: made.bytes_stored,
-                ..v1::JobCounts::default()
-            }),
-            worker: workers
-                .get(&item)
-                .map(|worker| worker_name(state, *worker))
-                .unwrap_or_default(),
-        }
-    };
-    job.spec.work.all_items().into_iter().map(machine).collect()
-}
-
-pub fn attempt_message(state: &State, number: usize, attempt: &Attempt) -> v1::Attempt {
-    let failure = attempt.failure.as_ref();
-    v1::Attempt {
-        number: u32::try_from(number).unwrap_or(u32::MAX),
-        worker: worker_name(state, attempt.worker),
-        epoch: attempt.epoch.0,
-        started: attempt.started.to_string(),
-        ended: time_text(attempt.ended),
-        failure: failure.map(|failure| failure.message.clone()).unwrap_or_default(),
-        kind: failure
-            .map(|failure| failure.kind.word().to_owned())
-            .unwrap_or_default(),
-        hint: failure.map(|failure| failure.hint.clone()).unwrap_or_default(),
-    }
-}
 
 #[doc(hidden)]
 #[deprecated(note = "use `state_of_worker`")]
@@ -645,6 +513,9 @@ pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: Stri
         vaults: vaults.collect(),
         digest,
         zone,
+        owner: state
+            .channel_owner(&spec.name)
+            .map(|scope| crate::scope::message(state, "", scope)),
         has_secret,
         taken: channel.taken,
         refused: channel.refused,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tresor_coordinator_leader::pass::verdicts;
 use tresor_coordinator_leader::plans::Plan;
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::backup_copies::{CopyRole, CopyRule};
 use tresor_coordinator_state::command::PolicySpec;
 use tresor_coordinator_state::entry::Time;
 use tresor_vocabulary::human::many;
@@ -63,6 +64,28 @@ pub fn of_policy(state: &State, policy: PolicyId, spec: &PolicySpec) -> Vec<NewR
         item: *id,
         policy: compiled.clone(),
         short_keep_ms: state.recovery_plan(item.spec.vault).map(|plan| plan.keep),
+    }))
+}
+
+/// The copy items whose retention changes if `policy` gets this spec and this copy rule.
+#[doc(hidden)]
+pub fn of_copies(state: &State, policy: PolicyId, spec: &PolicySpec, rule: &CopyRule) -> Vec<NewRetention> {
+    let is_same_zone = state
+        .policies()
+        .get(&policy)
+        .is_some_and(|row| row.spec.zone == spec.zone);
+    if is_same_zone && state.copy_rule(policy) == Some(rule) {
+        return Vec::new();
+    }
+    let compiled = compile(&rule.as_policy(spec));
+    let sources = state
+        .items()
+        .iter()
+        .filter(|(_, item)| item.spec.policy == Some(policy));
+    Vec::from_iter(sources.map(|(id, _)| NewRetention {
+        item: state.copy_item_in(*id, rule.vault, CopyRole::Copies),
+        policy: compiled.clone(),
+        short_keep_ms: None,
     }))
 }
 

@@ -26,11 +26,11 @@ pub fn policy(
     asked: &v1::PolicySpec,
     mask: &[String],
 ) -> Result<v1::PolicySpec, RequestError> {
-    masked!(PolicySpec: present, asked, mask; name schedule zone windows jitter retention priority late_after together drills);
+    masked!(PolicySpec: present, asked, mask; name schedule zone windows jitter retention priority late_after together drills copies);
     Ok(explicit(present))
 }
 
-/// Spells out the two fields that a request leaves unchanged if they are empty.
+/// Spells out the fields that a request leaves unchanged if they are empty.
 pub(crate) fn explicit(spec: v1::PolicySpec) -> v1::PolicySpec {
     let off = || v1::DrillSchedule {
         every: String::from("off"),
@@ -39,6 +39,7 @@ pub(crate) fn explicit(spec: v1::PolicySpec) -> v1::PolicySpec {
     v1::PolicySpec {
         together: tresor_proto::some(spec.together).unwrap_or_else(|| String::from("none")),
         drills: Some(spec.drills.unwrap_or_else(off)),
+        copies: Some(spec.copies.unwrap_or_default()),
         ..spec
     }
 }

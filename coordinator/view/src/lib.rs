@@ -21,6 +21,8 @@
 
 #[doc(hidden)]
 pub mod backlogs;
+#[doc(hidden)]
+pub mod backup_copies;
 pub mod catalogue;
 pub mod compliance;
 pub mod conditions;
@@ -28,6 +30,8 @@ pub mod config;
 pub mod convert;
 pub mod drills;
 pub mod error;
+#[doc(hidden)]
+pub mod exclusions;
 #[doc(hidden)]
 pub mod expiry;
 pub mod explain;
@@ -45,6 +49,8 @@ pub mod plan_file;
 pub mod policy;
 pub mod resolve;
 pub mod scope;
+#[doc(hidden)]
+pub mod self_service;
 pub mod sites;
 pub mod status;
 pub mod stores;

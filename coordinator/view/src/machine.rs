@@ -8,10 +8,14 @@ use tresor_coordinator_leader::providers::PROVIDER_KEY;
 use tresor_coordinator_leader::rules::{ProtectionStatus, protecting, restored_from};
 use tresor_coordinator_leader::sources::{SourceProblem, VmCopies};
 use tresor_coordinator_state::State;
-use tresor_coordinator_state::command::{Hook, ItemSpec, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator};
+use tresor_coordinator_state::command::{
+    Command, Hook, ItemSpec, MachineSpec, MachineTarget, QuiesceMode, RuleSpec, VmLocator,
+};
+use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::machines::READ_ALL_EVERY;
-use tresor_coordinator_state::rules::Rule;
+use tresor_coordinator_state::rules::{Rule, RuleOptions};
 use tresor_proto::v1;
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId, WorkerId, is_name};
 use tresor_vocabulary::provider::{machine_id, split};
 use tresor_vocabulary::values::MachineStanding;
@@ -246,17 +250,68 @@ pub fn target(message: v1::MachineTarget) -> MachineTarget {
     }
 }
 
+pub(crate) fn of_item(state: &State, item: ItemId) -> Option<v1::MachineSpec> {
+    Some(v1::MachineSpec {
+        exclude_disks: DiskPattern::texts(state.excluded_disks(item)),
+        ..spec_message(&state.machines().get(&item)?.spec)
+    })
+}
+
+pub(crate) fn rule_options(state: &State, message: &v1::Rule) -> Result<RuleOptions, RequestError> {
+    if message
+        .offered_receivers
+        .iter()
+        .any(|host| host.contains(['/', ':', ' ']))
+    {
+        return Err(RequestError::invalid(
+            "rule.offered_receivers",
+            "must be host names, such as hooks.example.org",
+        ));
+    }
+    let offered = message.offered_policies.iter().map(|name| resolve::policy(state, name));
+    Ok(RuleOptions {
+        labels: message.labels.clone(),
+        offered_policies: offered.collect::<Result<_, _>>()?,
+        offered_receivers: message
+            .offered_receivers
+            .iter()
+            .map(|host| host.to_ascii_lowercase())
+            .collect(),
+        awaits_tenant: message.policy.is_empty(),
+        excluded_disks: crate::exclusions::patterns(&message.exclude_disks)?,
+    })
+}
+
+/// The command that adds a rule.
+#[doc(hidden)]
+pub fn add_rule(state: &State, message: &v1::Rule) -> Result<Command, RequestError> {
+    let spec = rule_spec(state, message, resolve::usual_vault(state, &message.vault)?)?;
+    let options = Some(rule_options(state, message)?).filter(|options| *options != RuleOptions::default());
+    Ok(Command::AddRule {
+        name: message.name.clone(),
+        spec,
+    }
+    .extended(options.map(Extension::Rule)))
+}
+
 pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
-    let policy = state.policies().get(&rule.spec.policy);
+    let policy_name = |id| Some(state.policies().get(id)?.spec.name.clone());
     let mut metadata = rule.spec.metadata.clone();
+    let options = state.rule_options(name);
     v1::Rule {
         name: name.to_owned(),
         pattern: rule.spec.pattern.clone(),
         host: rule.spec.host.clone(),
         provider: metadata.remove(PROVIDER_KEY).unwrap_or_default(),
         metadata,
-        policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
+        policy: policy_name(&rule.spec.policy)
+            .filter(|_| !options.awaits_tenant)
+            .unwrap_or_default(),
         vault: convert::vault_name(state, rule.spec.vault),
+        exclude_disks: DiskPattern::texts(&options.excluded_disks),
+        offered_policies: options.offered_policies.iter().filter_map(policy_name).collect(),
+        labels: options.labels,
+        offered_receivers: options.offered_receivers,
     }
 }
 
@@ -276,7 +331,14 @@ pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<Ru
         pattern: message.pattern.clone(),
         host: message.host.clone(),
         metadata,
-        policy: resolve::policy(state, &message.policy)?,
+        policy: resolve::policy(
+            state,
+            message
+                .offered_policies
+                .first()
+                .filter(|_| message.policy.is_empty())
+                .unwrap_or(&message.policy),
+        )?,
         vault,
     })
 }
@@ -341,7 +403,8 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
         };
         let rule = worker
             .filter(|_| standing == MachineStanding::New)
-            .and_then(|worker| protecting(state, &rules, (machine, seen), worker));
+            .and_then(|worker| protecting(state, &rules, (machine, seen), worker))
+            .filter(|(name, _)| !state.rule_options(name).awaits_tenant);
         v1::Machine {
             worker: convert::worker_name(state, at),
             state: seen.doing.word().to_owned(),

@@ -8,12 +8,13 @@ use std::ops::Range;
 use serde::Deserialize;
 use toml::Spanned;
 use tresor_coordinator_leader::rules::fits;
-use tresor_coordinator_leader::sites::members;
+use tresor_coordinator_leader::sites::{exclusions, members};
 use tresor_coordinator_schedule::Schedule;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::drills::CHECKS_MAX;
 use tresor_coordinator_state::site::{Group, Network, Plan, PlanStep, StepKind};
 use tresor_proto::drill::Check;
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{VaultId, is_name};
 
 use super::error::{RequestError, shown};
@@ -46,6 +47,8 @@ struct File {
     fence: Option<Text>,
     start_after: Option<Text>,
     on_remove: Option<OnRemove>,
+    #[serde(default)]
+    excluded_disks: BTreeMap<String, Vec<Text>>,
     #[serde(default)]
     network: Vec<BySite<toml::Value>>,
     #[serde(default)]
@@ -412,7 +415,20 @@ pub fn parse(state: &State, text: &str, zone: &str) -> Result<(VaultId, Plan), R
         let file: File =
             toml::from_str(&text).map_err(|error| (error.span().unwrap_or_default(), shown(error.message())))?;
         let plan = file.plan(&text, zone)?;
-        Ok((file.vault(state, &plan)?, plan))
+        let vault = file.vault(state, &plan)?;
+        for pattern in file.excluded_disks.values().flatten() {
+            pattern
+                .get_ref()
+                .parse::<DiskPattern>()
+                .map_err(|rule| (pattern.span(), rule.to_owned()))?;
+        }
+        match exclusions::unaccepted(state, &plan, members(state, vault, &plan).into_keys())
+            .into_iter()
+            .next()
+        {
+            Some((_, problem)) => Err((file.name.span(), problem)),
+            None => Ok((vault, plan)),
+        }
     };
     parse().map_err(|(span, why): (Range<usize>, String)| {
         let line = 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();

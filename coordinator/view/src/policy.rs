@@ -54,6 +54,7 @@ pub fn read(message: Option<&v1::PolicySpec>, home: &str) -> Result<PolicySpec, 
         zone: message.zone.clone(),
         together: message.together.clone(),
         drills: message.drills.clone(),
+        copies: message.copies.clone(),
         ..v1::PolicySpec::default()
     };
     if *message == says_nothing {
@@ -182,6 +183,7 @@ pub(crate) fn spec_message(spec: &PolicySpec) -> v1::PolicySpec {
         // The policy's row does not have these settings.
         together: String::new(),
         drills: None,
+        copies: None,
     }
 }
 

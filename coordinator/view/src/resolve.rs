@@ -143,10 +143,23 @@ fn item_in(
             .get(id)
             .is_some_and(|item| of.is_none_or(|of| item.spec.vault == of) && passes(item))
     };
-    let named: Vec<ItemId> = state.items_named(name).filter(fits).collect();
+    // A name means the source, and not its copies.
+    let is_shadowed = |id: &ItemId| state.source_of(*id).is_some_and(|source| fits(&source));
+    let named: Vec<ItemId> = state
+        .items_named(name)
+        .filter(|id| fits(id) && !is_shadowed(id))
+        .collect();
     match named.as_slice() {
         [] => Ok(name.parse().ok().filter(fits)),
         [only] => Ok(Some(*only)),
+        // Each move out of a vault leaves an item there. They all stand for one source.
+        [first, others @ ..]
+            if state.source_of(*first).is_some()
+                && others.iter().all(|id| state.source_of(*id) == state.source_of(*first)) =>
+        {
+            let newest = |id: &ItemId| Some(state.points().get(&state.newest_point(*id)?)?.time);
+            Ok(named.iter().copied().max_by_key(newest))
+        }
         several => Err(RequestError::Ambiguous {
             what: "item",
             name: shown(name),
@@ -172,11 +185,17 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
     let has = |item: &Item| scope.has_item(&item.spec);
     let has_item = |id: &ItemId| !scope.is_limited() || state.items().get(id).is_some_and(has);
     let has_point = |id: &PointId| state.points().get(id).is_some_and(|point| has_item(&point.item));
-    let visible = |item: &ItemId| has_item(item) && state.newest_point(*item).is_some();
+    let newest_copy = |item: ItemId, latest: Time| newest_of(state, state.copy_items_of(item).filter(has_item), latest);
+    let newest = |item: ItemId| state.newest_point(item).or_else(|| newest_copy(item, Time(i64::MAX)));
+    let visible = |item: &ItemId| has_item(item) && newest(*item).is_some();
+    let is_shadowed = |id: &ItemId| state.source_of(*id).is_some_and(|source| has_item(&source));
     // If all points of an item were removed, its name matches none of them. The text may then be an id prefix.
     let item_of = |name: &str| match item_in(state, name, None, has) {
         Err(RequestError::Ambiguous { .. }) => {
-            let left: Vec<ItemId> = state.items_named(name).filter(visible).collect();
+            let left: Vec<ItemId> = state
+                .items_named(name)
+                .filter(|id| visible(id) && !is_shadowed(id))
+                .collect();
             match left.as_slice() {
                 [] => Ok(None),
                 [only] => Ok(Some(*only)),
@@ -186,7 +205,7 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
         found => found.map(|id| id.filter(visible)),
     };
     // An item's id never equals a point's id: both are 128 random bits.
-    if let Some(newest) = item_of(text)?.and_then(|item| state.newest_point(item)) {
+    if let Some(newest) = item_of(text)?.and_then(newest) {
         return Ok(newest);
     }
     if let Ok(id) = text.parse::<PointId>() {
@@ -197,14 +216,15 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
         let latest = parse_moment(time, zone)
             .ok_or_else(|| RequestError::invalid("name", format!("the time after @ {MOMENT_RULE}")))?;
         let item = found(item_of(name)?, "item", name)?;
-        return newest_up_to(state, item, latest.into()).ok_or_else(missing);
+        let items = std::iter::once(item).chain(state.copy_items_of(item).filter(has_item));
+        return newest_of(state, items, latest.into()).ok_or_else(missing);
     }
     if let Some((first, last)) = prefix_range(text) {
         let found: Vec<PointId> = state
             .points()
             .range(first..=last)
             .map(|(id, _)| *id)
-            .filter(has_point)
+            .filter(|id| has_point(id) && !state.is_replaced_copy(*id))
             .take(COUNTED_MAX)
             .collect();
         match found.as_slice() {
@@ -227,6 +247,17 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
         }),
         None => Err(missing()),
     }
+}
+
+/// The newest visible point of these items at or before `latest`. Of a point and its copies, the first undamaged one wins.
+fn newest_of(state: &State, items: impl Iterator<Item = ItemId>, latest: Time) -> Option<PointId> {
+    let points = items.filter_map(|item| newest_up_to(state, item, latest));
+    points.min_by_key(|id| {
+        state
+            .points()
+            .get(id)
+            .map(|row| (std::cmp::Reverse(row.time), row.harmed))
+    })
 }
 
 /// An item's newest visible point at or before `latest`.

@@ -2,6 +2,7 @@
 
 use tresor_coordinator_leader::copies::{is_unanswered, last_check};
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::Command;
 use tresor_coordinator_state::command::{Fault, StoreTask};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::JobState;
@@ -9,10 +10,13 @@ use tresor_coordinator_state::stores::{ReplicaState, Store};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{StoreRole, StoreState};
 
 use super::error::shown;
 use super::fields::{span_text, time_text};
+use crate::error::{RequestError, found};
+use crate::resolve;
 
 #[doc(hidden)]
 #[deprecated(note = "use `store_state`")]
@@ -158,4 +162,17 @@ pub fn follows(state: &State, vault: VaultId, url: &str, region: &str) -> bool {
         let is_far = is_folder(&row.spec.url) != is_folder(url);
         region != row.spec.region || region.is_empty() && is_far
     })
+}
+
+/// The command that gives a store the storage class of a request.
+#[doc(hidden)]
+pub fn set_storage_class(state: &State, request: &v1::SetStorageClassRequest) -> Result<Command, RequestError> {
+    let vault = resolve::vault(state, &request.vault)?;
+    let store = resolve::store(state, vault, &request.store)?;
+    let url = found(state.store_url(vault, store).ok(), "store", &request.store)?;
+    let class = match request.storage_class.trim() {
+        "" | "default" => None,
+        name => Some(StorageClass::of_store(url, name).map_err(|rule| RequestError::invalid("storage_class", rule))?),
+    };
+    Ok(Command::SetStorageClass { vault, store, class })
 }

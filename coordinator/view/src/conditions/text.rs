@@ -4,7 +4,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
 use tresor_vocabulary::shell;
-use tresor_vocabulary::values::ConditionReason as Reason;
+use tresor_vocabulary::values::{ConditionKind, ConditionReason as Reason};
 
 use super::Condition;
 use crate::convert;
@@ -16,9 +16,19 @@ pub(crate) fn message(state: &State, item: &Item, condition: Condition) -> v1::C
         state: condition.reason.state().into(),
         reason: condition.reason.into(),
         evidence_at: time_text(condition.evidence_at),
-        why: why(&convert::vault_name(state, item.spec.vault), condition),
+        why: why(&vault_of(state, item, condition), condition),
         cure: cure(state, item, condition),
     }
+}
+
+/// The name of the vault that a condition is about.
+fn vault_of(state: &State, item: &Item, condition: Condition) -> String {
+    let policy = item
+        .spec
+        .policy
+        .filter(|_| condition.reason.kind() == ConditionKind::BackupCopy);
+    let rule = policy.and_then(|policy| state.copy_rule(policy));
+    convert::vault_name(state, rule.map_or(item.spec.vault, |rule| rule.vault))
 }
 
 fn why(vault: &str, condition: Condition) -> String {
@@ -61,6 +71,16 @@ fn why(vault: &str, condition: Condition) -> String {
         Reason::DrillFailed => "the last drill failed".into(),
         Reason::DrillOverdue => "a drill is overdue".into(),
         Reason::NoDrill => "no drill has passed yet".into(),
+        Reason::CopiesCurrent => format!("vault {vault} has every backup copy that is due"),
+        Reason::CopyPending => format!("a backup copy into vault {vault} is due"),
+        Reason::NoCopy => format!("vault {vault} has no backup copy yet"),
+        Reason::CopyLate => format!("a backup copy into vault {vault} is more than a day late"),
+        Reason::CopyDamaged => format!("the newest backup copy in vault {vault} is damaged"),
+        Reason::CopyAtRisk => {
+            format!("vault {vault} has the backup copies, and a problem with its stores, key or locks")
+        }
+        Reason::CopyTargetMissing => "the policy names no other vault of this cluster for the backup copies".into(),
+        Reason::PlanLacksDisk => "the recovery plan has not accepted an excluded disk of the VM".into(),
         Reason::PlanReady => "the standby site has a point within the RPO goal".into(),
         Reason::PlanSeeding => "the standby site has no point yet".into(),
         Reason::PlanRpoMissed => "the standby site's point is older than the RPO goal".into(),
@@ -73,7 +93,11 @@ fn why(vault: &str, condition: Condition) -> String {
 fn cure(state: &State, item: &Item, condition: Condition) -> String {
     let id = item.spec.vault;
     let vault = convert::vault_name(state, id);
-    let name = match state.items_named(&item.spec.name).nth(1) {
+    let name = match state
+        .items_named(&item.spec.name)
+        .filter(|id| state.source_of(*id).is_none())
+        .nth(1)
+    {
         Some(_) => format!("{} --vault {vault}", shell::word(&item.spec.name)),
         None => shell::word(&item.spec.name).to_string(),
     };
@@ -109,7 +133,26 @@ fn cure(state: &State, item: &Item, condition: Condition) -> String {
         | Reason::ReplicationRunning
         | Reason::LocksCurrent
         | Reason::DrillPassed
+        | Reason::CopiesCurrent
+        | Reason::CopyPending
         | Reason::PlanReady => String::new(),
+        Reason::NoCopy | Reason::CopyLate => format!(
+            "See why the copies wait: tresor job list --vault {}",
+            vault_of(state, item, condition)
+        ),
+        Reason::CopyDamaged => format!(
+            "Run: tresor point copy {name} --to {}",
+            vault_of(state, item, condition)
+        ),
+        Reason::CopyTargetMissing => {
+            let policy = item
+                .spec
+                .policy
+                .and_then(|id| state.policies().get(&id))
+                .map_or("", |row| &row.spec.name);
+            format!("Choose another vault: tresor policy edit {policy} --copy-to VAULT")
+        }
+        Reason::CopyAtRisk => format!("Run: tresor vault show {}", vault_of(state, item, condition)),
         Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::SourceChanged => {
             format!("Run: tresor backup --item {name}")
         }
@@ -147,7 +190,7 @@ fn cure(state: &State, item: &Item, condition: Condition) -> String {
             lock()
         ),
         Reason::DrillFailed | Reason::DrillOverdue | Reason::NoDrill => format!("Run: tresor recovery drill {name}"),
-        Reason::PlanSeeding | Reason::PlanRpoMissed | Reason::PlanNotReady => {
+        Reason::PlanSeeding | Reason::PlanRpoMissed | Reason::PlanLacksDisk | Reason::PlanNotReady => {
             let plan = state.recovery_plan(id).map_or("", |plan| &plan.name);
             format!("Run: tresor recovery show {plan}")
         }

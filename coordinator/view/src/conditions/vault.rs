@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::sites::exclusions;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{FIRST_STORE, Fault, StoreTask, Work};
 use tresor_coordinator_state::entry::{Actor, Time};
@@ -238,11 +239,13 @@ fn plan_conditions(state: &State, id: VaultId, now: Time) -> Option<BTreeMap<Ite
             .hosts
             .iter()
             .any(|(name, host)| !host.result.problems.is_empty() && state.worker_named(name).is_some());
+    let unaccepted = BTreeMap::from_iter(exclusions::unaccepted(state, plan, site.record.members.keys().copied()));
     let of_member = |item: &ItemId| {
         let time = replicated
             .get(item)
             .and_then(|point| Some(state.points().get(point)?.time));
         let reason = match time {
+            _ if unaccepted.contains_key(item) => Reason::PlanLacksDisk,
             _ if has_problem => Reason::PlanNotReady,
             None => Reason::PlanSeeding,
             Some(time) if now.since(time) > plan.rpo && site.record.release.is_none() => Reason::PlanRpoMissed,

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::sites::members;
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::backup_copies::CopyRule;
 use tresor_coordinator_state::channels::ChannelSpec;
 use tresor_coordinator_state::command::{Command, ItemSpec, PolicySpec};
 use tresor_coordinator_state::limits::LimitSubject;
@@ -23,6 +24,7 @@ use super::file::{self, Entry, Settings, differences, located};
 use super::{export, parse};
 use crate::error::{RequestError, found};
 use crate::expiry::NewRetention;
+use crate::{backup_copies, exclusions};
 use crate::{convert, drills, field_mask, limits, machine, plan_file, policy, resolve, sites};
 
 type Planned<T = ()> = Result<T, RequestError>;
@@ -42,6 +44,7 @@ pub struct Planner<'s> {
     zone: &'s str,
     with_points: BTreeMap<ItemId, ItemWithPoints>,
     old_policies: BTreeMap<PolicyId, PolicySpec>,
+    old_copy_rules: BTreeMap<PolicyId, CopyRule>,
     /// How long the file's recovery plans keep short points; `None` for a pruned plan. The trial keeps the old plans.
     short_keep_ms: BTreeMap<VaultId, Option<i64>>,
     /// The names of protected items, by the host and path of their first disk.
@@ -73,6 +76,11 @@ impl<'s> Planner<'s> {
                 .policies()
                 .iter()
                 .map(|(id, row)| (*id, row.spec.clone()))
+                .collect(),
+            old_copy_rules: state
+                .policies()
+                .iter()
+                .filter_map(|(id, _)| Some((*id, state.copy_rule(*id)?.clone())))
                 .collect(),
             short_keep_ms: BTreeMap::new(),
             needs_approvals: state.approvals().is_some(),
@@ -216,13 +224,14 @@ impl<'s> Planner<'s> {
             drills::schedule(message.as_ref())?.flatten(),
         );
         let before = export::policy(self.state(), policy);
-        self.apply(Command::SetPolicy {
+        let command = Command::SetPolicy {
             policy,
             version,
             spec,
             together,
             drills,
-        })?;
+        };
+        self.apply(command.extended(backup_copies::extension(self.state(), policy, message.as_ref())?))?;
         let request = match version {
             Some(version) => Request::UpdatePolicy(v1::UpdatePolicyRequest {
                 name: name.clone(),
@@ -310,8 +319,13 @@ impl<'s> Planner<'s> {
                 machine,
             },
         };
+        let command = exclusions::extend(self.state(), self.presence, command, message.machine.as_ref())?;
         let (unused, reply) = (item, self.apply(command)?);
         let item = if let Reply::Item(former) = reply { former } else { item };
+        let warnings = exclusions::of_item(self.state(), self.presence, item).warnings;
+        self.result
+            .notes
+            .extend(warnings.iter().map(|warning| format!("{name}: {warning}")));
         let (spec, mut after, mut requests) = (Some(message), export::item(self.state(), item), Vec::new());
         if known.is_none() {
             requests.push(Request::ProtectItem(v1::ProtectItemRequest {
@@ -373,6 +387,7 @@ impl<'s> Planner<'s> {
         self.once("rule", &name)?;
         let spec = machine::rule_spec(self.state(), &entry, resolve::usual_vault(self.state(), &entry.vault)?)?;
         if !is_early
+            && self.state().rule_options(&name) == machine::rule_options(self.state(), &entry)?
             && self
                 .state()
                 .rules_in_order()
@@ -396,10 +411,7 @@ impl<'s> Planner<'s> {
                 ..Default::default()
             }));
         }
-        self.apply(Command::AddRule {
-            name: name.clone(),
-            spec,
-        })?;
+        self.apply(machine::add_rule(self.state(), &entry)?)?;
         requests.push(Request::AddRule(v1::AddRuleRequest {
             rule: Some(entry),
             ..Default::default()
@@ -471,6 +483,10 @@ impl<'s> Planner<'s> {
             console,
         } = entry;
         self.once("channel", &name)?;
+        // ◆ As a channel of the file, it would tell that tenant about all others.
+        if self.state().channel_owner(&name).is_some() {
+            return Err(RequestError::invalid("name", "belongs to a tenant's own channel"));
+        }
         let (before, mut missing) = (channels.open(self.state(), &name), None);
         // Without its files, an existing channel can still be compared.
         let [url, secret] = [("url_file", &url_file, 0), ("secret_file", &secret_file, 1)].map(|(field, file, at)| {

@@ -41,15 +41,18 @@ pub(super) fn vault(state: &State, id: VaultId) -> Option<Settings> {
     let others = stores::messages(state, id)
         .into_iter()
         .filter(|store| store.url != spec.url && store.stays());
+    let class_of = |url: &str| state.storage_class(id, url).map_or("", |class| class.name()).to_owned();
     Some(settings(&file::Vault {
         name: spec.name.clone(),
         store: spec.url.clone(),
         region: spec.region.clone(),
         profile: spec.profile.clone(),
         key_manager: key_manager(state, id),
+        storage_class: class_of(&spec.url),
         quota: state.quota(id).map_or(0, |(quota, _)| quota),
         replicas: others
             .map(|store| file::Replica {
+                storage_class: class_of(&store.url),
                 store: store.url,
                 region: store.region,
                 role: store.role,
@@ -164,7 +167,10 @@ pub fn export(state: &State, channels: &[v1::ChannelRow]) -> String {
     // The rules of one limit keep their order. Workers have other numbers in another cluster.
     limits.sort_by_cached_key(|(_, entry)| ["store", "worker", "host"].map(|key| entry.get(key).cloned()));
     add("limit", &mut limits.into_iter().map(|(_, entry)| entry));
-    add("channel", &mut channels.iter().map(channel));
+    add(
+        "channel",
+        &mut channels.iter().filter(|row| row.owner.is_none()).map(channel),
+    );
     let plans = vaults().filter_map(|id| state.recovery_plan(id));
     add(
         "plan",

@@ -54,6 +54,7 @@ pub(super) struct Vault {
     pub region: String,
     pub profile: String,
     pub key_manager: String,
+    pub storage_class: String,
     pub quota: u64,
     pub replicas: Vec<Replica>,
     pub write_quorum: u32,
@@ -65,6 +66,7 @@ pub(super) struct Replica {
     pub store: String,
     pub region: String,
     pub role: String,
+    pub storage_class: String,
 }
 
 #[derive(Default, Serialize, Deserialize)]

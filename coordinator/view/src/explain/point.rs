@@ -1,5 +1,6 @@
 //! Explains why a point is kept, expires, or can no longer be undeleted.
 
+use tresor_coordinator_leader::backup_copies::PolicyCopies;
 use tresor_coordinator_state::UNDO_MS;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{Item, Point};
@@ -70,7 +71,8 @@ fn stopped(seen: ClusterView<'_>) -> Option<String> {
 }
 
 fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Vec<String> {
-    let Some(policy) = item.spec.policy.and_then(|policy| seen.state.policies().get(&policy)) else {
+    let policy_id = seen.state.copying_policy(point.item).or(item.spec.policy);
+    let Some(policy) = policy_id.and_then(|policy| seen.state.policies().get(&policy)) else {
         let mut because = vec![String::from(
             "Its item has no policy, so it stays until somebody removes it.",
         )];
@@ -78,23 +80,24 @@ fn visible(seen: ClusterView<'_>, id: PointId, point: &Point, item: &Item) -> Ve
         return because;
     };
     let name = &policy.spec.name;
-    let plans = item.spec.policy.and_then(|policy| seen.plans.get(policy));
-    let Some(Ok(ready)) = plans else {
+    let Some(Ok(_)) = policy_id.and_then(|policy| seen.plans.get(policy)) else {
         return vec![format!("Policy {name} has errors, so every point stays.")];
     };
-    let Some(retention) = &ready.retention else {
+    let Some((retention, zone)) = seen.plans.retention_of(seen.state, point.item, item) else {
         return vec![format!(
             "Policy {name} has no retention, so the point stays until somebody removes it."
         )];
     };
     let points: Vec<_> = retained(seen.state, point.item).collect();
-    let verdicts =
-        tresor_coordinator_leader::pass::verdicts(seen.state, &points, Some(retention), &ready.zone, seen.now);
+    let verdicts = tresor_coordinator_leader::pass::verdicts(seen.state, &points, Some(retention), zone, seen.now);
     let reasons = verdicts
         .into_iter()
         .find(|verdict| verdict.id == id)
         .map(|verdict| verdict.reasons);
+    let awaits_copy =
+        PolicyCopies::of(seen.state, seen.plans, point.item).is_some_and(|copies| copies.due(seen.now).contains(&id));
     match reasons.as_deref() {
+        None | Some([]) if awaits_copy => vec![String::from("It stays until its backup copy is made.")],
         None | Some([]) if points.len() < 2 => vec![String::from("It stays, because an item keeps its newest point.")],
         None | Some([]) => {
             let mut because = vec![format!(

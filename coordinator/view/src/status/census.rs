@@ -65,6 +65,13 @@ impl Census {
             let Some(item) = state.items().get(&id).filter(|item| scope.has_item(&item.spec)) else {
                 continue;
             };
+            // The source's conditions cover its backup copies.
+            if state
+                .source_of(id)
+                .is_some_and(|source| crate::scope::has_item(state, scope, source))
+            {
+                continue;
+            }
             let standing = board.item(state, id, item);
             items.note(seen, (&board, &hosts), (id, item), &standing);
             causes.note(id, item, &standing);

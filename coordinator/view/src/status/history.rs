@@ -63,6 +63,9 @@ impl History {
             let (Some(day), Some(job)) = (self.day_of(ended), state.jobs().get(&id)) else {
                 continue;
             };
+            if !job.spec.work.is_backup() {
+                continue;
+            }
             let mut items = job.spec.work.all_items();
             let is_alone = items.len() == 1;
             items.retain(|item| crate::scope::has_item(state, scope, *item));

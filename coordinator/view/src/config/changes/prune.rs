@@ -88,7 +88,11 @@ impl Planner<'_> {
                 ));
             }
         }
-        for (name, _) in state.channels().iter().filter(|(name, _)| lacks("channel", name)) {
+        for (name, _) in state
+            .channels()
+            .iter()
+            .filter(|(name, _)| lacks("channel", name) && state.channel_owner(name).is_none())
+        {
             gone.push((
                 "channel",
                 name.clone(),

@@ -6,18 +6,22 @@
 //! 1. A policy that keeps all it kept before changes first.
 //! 2. Any other policy changes after the items. Else it would expire the points of items that are about to leave it.
 //! 3. If points move into such a policy, it first gets an interim retention. Else its old rules would expire them.
+//!
+//! The same holds for the retention of backup copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_schedule::Retention;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::approvals::keeps_less;
+use tresor_coordinator_state::backup_copies::{CopyRole, CopyRule};
 use tresor_coordinator_state::command::PolicySpec;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::ids::{ItemId, MachineId, PolicyId, VaultId};
 use tresor_vocabulary::values::ConfigAction;
 
 use super::Planner;
+use crate::backup_copies::rule_message;
 use crate::expiry::{self, NewRetention};
 use crate::policy::spec_message;
 
@@ -50,6 +54,39 @@ fn has_same_pace(one: &PolicySpec, other: &PolicySpec) -> bool {
     (&one.schedule, &one.windows, &one.zone) == (&other.schedule, &other.windows, &other.zone)
 }
 
+/// A policy with its copy rule.
+#[derive(Clone, Copy)]
+struct Retentions<'p> {
+    spec: &'p PolicySpec,
+    copies: Option<&'p CopyRule>,
+}
+
+impl Retentions<'_> {
+    /// Whether these keep every point and every backup copy that the others keep.
+    fn cover(self, other: Self) -> bool {
+        let covers_copies = match (self.copies, other.copies) {
+            (Some(own), Some(rule)) => {
+                own.vault == rule.vault && covers(&own.as_policy(self.spec), &rule.as_policy(other.spec))
+            }
+            (own, rule) => own == rule,
+        };
+        covers(self.spec, other.spec) && covers_copies
+    }
+
+    /// A copy rule that covers those of both policies, if there is one.
+    fn covering_copies(self, other: Self) -> Option<CopyRule> {
+        let (own, rule) = self
+            .copies
+            .zip(other.copies)
+            .filter(|(own, rule)| own.vault == rule.vault)?;
+        let retention = covering(&own.as_policy(self.spec), &rule.as_policy(other.spec))?;
+        Some(CopyRule {
+            vault: own.vault,
+            retention: retention.to_string(),
+        })
+    }
+}
+
 /// Whether `one` keeps every point that `other` keeps.
 fn covers(one: &PolicySpec, other: &PolicySpec) -> bool {
     one.retention.is_empty() || has_same_pace(one, other) && !keeps_less(&other.retention, &one.retention)
@@ -68,9 +105,15 @@ fn covering(old: &PolicySpec, new: &PolicySpec) -> Option<Retention> {
     })
 }
 
-/// Gives the old policy a retention that also covers the new one. This weakens nothing, so it needs no approval.
-fn interim_change(old: &PolicySpec, new: &PolicySpec, version: u64) -> v1::ConfigChange {
-    let retention = covering(old, new).map(|retention| retention.to_string());
+/// Gives the old policy a retention that also covers the new one. It needs an approval only if the backup copies must pause.
+fn interim_change(state: &State, old: Retentions<'_>, new: Retentions<'_>, version: u64) -> v1::ConfigChange {
+    let copies = old.covering_copies(new);
+    // Without a copy rule no copy expires, but nothing keeps the points that wait for theirs.
+    let pauses_copies = copies.is_none() && old.copies.or(new.copies).is_some();
+    let (old, new) = (old.spec, new.spec);
+    let retention = covering(old, new)
+        .filter(|_| !pauses_copies)
+        .map(|retention| retention.to_string());
     let kept = retention.as_deref().unwrap_or("every point");
     let difference = format!("it keeps {kept} until the items have moved");
     let request = Request::UpdatePolicy(v1::UpdatePolicyRequest {
@@ -79,6 +122,7 @@ fn interim_change(old: &PolicySpec, new: &PolicySpec, version: u64) -> v1::Confi
         spec: Some(v1::PolicySpec {
             // Blank, but not empty: the built-in policy's name without any setting would bring its retention.
             retention: retention.unwrap_or_else(|| String::from(" ")),
+            copies: Some(copies.map(|rule| rule_message(state, &rule)).unwrap_or_default()),
             ..spec_message(old)
         }),
         ..Default::default()
@@ -107,12 +151,17 @@ impl Planner<'_> {
         for mut change in std::mem::take(&mut self.result.changes) {
             if let Some(update) = policy_update(&mut change)
                 && let Some(id) = self.state().policy_named(&update.name)
-                && let (Some(old), Some(new)) = (self.old_policies.get(&id), self.new_policy(id))
-                && !covers(new, old)
+                && let (Some(old), Some(new)) = (self.old_retentions_of(id), self.new_retentions_of(id))
+                && !new.cover(old)
             {
-                if receiving.contains(&id) && !covers(old, new) {
+                if receiving.contains(&id) && !old.cover(new) {
                     // The interim change checks the version. Nobody knows yet which version it will leave.
-                    first.push(interim_change(old, new, std::mem::take(&mut update.version)));
+                    first.push(interim_change(
+                        self.state(),
+                        old,
+                        new,
+                        std::mem::take(&mut update.version),
+                    ));
                 }
                 last.push(change);
             } else {
@@ -130,6 +179,7 @@ impl Planner<'_> {
             let policy = self.final_policy(*item, before);
             let old = before.policy.and_then(|id| self.old_policies.get(&id));
             let new = policy.and_then(|id| self.new_policy(id));
+            changed.extend(self.new_copy_retention(*item, before.policy, policy));
             let old_keep = self.state().recovery_plan(before.vault).map(|plan| plan.keep);
             let short_keep_ms = self.short_keep_ms.get(&before.vault).copied().unwrap_or(old_keep);
             if !expiry::retains_alike(old, new) || short_keep_ms != old_keep {
@@ -142,6 +192,32 @@ impl Planner<'_> {
             }
         }
         changed
+    }
+
+    /// The retention of an item's backup copies, if the file changes it.
+    fn new_copy_retention(&self, item: ItemId, old: Option<PolicyId>, new: Option<PolicyId>) -> Option<NewRetention> {
+        let new = self.new_retentions_of(new?)?;
+        let (rule, old) = (new.copies?, old.and_then(|id| self.old_retentions_of(id)));
+        let is_same = old.is_some_and(|old| old.copies == new.copies && old.spec.zone == new.spec.zone);
+        (!is_same).then(|| NewRetention {
+            item: self.state().copy_item_in(item, rule.vault, CopyRole::Copies),
+            policy: expiry::compile(&rule.as_policy(new.spec)),
+            short_keep_ms: None,
+        })
+    }
+
+    fn old_retentions_of(&self, id: PolicyId) -> Option<Retentions<'_>> {
+        Some(Retentions {
+            spec: self.old_policies.get(&id)?,
+            copies: self.old_copy_rules.get(&id),
+        })
+    }
+
+    fn new_retentions_of(&self, id: PolicyId) -> Option<Retentions<'_>> {
+        Some(Retentions {
+            spec: self.new_policy(id)?,
+            copies: self.state().copy_rule(id),
+        })
     }
 
     fn new_policy(&self, id: PolicyId) -> Option<&PolicySpec> {

@@ -96,8 +96,10 @@ impl Planner<'_> {
                 ..Default::default()
             }));
         }
+        requests.extend(self.storage_class(id, &name, &entry.store, &entry.storage_class)?);
         for replica in &entry.replicas {
             requests.extend(self.replica(id, &name, replica)?);
+            requests.extend(self.storage_class(id, &name, &replica.store, &replica.storage_class)?);
         }
         let listed = entry.replicas.len() + 1;
         if stores::messages(self.state(), id)
@@ -146,6 +148,22 @@ impl Planner<'_> {
         );
         self.compare("vault", &name, [before, Some(after)], requests);
         Ok(())
+    }
+
+    fn storage_class(&mut self, id: VaultId, vault: &str, store: &str, class: &str) -> Planned<Option<Request>> {
+        let request = v1::SetStorageClassRequest {
+            vault: vault.to_owned(),
+            store: fields::store_url("store", store)?,
+            storage_class: class.to_owned(),
+            ..Default::default()
+        };
+        let command = stores::set_storage_class(self.state(), &request)?;
+        let present = self.state().storage_class(id, &request.store);
+        if matches!(command, Command::SetStorageClass { class, .. } if class == present) {
+            return Ok(None);
+        }
+        self.apply(command)?;
+        Ok(Some(Request::SetStorageClass(request)))
     }
 
     fn replica(&mut self, id: VaultId, vault: &str, entry: &file::Replica) -> Planned<Option<Request>> {
