@@ -177,7 +177,7 @@ impl Auth {
         }
         let identity = self.identify(access, headers, peer, wall).await?;
         match &identity {
-            Identity::Known(caller) if access.is_given_to(&caller.role) => Ok(identity),
+            Identity::Known(caller) if access.admits(&caller.role, caller.scope.is_limited()) => Ok(identity),
             Identity::Known(caller) => {
                 let message = format!(
                     "{} may not do this with the role {}; it needs the role {}",

@@ -22,6 +22,16 @@ pub(crate) fn standing(role: &str) -> Option<CallerRole> {
 }
 
 impl Access {
+    /// As `is_given_to`. A tenant has no admin, so its operators manage its own channels.
+    pub(crate) fn admits(self, role: &str, is_limited: bool) -> bool {
+        match self {
+            Self::With(Permission::ManageChannels) if is_limited => {
+                Self::With(Permission::ManageItems).is_given_to(role)
+            }
+            _ => self.is_given_to(role),
+        }
+    }
+
     /// Whether a role has this access. An empty role means an unauthenticated caller.
     pub(crate) fn is_given_to(self, role: &str) -> bool {
         match self {
@@ -90,8 +100,9 @@ pub(crate) fn denied(role: &str, is_limited: bool) -> Vec<v1::Denied> {
             .iter()
             .any(|known| known.replace('_', "").eq_ignore_ascii_case(method))
     };
-    let denied = methods
-        .filter(|(method, access)| !access.is_given_to(role) || is_limited && *access != Anyone && !has_rule(method));
+    let denied = methods.filter(|(method, access)| {
+        !access.admits(role, is_limited) || is_limited && *access != Anyone && !has_rule(method)
+    });
     let denied = denied.map(|(method, access)| v1::Denied {
         method,
         holders: if access.is_given_to(role) {

@@ -13,8 +13,9 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::channels::{Cause, Channel, ChannelSpec, DigestSpec, Message, Target};
 use tresor_coordinator_state::command::{Command, CommandKind as Kind};
 use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_view::error::found;
-use tresor_coordinator_view::{convert, fields, resolve};
+use tresor_coordinator_view::{convert, fields, resolve, self_service};
 use tresor_proto::v1;
 use tresor_vocabulary::values::ChannelKind;
 
@@ -58,7 +59,12 @@ impl Services {
 
     pub(crate) async fn add_channel(&self, caller: &Caller, message: v1::AddChannelRequest) -> Answer<v1::ChannelRow> {
         let (name, build) = (message.name.clone(), |state: &State| {
-            self.read_channel(state, &message).map(Command::AddChannel)
+            let spec = self.read_channel(state, &message)?;
+            let owner = Some(caller.scope.clone()).filter(|scope| scope.is_limited());
+            if let Some(tenant) = &owner {
+                self_service::check_receiver(state, tenant, &receiver(&spec.target).unwrap_or_default())?;
+            }
+            Ok(Command::AddChannel(spec).extended(owner.map(Extension::ChannelOwner)))
         });
         self.change(caller, Kind::AddChannel, &message.idempotency_key, build)
             .await?;
@@ -81,13 +87,16 @@ impl Services {
     /// Lists all channels without paging, because there are at most fifty.
     pub(crate) async fn list_channels(
         &self,
-        _: &Caller,
+        caller: &Caller,
         _: v1::ListChannelsRequest,
     ) -> Answer<v1::ListChannelsResponse> {
         self.look(|state| {
             let rows = state
                 .channels()
                 .values()
+                .filter(|channel| {
+                    !caller.scope.is_limited() || state.channel_owner(&channel.spec.name) == Some(&caller.scope)
+                })
                 .map(|channel| self.channel_row(state, channel));
             Ok(v1::ListChannelsResponse {
                 channels: rows.collect(),
@@ -209,6 +218,16 @@ fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
             Ok((target, Secret { url, secret, console }))
         }
         _ => Err(Refused::invalid("kind", "is one of webhook, slack, email")),
+    }
+}
+
+/// The host to which the coordinator connects for a channel.
+fn receiver(target: &Target) -> Option<String> {
+    match target {
+        Target::Webhook { origin } | Target::Slack { origin } => {
+            Some(url::Url::parse(origin).ok()?.host_str()?.to_owned())
+        }
+        Target::Email { server, .. } => Some(Server::read(server).ok()?.host),
     }
 }
 

@@ -13,7 +13,7 @@ use tresor_coordinator_view::compliance::{ComplianceEvaluator, ItemState};
 use tresor_coordinator_view::error::{found, shown};
 use tresor_coordinator_view::machine::machine_at;
 use tresor_coordinator_view::status::has_labels;
-use tresor_coordinator_view::{convert, field_mask, fields, resolve};
+use tresor_coordinator_view::{backup_copies, convert, exclusions, field_mask, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
 
@@ -121,8 +121,12 @@ impl Services {
         self.with_plans(|state, plans| {
             let board = ComplianceEvaluator::on_node(state, plans, &presence, self.now(state));
             let row = state.items().get(&id)?;
+            let exclusion = exclusions::of_item(state, &presence, id);
             Some(v1::Item {
+                excluded_disks: exclusion.targets,
+                warnings: exclusion.warnings,
                 conditions: convert::conditions_of(state, &board, id, row),
+                copies: backup_copies::of_item(state, plans, id, self.now(state)),
                 key_access: tresor_coordinator_view::keys::item_access(state, &presence, id).unwrap_or_default(),
                 changes_since: state
                     .changes_since(id)
@@ -166,7 +170,8 @@ impl Services {
             let board = ComplianceEvaluator::on_node(state, &plans, &presence, self.now(state));
             let (items, next_page_token) = page.fill(rows_after(state, page.after.as_ref()), |_, id| {
                 let row = state.items().get(&id)?;
-                let in_vault = of.is_none_or(|of| row.spec.vault == of);
+                // A copy item shows only in the list of its own vault.
+                let in_vault = of.map_or_else(|| state.source_of(id).is_none(), |of| row.spec.vault == of);
                 if !in_vault || !has_labels(&row.spec.labels, &message.labels) {
                     return None;
                 }
@@ -226,8 +231,9 @@ impl Services {
                 let row = found(state.items().get(&item), "item", item)?;
                 let vault = resolve::named(&spec.vault, |name| resolve::vault(state, name))?;
                 let vault = vault.unwrap_or(row.spec.vault);
+                let asked = spec.machine.as_ref();
                 let spec = convert::item_spec(state, &spec, vault)?;
-                Ok(match machine {
+                let command = match machine {
                     Some(machine) => Command::SetMachine {
                         item,
                         version,
@@ -235,7 +241,8 @@ impl Services {
                         machine,
                     },
                     None => Command::UpdateItem { item, version, spec },
-                })
+                };
+                Ok(exclusions::extend(state, &presence, command, asked)?)
             })
             .await?;
         self.item_of(made)

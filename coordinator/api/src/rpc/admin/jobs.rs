@@ -277,8 +277,8 @@ impl Services {
         self.job_of(made, "restore")
     }
 
-    /// Cancels a job that waits to retry, so that the same restore can start at once. Returns whether it did.
-    async fn cancel_if_put_off(&self, caller: &Caller, job: JobId) -> Answer<bool> {
+    /// Cancels a job that waits to retry, so that the same work can start at once. Returns whether it did.
+    pub(super) async fn cancel_if_put_off(&self, caller: &Caller, job: JobId) -> Answer<bool> {
         // Block lease grants, so that no worker takes the job meanwhile.
         let _turn = self.turn.lock().await;
         if !self.handle.read(|state| is_put_off(state, job, self.now(state))) {
@@ -395,7 +395,8 @@ impl Services {
                 .filter(|(_, job)| job.spec.work.batch().is_none())
                 .filter(|(_, job)| has_job(state, &scope, job) && (words.is_empty() || is_about(state, job, &words)));
             let (jobs, next_page_token) = page.fill(rows.map(|(id, job)| (id.0, (*id, job))), |_, (id, job)| {
-                let passes = of.is_none_or(|of| job.spec.vault == of)
+                // An item's backup copies run in another vault.
+                let passes = of.is_none_or(|of| job.spec.vault == of || item.is_some())
                     && item.is_none_or(|item| {
                         job.spec.work.all_items().contains(&item) || convert::item_of(state, job) == Some(item)
                     })

@@ -37,6 +37,9 @@ impl Services {
         if work.reach().needs_key() && *work != Work::Delete {
             self.check_unlocked(state, vault)?;
         }
+        if let Some(copy) = work.backup_copy() {
+            self.check_unlocked(state, copy.source_vault)?;
+        }
         let warning = keys::single_key(state, vault).filter(|_| !work.items().is_empty());
         warning.map_or(Ok(()), |warning| Err(Refused::held(warning.why, warning.cure)))
     }

@@ -8,7 +8,7 @@ use tresor_coordinator_state::command::{Command, CommandKind as Kind, ItemSpec, 
 use tresor_coordinator_state::entry::IdempotencyKey;
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::error::found;
-use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
+use tresor_coordinator_view::{RequestError, convert, exclusions, fields, machine, resolve, self_service};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, WorkerId};
 use tresor_vocabulary::values::MachineStanding;
@@ -68,17 +68,22 @@ impl Services {
                 }
             })
             .await?;
+        let with_exclusions =
+            |state: &State, command| Ok(exclusions::extend(state, &presence, command, Some(&machine))?);
         if let Some(item) = known {
             return self
                 .change(caller, Kind::SetMachine, &key, |state| {
                     let spec = changed(state, item, &spec, &machine::spec(state, &presence, &machine)?.at)?;
                     let machine = machine::spec_for(state, &presence, &machine, &spec)?;
-                    Ok(Command::SetMachine {
-                        item,
-                        version: 0,
-                        spec,
-                        machine,
-                    })
+                    with_exclusions(
+                        state,
+                        Command::SetMachine {
+                            item,
+                            version: 0,
+                            spec,
+                            machine,
+                        },
+                    )
                 })
                 .await;
         }
@@ -88,12 +93,15 @@ impl Services {
             let vault = vault_for(state, &spec.vault)?;
             let spec = convert::item_spec(state, &spec, vault)?;
             let machine = machine::spec_for(state, &presence, &machine, &spec)?;
-            Ok(Command::ProtectMachine {
-                item,
-                spec,
-                machine,
-                also,
-            })
+            with_exclusions(
+                state,
+                Command::ProtectMachine {
+                    item,
+                    spec,
+                    machine,
+                    also,
+                },
+            )
         })
         .await
     }
@@ -120,7 +128,7 @@ impl Services {
 
     pub(crate) async fn list_machines(
         &self,
-        _: &Caller,
+        caller: &Caller,
         message: v1::ListMachinesRequest,
     ) -> Answer<v1::ListMachinesResponse> {
         let page = Page::<MachineCursor>::read("machines", &message.standing, message.page_size, &message.page_token)?;
@@ -128,9 +136,13 @@ impl Services {
             fields::one_of("standing", &message.standing, &MachineStanding::WORDS)?;
         }
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        let scope = caller.scope.clone();
         self.look_long(move |_, state| {
-            let machines = machine::machines(state, &presence, now_ms).into_iter();
-            let rows = machines.map(|machine| {
+            let mut machines = machine::machines(state, &presence, now_ms);
+            if scope.is_limited() {
+                self_service::keep_own_machines(state, &presence, &scope, &mut machines);
+            }
+            let rows = machines.into_iter().map(|machine| {
                 let key = MachineCursor {
                     name: machine.name.clone(),
                     uuid: machine.uuid.clone(),
@@ -168,11 +180,7 @@ impl Services {
     pub(crate) async fn add_rule(&self, caller: &Caller, message: v1::AddRuleRequest) -> Answer<v1::Rule> {
         let rule = message.rule.ok_or_else(|| Refused::invalid("rule", "is missing"))?;
         self.change(caller, Kind::AddRule, &message.idempotency_key, |state| {
-            let vault = vault_for(state, &rule.vault)?;
-            Ok(Command::AddRule {
-                name: rule.name.clone(),
-                spec: machine::rule_spec(state, &rule, vault)?,
-            })
+            Ok(machine::add_rule(state, &rule)?)
         })
         .await?;
         self.handle.read(|state| {
@@ -251,9 +259,13 @@ pub(super) fn changed_machine(
     asked: Option<&v1::MachineSpec>,
 ) -> Answer<Option<MachineSpec>> {
     let spec = &found(state.items().get(&item), "item", item)?.spec;
+    let patterns = asked
+        .map(|asked| exclusions::patterns(&asked.exclude_disks))
+        .transpose()?;
+    let excludes_others = patterns.is_some_and(|patterns| patterns != state.excluded_disks(item));
     let asked = asked
         .map(|asked| machine::spec_for(state, presence, asked, spec))
         .transpose()?;
     let known = state.machines().get(&item).map(|row| &row.spec);
-    Ok(asked.filter(|asked| known != Some(asked)))
+    Ok(asked.filter(|asked| known != Some(asked) || excludes_others))
 }

@@ -7,6 +7,7 @@ mod admission;
 mod approvals;
 mod audit;
 mod backup;
+mod backup_copies;
 mod channels;
 mod config;
 mod detached;

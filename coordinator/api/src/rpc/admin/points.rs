@@ -7,6 +7,7 @@ use tresor_coordinator_state::command::{Command, CommandKind as Kind};
 use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::observations::OBSERVATIONS_FORM;
 use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::scope::has_item;
 use tresor_coordinator_view::{RequestError, convert, resolve};
 use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1;
@@ -60,8 +61,16 @@ impl Services {
                 let row = state.items().get(&item);
                 of.is_none_or(|of| row.is_some_and(|item| item.spec.vault == of))
             };
-            let items = items.filter(|item| tresor_coordinator_view::scope::has_item(state, &caller.scope, *item));
-            let rows = items.flat_map(|item| rows_of(state, item, after, in_vault(item)));
+            let items = items.filter(|item| has_item(state, &caller.scope, *item));
+            let rows: Box<dyn Iterator<Item = _>> = match only {
+                Some(item) if message.with_copies && state.copy_items_of(item).next().is_some() => {
+                    let copies = state
+                        .copy_items_of(item)
+                        .filter(|copy| has_item(state, &caller.scope, *copy));
+                    Box::new(merged_rows(state, items.chain(copies), after).into_iter())
+                }
+                _ => Box::new(items.flat_map(|item| rows_of(state, item, after, in_vault(item)))),
+            };
             let (points, next_page_token) = page.fill(rows, |_, row| {
                 // An item without matching points also counts as a row, because each page scans a limited number of rows.
                 let id = row?;
@@ -163,6 +172,26 @@ impl Services {
 fn point_message(state: &State, id: PointId) -> Answer<v1::Point> {
     let row = found(state.points().get(&id), "point", id)?;
     Ok(convert::point(state, id, row))
+}
+
+/// The points of several items after the cursor, as one history.
+fn merged_rows(
+    state: &State,
+    items: impl Iterator<Item = ItemId>,
+    after: Option<&PointCursor>,
+) -> Vec<(PointCursor, Option<PointId>)> {
+    // A point comes before its copies.
+    let order = |key: &PointCursor| {
+        (
+            std::cmp::Reverse(key.time),
+            state.copy_link(key.item).is_some(),
+            key.point,
+        )
+    };
+    let mut rows = Vec::from_iter(items.flat_map(|item| rows_of(state, item, None, true)));
+    rows.retain(|(key, _)| after.is_none_or(|after| order(key) > order(after)));
+    rows.sort_by_key(|(key, _)| order(key));
+    rows
 }
 
 /// An item's points after the cursor, or all if the cursor is in another item. An item without points to show yields one row without a point.

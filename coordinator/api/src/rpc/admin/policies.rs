@@ -1,12 +1,13 @@
 //! Creates, updates and previews policies.
 
+use tresor_coordinator_state::backup_copies::CopyRule;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, PolicySpec};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
 use tresor_coordinator_view::scope::Holdings;
-use tresor_coordinator_view::{convert, drills, expiry, field_mask, fields, resolve};
+use tresor_coordinator_view::{backup_copies, convert, drills, expiry, field_mask, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PolicyId;
 
@@ -49,7 +50,9 @@ impl Services {
                 (Kind::SetTogether, command)
             }
         };
-        let made = self.change(caller, kind, &key, |_| Ok(command)).await?;
+        let build =
+            |state: &State| Ok(command.extended(backup_copies::extension(state, policy, message.spec.as_ref())?));
+        let made = self.change(caller, kind, &key, build).await?;
         self.policy_of(made)
     }
 
@@ -145,16 +148,14 @@ impl Services {
                     keep_schedule(&mut spec, message.spec.as_ref(), &kept.spec);
                 }
                 let version = message.version;
-                if kind == Kind::SetPolicy {
-                    return Ok(Command::SetPolicy {
+                let command = match together.filter(|_| kind == Kind::SetTogether) {
+                    _ if kind == Kind::SetPolicy => Command::SetPolicy {
                         policy,
                         version: Some(version),
                         spec,
                         together: together.unwrap_or_else(|| state.together().get(&policy).copied()),
                         drills: drills.flatten(),
-                    });
-                }
-                Ok(match together.filter(|_| kind == Kind::SetTogether) {
+                    },
                     Some(together) => Command::SetTogether {
                         policy,
                         version: Some(version),
@@ -162,7 +163,8 @@ impl Services {
                         together,
                     },
                     None => Command::UpdatePolicy { policy, version, spec },
-                })
+                };
+                Ok(command.extended(backup_copies::extension(state, policy, message.spec.as_ref())?))
             })
             .await?;
         self.policy_of(made)
@@ -217,6 +219,9 @@ impl Services {
             self.handle
                 .read(|state| Some(state.policy_drills(state.policy_named(&spec.name)?)?.schedule.clone()))
         });
+        let copies = self
+            .handle
+            .read(|state| backup_copies::rule(state, state.policy_named(&spec.name), message.spec.as_ref()))?;
         // A limited caller must not learn about the points of others.
         let points_expiring = if message.spec.is_some() && !caller.scope.is_limited() {
             let replaced = if message.name.is_empty() {
@@ -224,7 +229,7 @@ impl Services {
             } else {
                 &message.name
             };
-            self.points_expiring_under(replaced, &spec).await?
+            self.points_expiring_under(replaced, &spec, copies.as_ref()).await?
         } else {
             None
         };
@@ -232,6 +237,9 @@ impl Services {
         let previewed = tokio::task::spawn_blocking(move || preview(&spec, anchor, &points, now, message.runs)).await;
         let mut previewed = previewed.map_err(|_| Refused::Bug("a preview panicked"))??;
         previewed.words.extend(schedule.as_ref().map(drills::words));
+        previewed
+            .words
+            .extend(copies.map(|rule| self.handle.read(|state| backup_copies::words(state, &rule))));
         previewed.has_drills = schedule.is_some();
         previewed.points_expiring = points_expiring;
         if let Some(points @ 1..) = points_expiring {
@@ -243,8 +251,22 @@ impl Services {
     }
 
     /// How many points will expire if the named policy gets this spec. `None` if there is no such policy.
-    async fn points_expiring_under(&self, name: &str, spec: &PolicySpec) -> Answer<Option<u64>> {
-        let affected = |state: &State| Some(expiry::of_policy(state, resolve::policy(state, name).ok()?, spec));
+    async fn points_expiring_under(
+        &self,
+        name: &str,
+        spec: &PolicySpec,
+        copies: Option<&CopyRule>,
+    ) -> Answer<Option<u64>> {
+        let affected = |state: &State| {
+            let policy = resolve::policy(state, name).ok()?;
+            let mut items = expiry::of_policy(state, policy, spec);
+            items.extend(
+                copies
+                    .into_iter()
+                    .flat_map(|rule| expiry::of_copies(state, policy, spec, rule)),
+            );
+            Some(items)
+        };
         let Some(items) = self.handle.read(affected) else {
             return Ok(None);
         };

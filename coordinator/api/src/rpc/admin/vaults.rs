@@ -133,6 +133,18 @@ impl Services {
             .await
     }
 
+    pub(crate) async fn set_storage_class(
+        &self,
+        caller: &Caller,
+        message: v1::SetStorageClassRequest,
+    ) -> Answer<v1::Vault> {
+        let build = |state: &State| Ok(tresor_coordinator_view::stores::set_storage_class(state, &message)?);
+        self.change(caller, Kind::SetStorageClass, &message.idempotency_key, build)
+            .await?;
+        self.get_vault(caller, v1::GetVaultRequest { name: message.vault })
+            .await
+    }
+
     pub(crate) async fn list_vaults(
         &self,
         caller: &Caller,

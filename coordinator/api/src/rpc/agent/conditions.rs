@@ -126,8 +126,31 @@ impl AgentService {
 
     /// Records a failure that makes a store's contents suspect. The suspicion lasts until a verify has checked the store.
     pub(super) async fn suspect_store(&self, job: JobId, failure: &Failure) {
+        self.note_suspicion(job, |state| suspicion(state, job, failure)).await;
+    }
+
+    /// A backup copy that cannot read its origin has met damage in the source vault.
+    pub(super) async fn suspect_source(&self, job: JobId, failure: &Failure) {
+        let of_source = |state: &State| {
+            let copy = state
+                .jobs()
+                .get(&job)?
+                .spec
+                .work
+                .backup_copy()
+                .filter(|_| failure.kind == Kind::Corrupt)?;
+            let main = state
+                .stores()
+                .get(&copy.source_vault)
+                .map_or(FIRST_STORE, |row| row.main);
+            new_suspicion(state, (copy.source_vault, main), Some(copy.point), job, failure)
+        };
+        self.note_suspicion(job, of_source).await;
+    }
+
+    async fn note_suspicion(&self, job: JobId, suspicion: impl FnOnce(&State) -> Option<Command>) {
         let handle = &self.services.handle;
-        let Some(command) = handle.read(|state| suspicion(state, job, failure)) else {
+        let Some(command) = handle.read(suspicion) else {
             return;
         };
         if let Err(error) = handle.change(Actor::Cluster, None, command).await {
@@ -200,9 +223,20 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
         Work::Backup(_) | Work::Offered(_) if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => {
             (main, None)
         }
+        Work::BackupCopy(_) if is_loss => (main, None),
         work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
         _ => return None,
     };
+    new_suspicion(state, (vault, store), point, id, failure)
+}
+
+fn new_suspicion(
+    state: &State,
+    (vault, store): (VaultId, u16),
+    point: Option<PointId>,
+    id: JobId,
+    failure: &Failure,
+) -> Option<Command> {
     let is_known = point.is_some_and(|point| state.points().get(&point).is_none_or(|row| row.harmed));
     let is_noted = state.condition(vault, store).is_some_and(|known| known.suspects(point));
     let finding = StoreFinding::Suspicion(format!("job {id} failed: {}", failure.message), point);

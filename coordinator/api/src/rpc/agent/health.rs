@@ -98,7 +98,7 @@ impl AgentService {
         let now_ms = self.services.clock.monotonic_ms();
         self.services.handle.read(|state| {
             let (job, attempt) = own_attempt(state, worker, job, epoch).ok()?;
-            let item = *job.spec.work.items().first()?;
+            let item = *job.spec.work.items().first().filter(|_| job.spec.work.is_backup())?;
             let has_host = job.spec.work.host().is_some() || !state.items().get(&item)?.spec.host.is_empty();
             let ran_ms = u64::try_from(self.services.now(state).since(attempt.started)).unwrap_or(0);
             Some(EndedBackup {

@@ -36,7 +36,7 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
     })?;
     let parents = match job.spec.work.items() {
         [] if job.spec.work.site().is_none() || !job.spec.work.writes_packs() => None,
-        _ => Some(session.pins.as_slice()),
+        _ => Some(state.parents_in(attempt.session, &job.spec.work)),
     };
     let told = vault_message(state, job.spec.vault, vault);
     let list = match job.spec.work {
@@ -47,6 +47,13 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
         }
         _ => told.list,
     };
+    let source = job.spec.work.backup_copy().map(|copy| {
+        let row = state
+            .vaults()
+            .get(&copy.source_vault)
+            .ok_or(LeaseError::Missing("the source vault"))?;
+        Ok(vault_message(state, copy.source_vault, row))
+    });
     Ok(v1::Lease {
         id: Some(v1::LeaseId {
             job: job_id.0,
@@ -58,10 +65,11 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
         lease_ms: u32::try_from(lease_ms).expect("half a minute"),
         vault: Some(v1::LeaseVault {
             damage: damage(state, job).to_bytes().into(),
-            stores: stores::of_lease(state, job.spec.vault, parents),
+            stores: stores::of_lease(state, job.spec.vault, parents.as_deref()),
             list,
             ..told
         }),
+        source: source.transpose()?,
         findings: vault.findings,
         // The caller fills in these two fields.
         traceparent: String::new(),
@@ -108,6 +116,7 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
         cycle: lists.cycle,
         lists_uncounted: lists.uncounted,
         stores: stores::of_lease(state, id, None),
+        storage_classes: state.storage_class_names(id),
         locks: state
             .locks_of(id)
             .filter_map(|(_, url, row)| {

@@ -10,6 +10,7 @@ use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::command::Work;
 use tresor_coordinator_state::work::GroupBackupJob;
 use tresor_proto::v1;
+use tresor_vocabulary::exclusion::DiskNames;
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
@@ -24,6 +25,17 @@ const MARKS_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// The barrier's poll interval. It is short, because guests are frozen meanwhile.
 const LOOK: Duration = Duration::from_millis(10);
+
+/// A part of the list could make it seem that all disks are excluded, so a long list is dropped.
+fn disk_names(disks: &[v1::SeenDisk]) -> Vec<DiskNames> {
+    const DISKS_MAX: usize = 128;
+    let names = |disk: &v1::SeenDisk| DiskNames {
+        target: report_parsing::cut(&disk.target),
+        serial: report_parsing::cut(&disk.serial),
+        path: report_parsing::cut(&disk.path),
+    };
+    disks.iter().filter(|_| disks.len() <= DISKS_MAX).map(names).collect()
+}
 
 /// Parses a reported VM. Oversized values are truncated, so that one odd VM does not fail the whole report.
 pub(super) fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)> {
@@ -48,6 +60,7 @@ pub(super) fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, ReportedVm)>
         restored_from: ItemId::from_slice(&message.restored_from).ok(),
         bytes: message.bytes,
         disks: message.disks,
+        disk_names: disk_names(&message.disk_names),
         metadata: metadata
             .map(|(key, value)| (report_parsing::cut(key), report_parsing::cut(value)))
             .collect(),

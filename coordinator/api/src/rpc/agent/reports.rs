@@ -282,8 +282,11 @@ impl AgentService {
         }
         if is_disputed {
             self.defer_suspicion(worker, job, &failure);
-        } else if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
-            self.suspect_store(job, &failure).await;
+        } else if handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
+            match of_machine {
+                true => self.suspect_source(job, &failure).await,
+                false => self.suspect_store(job, &failure).await,
+            }
         }
         // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.
         let is_backup = handle.read(|state| {

@@ -190,7 +190,9 @@ impl AgentService {
         };
         let chosen = choose();
         // Check the key before granting the lease. A command that lends the key may exit at any moment, and the job then stays queued.
-        let Some((job, key)) = chosen.and_then(|job| Some((job, self.key_for(job)?))) else {
+        let Some((job, key, source_key)) =
+            chosen.and_then(|job| Some((job, self.key_for(job)?, self.source_key_for(job)?)))
+        else {
             return Ok(None);
         };
         let command = Command::Lease { job, worker, life };
@@ -212,7 +214,7 @@ impl AgentService {
                             services.handle.change_if_due(Actor::Worker(worker), command).await?;
                             Ok(None)
                         }
-                        None => self.tell(worker, job, epoch, key?),
+                        None => self.tell(worker, job, epoch, key?, source_key?),
                     }
                 }
                 _ => Err(Refused::Bug("a lease was answered with something else")),
@@ -225,7 +227,14 @@ impl AgentService {
         }
     }
 
-    fn tell(&self, worker: WorkerId, job: JobId, epoch: Epoch, key: bytes::Bytes) -> Answer<Option<v1::Lease>> {
+    fn tell(
+        &self,
+        worker: WorkerId,
+        job: JobId,
+        epoch: Epoch,
+        key: bytes::Bytes,
+        source_key: bytes::Bytes,
+    ) -> Answer<Option<v1::Lease>> {
         let now_ms = self.services.clock.monotonic_ms();
         let found = self.services.handle.read(|state| {
             let presence = self.services.known();
@@ -295,6 +304,10 @@ impl AgentService {
         let _entered = span.entered();
         message.traceparent = here.to_string();
         tracing::debug!(attempt = message.attempt, "a lease is given");
+        if let Some(source) = &mut message.source {
+            source.key = source_key;
+            self.services.add_keys(source);
+        }
         if let Some(vault) = &mut message.vault {
             vault.key = key;
             self.services.add_keys(vault);
@@ -331,6 +344,18 @@ impl AgentService {
             Err(Refused::Busy { .. }) if !work.reach().needs_key() => Some(Ok(none)),
             Err(Refused::Busy { .. }) => None,
             key => Some(key),
+        }
+    }
+
+    /// As [`Self::key_for`], for the vault that a backup copy reads. Other jobs get an empty key.
+    fn source_key_for(&self, job: JobId) -> Option<Answer<bytes::Bytes>> {
+        let source = self.services.handle.read(|state| {
+            let vault = state.jobs().get(&job)?.spec.work.backup_copy()?.source_vault;
+            Some((vault, state.vaults().get(&vault)?.spec.key.clone()))
+        });
+        match source.map(|(vault, wrapped)| self.unwrap(vault, &wrapped)) {
+            Some(Err(Refused::Busy { .. })) => None,
+            key => key.or(Some(Ok(bytes::Bytes::new()))),
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 
 const URL: &str = "https://hooks.example.org:8443/services/T0PSECRET/path?token=hidden";
 
-fn webhook(number: u8, name: &str) -> v1::AddChannelRequest {
+pub(super) fn webhook(number: u8, name: &str) -> v1::AddChannelRequest {
     v1::AddChannelRequest {
         idempotency_key: key(number),
         name: name.to_owned(),

@@ -15,7 +15,7 @@ const DB: MachineId = MachineId([0x52; 16]);
 
 impl Cluster {
     /// Has a worker see these machines, and no others.
-    fn sees(&self, worker: WorkerId, machines: &[(MachineId, &str)]) {
+    pub(super) fn sees(&self, worker: WorkerId, machines: &[(MachineId, &str)]) {
         let seen = |name: &str| ReportedVm {
             name: name.to_owned(),
             doing: PowerState::Running,
@@ -26,6 +26,7 @@ impl Cluster {
             missing_secret: None,
             copy: PowerState::Running.into(),
             restored_from: None,
+            disk_names: Vec::new(),
         };
         let machines = machines.iter().map(|(machine, name)| (*machine, seen(name)));
         let machines = machines.collect();
@@ -49,7 +50,7 @@ impl Cluster {
     }
 }
 
-fn on(host: &str, name: &str) -> v1::MachineSpec {
+pub(super) fn on(host: &str, name: &str) -> v1::MachineSpec {
     v1::MachineSpec {
         name: name.to_owned(),
         host: host.to_owned(),
@@ -64,7 +65,7 @@ fn by_uuid(machine: MachineId) -> v1::MachineSpec {
     }
 }
 
-fn protect(number: u8, item: &str, machine: v1::MachineSpec) -> v1::ProtectItemRequest {
+pub(super) fn protect(number: u8, item: &str, machine: v1::MachineSpec) -> v1::ProtectItemRequest {
     v1::ProtectItemRequest {
         idempotency_key: key(number),
         spec: Some(v1::ItemSpec {

@@ -11,6 +11,7 @@ mod nodes;
 mod points;
 mod policies;
 mod search;
+mod self_service;
 mod sites;
 mod stores;
 mod sweeps;
