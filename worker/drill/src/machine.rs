@@ -3,7 +3,7 @@
 use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures::future::OptionFuture;
 use tokio::net::UnixListener;
@@ -15,6 +15,7 @@ use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use tresor_worker_hypervisor::live::definition::{RestoredVmSpec, renew};
 use tresor_worker_hypervisor::live::encryption::{NewSecrets, was_decrypted};
+use tresor_worker_hypervisor::live::excluded::{self, ExcludedDisk};
 use tresor_worker_hypervisor::live::instant_restore::definition::stand;
 use tresor_worker_hypervisor::live::instant_restore::overlay::{self, Luks};
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
@@ -42,6 +43,8 @@ pub(crate) struct VmPlan {
     disks: Vec<(String, Disk)>,
     /// The point's firmware and TPM files.
     files: Vec<(&'static str, Vec<u8>)>,
+    /// The VM gets an empty disk for each of these.
+    excluded: Vec<ExcludedDisk>,
     secrets: NewSecrets,
 }
 
@@ -114,6 +117,7 @@ impl VmPlan {
             domain: definition::with_variables(domain),
             disks: targets.into_iter().zip(disks).collect(),
             secrets: secrets.unwrap_or_default(),
+            excluded: excluded::read(reader, point).await.map_err(DrillError::of_point)?,
             files,
         })
     }
@@ -132,7 +136,7 @@ impl VmPlan {
     }
 
     /// ◆ Every file that the VM can write is in its workspace. If the point lacks such a file, the VM never gets that of production.
-    fn definition(&self, workspace: &Workspace, name: &str, ports: &[u16]) -> Element {
+    fn definition(&self, workspace: &Workspace, name: &str, ports: &[u16], empty: Vec<(String, PathBuf)>) -> Element {
         let [variables, firmware, tpm, socket] =
             [VARIABLES, FIRMWARE, TPM_FILE, SOCKET].map(|name| workspace.path.join(name));
         let targets: Vec<&str> = self.disks.iter().map(|(target, _)| target.as_str()).collect();
@@ -148,7 +152,12 @@ impl VmPlan {
             // This keeps the MAC addresses. `isolate` removes everything else that only one VM may have.
             same_identity: true,
             networks: &Default::default(),
-            disks: targets.iter().enumerate().map(image).collect(),
+            disks: targets
+                .iter()
+                .enumerate()
+                .map(image)
+                .chain(empty.into_iter().map(|(target, path)| (target, (path, "qcow2"))))
+                .collect(),
             variables: Some(&variables),
             firmware: tresor_worker_hypervisor::live::domain::writable_firmware(&self.domain)
                 .map(|_| firmware.as_path()),
@@ -181,7 +190,15 @@ impl VmPlan {
             );
         }
         let ports: Vec<u16> = cards.iter().map(|card| card.port).collect();
-        let mut domain = self.definition(workspace, name, &ports);
+        let mut empty = Vec::new();
+        for disk in &self.excluded {
+            let made = disk.create_empty(&workspace.path).await.map_err(io::Error::other);
+            empty.push((
+                disk.name.clone(),
+                made.map_err(DrillError::of_host("create an empty disk"))?,
+            ));
+        }
+        let mut domain = self.definition(workspace, name, &ports, empty);
         let mut overlays = Vec::new();
         for (target, disk) in &self.disks {
             let luks = OptionFuture::from(self.secrets.disks.get(target).cloned().map(Luks::new)).await;

@@ -16,19 +16,22 @@ use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::exclusion::{DiskNames, DiskPattern, Exclusion};
 use tresor_vocabulary::ids::{ItemId, PointId, is_name};
 use tresor_vocabulary::provider::{mark, split};
 use tresor_vocabulary::{durable, trusted_program};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::attached::VmAttachments;
+use tresor_worker_hypervisor::live::excluded::{self, ExcludedDisk};
 use tresor_worker_hypervisor::live::job::{LiveDisk, LiveJob};
+use tresor_worker_hypervisor::live::plan::LeftOut;
 use tresor_worker_hypervisor::live::snapshot::Snapshot;
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
 use tresor_worker_lease::port::guest::{FullReadReason, QuiescePolicy};
 use tresor_worker_lease::port::machine::{MachineWork, VmLookupKey};
 
 use crate::disk::{Holder, OfferedDisk, Terms};
-use crate::protocol::{Allocation, Offer, Parent, ProviderError, Request, Result};
+use crate::protocol::{Allocation, DiskOffer, Offer, Parent, ProviderError, Request, Result};
 use crate::session::Session;
 use crate::trust::{self, FILES, RECORD, Record};
 
@@ -59,6 +62,7 @@ impl BackupSpec {
             moment: None,
             time_slice: None,
             is_slow: false,
+            excluded_disks: Vec::new(),
         };
         Self {
             work,
@@ -137,6 +141,36 @@ async fn read_file(path: PathBuf, max: usize) -> Result<Bytes> {
             .into())
     })
     .await
+}
+
+/// Removes the excluded disks from an offer, before any of them is opened. A path pattern matches a disk's identity.
+fn take_excluded(
+    disks: &mut Vec<DiskOffer>,
+    patterns: &[DiskPattern],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<ExcludedDisk>> {
+    let names = disks.iter().map(|disk| DiskNames {
+        target: disk.name.clone(),
+        serial: disk.serial.clone(),
+        path: disk.identity.clone(),
+    });
+    let exclusion =
+        Exclusion::of(patterns, &Vec::from_iter(names)).map_err(|error| ProviderError::invalid(error.to_string()))?;
+    warnings.extend(exclusion.warnings);
+    let matched = disks
+        .iter()
+        .enumerate()
+        .filter(|(_, disk)| exclusion.targets.contains(&disk.name));
+    let excluded = matched
+        .map(|(position, disk)| ExcludedDisk {
+            name: disk.name.clone(),
+            position,
+            size: disk.size,
+            sector_size: disk.sector,
+        })
+        .collect();
+    disks.retain(|disk| !exclusion.targets.contains(&disk.name));
+    Ok(excluded)
 }
 
 pub(crate) struct OpenOffer {
@@ -230,7 +264,7 @@ impl OpenOffer {
     }
 
     async fn job(&mut self, folder: &Path) -> Result<LiveJob> {
-        let (offer, mut warnings) = self.offer(folder).await?;
+        let (mut offer, mut warnings) = self.offer(folder).await?;
         warnings.extend(offer.warning);
         if !(1..=DISKS_MAX).contains(&offer.disks.len()) {
             return Err(ProviderError::invalid(format!(
@@ -241,6 +275,7 @@ impl OpenOffer {
             return Err(ProviderError::invalid("the disks are not from one instant")
                 .with_hint("protect the item with a --hook that freezes the guest, or with --allow-live"));
         }
+        let excluded = take_excluded(&mut offer.disks, &self.spec.work.excluded_disks, &mut warnings)?;
         let mut job = LiveJob::without_job(Vec::new(), VmAttachments::default(), &offer.reason);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         (job.is_live, job.warnings) = (!offer.one_moment, warnings);
@@ -250,6 +285,11 @@ impl OpenOffer {
             .iter()
             .map(|what| format!("the point does not have {what}"))
             .collect();
+        job.left_out = excluded
+            .iter()
+            .map(|disk| (disk.name.clone(), LeftOut::Excluded))
+            .collect();
+        job.attached.files.extend(excluded::attachment(&excluded));
         let mut room = FILES_MAX;
         for path in offer.files {
             let name = format!("{FILES}{}", path.file_name().unwrap_or_default().display());

@@ -146,6 +146,9 @@ pub(crate) struct DiskOffer {
     pub allocation: Allocation,
     #[serde(default)]
     pub only_changes: bool,
+    /// The serial number that the guest sees.
+    #[serde(default)]
+    pub serial: String,
 }
 
 #[derive(Debug, Deserialize)]

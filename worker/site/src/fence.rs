@@ -72,7 +72,7 @@ impl SiteHost<'_> {
                 self.config.hypervisor.domain(vm.uuid).await?,
                 locked.folder.join(term.to_string()),
             );
-            let domain = Domain::of(&running)?;
+            let domain = vm.domain(&running)?;
             let attached = VmAttachments::read(&self.config, &domain, &running, &[]).await;
             if attached.files.iter().all(|(name, _)| name != DEFINITION) {
                 return fail(attached.lacks.join("; "));
@@ -245,7 +245,7 @@ impl SiteHost<'_> {
         self.undefine(vm, &mut locked, term).await?;
         let (point, domain) = (
             vm.manifest(reader).await?,
-            Domain::of(&saved(&locked.folder.join(term.to_string()), RUNNING)?)?,
+            vm.domain(&saved(&locked.folder.join(term.to_string()), RUNNING)?)?,
         );
         let stamps =
             String::from_utf8_lossy(&attachments::read(reader, &point, STAMPS).await?.unwrap_or_default()).into_owned();
@@ -300,7 +300,7 @@ impl SiteHost<'_> {
         let (mut locked, hypervisor) = (self.lock(vm.item).await?, &self.config.hypervisor);
         let is_defined = self.is_defined(vm).await?;
         let images: Vec<String> = match is_defined {
-            true => disks(&Domain::of(&hypervisor.domain(vm.uuid).await?)?)
+            true => disks(&vm.domain(&hypervisor.domain(vm.uuid).await?)?)
                 .into_iter()
                 .filter_map(|disk| disk.image.clone())
                 .collect(),
@@ -370,7 +370,7 @@ impl SiteHost<'_> {
             return fail("this host has no old disks of the VM");
         };
         check_complete(&copy)?;
-        let (domain, mut opened, mut files) = (Domain::of(&saved(&folder, RUNNING)?)?, Vec::new(), Vec::new());
+        let (domain, mut opened, mut files) = (vm.domain(&saved(&folder, RUNNING)?)?, Vec::new(), Vec::new());
         for disk in disks(&domain) {
             opened.push(BackupDisk {
                 name: disk.target.clone(),

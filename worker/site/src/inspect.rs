@@ -63,7 +63,7 @@ impl SiteHost<'_> {
     ) -> Result<()> {
         let point = vm.manifest(reader).await?;
         let (definition, domain, differences) = define::definition(reader, &point).await?;
-        let adapted = self.adapt(&point, definition).await;
+        let adapted = self.adapt(reader, &point, definition).await?;
         let (definition, lines) = (adapted.definition, [adapted.lacks, differences].concat());
         found.warnings = [lines.clone(), adapted.warnings].concat();
         let kibibytes = definition

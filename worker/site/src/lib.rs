@@ -27,6 +27,7 @@ use tresor_proto::site::{SiteOperation, SiteTask, UNCONFIRMED};
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::exclusion::DiskPattern;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
 use tresor_worker_hypervisor::live::{self, MachineConfig};
@@ -47,6 +48,7 @@ pub struct Vm {
     pub uuid: MachineId,
     /// The point, and the hash of its manifest.
     pub point: Option<(PointId, [u8; 32])>,
+    pub excluded_disks: Vec<DiskPattern>,
 }
 
 impl Vm {
@@ -54,6 +56,7 @@ impl Vm {
         Ok(Self {
             item: ItemId(message.item[..].try_into()?),
             name: message.name.clone(),
+            excluded_disks: DiskPattern::parse_known(&message.exclude_disks),
             uuid: MachineId(message.uuid[..].try_into()?),
             point: message.point[..]
                 .try_into()
@@ -61,6 +64,14 @@ impl Vm {
                 .map(PointId)
                 .zip(message.manifest[..].try_into().ok()),
         })
+    }
+
+    /// Parses a definition of this VM, and marks its excluded disks.
+    fn domain(&self, definition: &live::xml::Element) -> Result<live::domain::Domain> {
+        let mut domain = live::domain::Domain::of(definition)?;
+        // Patterns that match all disks mark none. They must not stop the fencing of a VM.
+        _ = live::excluded::mark(&mut domain, &self.excluded_disks);
+        Ok(domain)
     }
 
     async fn manifest(&self, reader: &VaultReader) -> Result<Manifest> {
@@ -142,7 +153,12 @@ impl SiteHost<'_> {
     }
 
     /// The definition with which a point would start on this host.
-    async fn adapt(&self, point: &Manifest, definition: live::xml::Element) -> devices::Adapted {
+    async fn adapt(
+        &self,
+        reader: &VaultReader,
+        point: &Manifest,
+        definition: live::xml::Element,
+    ) -> Result<devices::Adapted> {
         let arrival = devices::Arrival {
             work: self.work,
             term: point.lineage.term,
@@ -151,10 +167,11 @@ impl SiteHost<'_> {
                 Some(_) => self.config.hypervisor.networks().await,
                 None => Vec::new(),
             },
+            excluded: live::excluded::read(reader, point).await?,
             is_former_host: notes::has_had_copy(self.worker, point.item),
             exists: |path| Path::new(path).exists(),
         };
-        devices::adapt(definition, &arrival)
+        Ok(devices::adapt(definition, &arrival))
     }
 
     async fn is_defined(&self, vm: &Vm) -> Result<bool> {

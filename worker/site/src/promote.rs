@@ -71,7 +71,7 @@ impl<'a> Promotion<'a> {
             networks: BTreeMap::new(),
             start: false,
         };
-        let mut adapted = host.adapt(&point, definition).await;
+        let mut adapted = host.adapt(reader, &point, definition).await?;
         adapted.lacks.extend(differences);
         let this = Self {
             adapted,
@@ -136,6 +136,7 @@ impl<'a> Promotion<'a> {
             define::make_folder(durable::folder_of(&this.image(&disk.name)))?;
         }
         let restore = RestoreWork {
+            excluded_disks: Vec::new(),
             point: this.point.point,
             item: vm.item,
             manifest: vm.point.map(|(_, hash)| hash).unwrap_or_default(),

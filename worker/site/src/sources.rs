@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_vocabulary::causes::chain;
-use tresor_worker_hypervisor::live::domain::{Domain, is_same_disk};
+use tresor_worker_hypervisor::live::domain::is_same_disk;
 use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 use tresor_worker_hypervisor::live::offline_backup::check_disk;
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
@@ -71,8 +71,8 @@ impl SiteHost<'_> {
 
     async fn unreadable_disks(&self, vm: &Vm) -> Result<Vec<String>> {
         let (config, mut found) = (&self.config, Vec::new());
-        let stored = Domain::of(&config.hypervisor.definition(vm.uuid).await?)?;
-        let running = Domain::of(&config.hypervisor.domain(vm.uuid).await?)?;
+        let stored = vm.domain(&config.hypervisor.definition(vm.uuid).await?)?;
+        let running = vm.domain(&config.hypervisor.domain(vm.uuid).await?)?;
         // ◆ After the shutdown only the stored definition counts, so the last point would quietly lack this disk.
         for disk in disks(&running) {
             if !stored.disks.iter().any(|other| is_same_disk(other, disk)) {

@@ -12,6 +12,7 @@ use tresor_worker_host::blocking::blocking;
 
 use super::MachineConfig;
 use super::domain::{Domain, TpmState};
+use super::excluded;
 use super::plan::LeftOut;
 use super::secrets::{SECRETS, VmSecrets};
 use super::xml::Element;
@@ -88,6 +89,9 @@ impl VmAttachments {
         for file in &domain.persistent_memory {
             all.lack(&format!("the persistent memory in {file}"), "it is no disk");
         }
+        all.files.extend(excluded::attachment(
+            &excluded::describe(config.hypervisor.as_ref(), domain).await,
+        ));
         if !left_out.is_empty() {
             let lines = left_out.iter().map(|(target, why)| format!("{target}: {why}\n"));
             all.add(LEFT_OUT, lines.collect::<String>());

@@ -23,10 +23,11 @@ use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use super::definition::{RestoredVmSpec, as_it_ran, renew, renew_keeping, target};
 use super::domain::{Domain, DomainError};
 use super::encryption::NewSecrets;
+use super::excluded::{self, ExcludedDisk};
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::instant_restore::InstantRestore;
 use super::secrets::VmSecrets;
-use super::xml::Element;
+use super::xml::{Element, Node};
 use super::{LiveError, MachineConfig};
 
 /// A VM restore that has passed its checks, so its disks can be written.
@@ -38,6 +39,8 @@ pub struct VmRestore {
     before: Element,
     /// The parts of `before` that already suit this host.
     kept: Vec<Element>,
+    /// Each of these becomes an empty disk, unless it is among `kept`.
+    excluded: Vec<ExcludedDisk>,
     folder: PathBuf,
     /// Files to write besides the disks.
     files: Vec<(PathBuf, Vec<u8>)>,
@@ -97,6 +100,19 @@ pub async fn look(
     target: &MachineTarget,
     replaces: bool,
 ) -> Result<Vec<String>, WorkerError> {
+    look_keeping(config, reader, point, target, replaces, &[]).await
+}
+
+/// As [`look`], for a VM that keeps these excluded disks.
+#[doc(hidden)]
+pub async fn look_keeping(
+    config: &MachineConfig,
+    reader: &VaultReader,
+    point: &Manifest,
+    target: &MachineTarget,
+    replaces: bool,
+    kept: &[Element],
+) -> Result<Vec<String>, WorkerError> {
     let (before, domain, mut notes) = definition(reader, point).await?;
     let machine = identity(&domain, target, MachineId::random());
     if check_room(config, machine, &target.name, replaces).await? {
@@ -111,6 +127,13 @@ pub async fn look(
     if TPMS.iter().any(|(version, _)| has(version)) {
         sink::check_writable(&config.host.tpm(machine)).map_err(LiveError::from)?;
     }
+    let excluded = excluded::read(reader, point).await?;
+    notes.extend(
+        excluded
+            .iter()
+            .filter(|disk| !has_disk(kept, &disk.name))
+            .map(ExcludedDisk::empty_warning),
+    );
     // No warning depends on where the files go.
     let place = |name: &str| has(name).then_some(Path::new(""));
     let wishes = RestoredVmSpec {
@@ -121,7 +144,9 @@ pub async fn look(
         disks: point
             .disks
             .iter()
-            .map(|disk| (disk.name.clone(), (PathBuf::new(), "qcow2")))
+            .map(|disk| &disk.name)
+            .chain(excluded.iter().map(|disk| &disk.name))
+            .map(|name| (name.clone(), (PathBuf::new(), "qcow2")))
             .collect(),
         variables: place(VARIABLES),
         firmware: place(FIRMWARE),
@@ -206,6 +231,7 @@ impl VmRestore {
             machine,
             before,
             kept: Vec::new(),
+            excluded: excluded::read(reader, point).await?,
             folder: folder.to_owned(),
             files,
             variables,
@@ -234,11 +260,17 @@ impl VmRestore {
     /// `now` is set for instant recovery, where the point still backs the disks.
     pub async fn define(
         mut self,
-        disks: BTreeMap<String, (PathBuf, &'static str)>,
+        mut disks: BTreeMap<String, (PathBuf, &'static str)>,
         now: Option<&InstantRestore>,
     ) -> Result<Vec<String>, LiveError> {
         // ◆ Check again: the old VM may have been started or saved while its disks were written.
         check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
+        for disk in &self.excluded {
+            if !disks.contains_key(&disk.name) && !has_disk(&self.kept, &disk.name) {
+                disks.insert(disk.name.clone(), (disk.create_empty(&self.folder).await?, "qcow2"));
+                self.notes.push(disk.empty_warning());
+            }
+        }
         let (mut definition, notes) = renew_keeping(
             &self.before,
             &RestoredVmSpec {
@@ -314,10 +346,39 @@ impl VmRestore {
         self.kept = parts;
     }
 
+    /// Keeps the excluded disks of the VM that the restore replaces.
+    #[doc(hidden)]
+    pub fn keep_disks(&mut self, disks: Vec<Element>) {
+        let Some(devices) = self.before.child_mut("devices") else {
+            return;
+        };
+        for mut disk in disks {
+            // The point's definition may give the disk's present address to another device.
+            let is_taken = devices
+                .elements()
+                .any(|other| other.child("address") == disk.child("address") && target(other) != target(&disk));
+            if is_taken {
+                disk = super::definition::unplaced(&disk);
+            }
+            let old = devices.children_mut("disk").find(|old| target(old) == target(&disk));
+            match old {
+                Some(old) => old.clone_from(&disk),
+                None => devices.nodes.push(Node::Element(disk.clone())),
+            }
+            self.kept.push(disk);
+        }
+    }
+
     /// The definition from the point, for changes before the VM is defined.
     pub fn source_mut(&mut self) -> &mut Element {
         &mut self.before
     }
+}
+
+fn has_disk(devices: &[Element], name: &str) -> bool {
+    devices
+        .iter()
+        .any(|device| device.name == "disk" && target(device) == name)
 }
 
 /// Refuses a name or UUID that another VM on this host has. The old VM may be replaced if it is off and has no saved memory.

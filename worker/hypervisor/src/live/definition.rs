@@ -113,7 +113,7 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
 }
 
 /// Strips a live device of its PCI address, boot order and I/O thread. The stored definition may lack them or assign them to another device.
-fn unplaced(device: &Element) -> Element {
+pub(super) fn unplaced(device: &Element) -> Element {
     let mut device = device.clone();
     if device.child("address").and_then(|address| address.attribute("type")) != Some("drive") {
         device.drop_children(&["address"]);

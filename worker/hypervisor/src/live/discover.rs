@@ -192,6 +192,7 @@ pub(super) async fn see(
         state,
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
         disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
+        disk_names: super::excluded::names(&domain),
         metadata: metadata(&definition),
         marked_by: marks.map(|(item, _)| item).collect(),
         name: domain.name.clone(),

@@ -82,6 +82,10 @@ pub struct DomainDisk {
     pub is_transient: bool,
     /// What happens if a write fails, for example because a backup's scratch space is full.
     pub failing: WriteErrorPolicy,
+    /// Empty if the definition gives none.
+    pub serial: String,
+    /// A user has excluded it. The definition does not say so: see `excluded::mark`.
+    pub is_excluded: bool,
 }
 
 /// A VM as libvirt defines it.
@@ -212,6 +216,8 @@ fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
         is_read_only: disk.child("readonly").is_some(),
         is_shared: disk.child("shareable").is_some(),
         is_transient: disk.child("transient").is_some(),
+        serial: disk.child("serial").map(Element::text).unwrap_or_default(),
+        is_excluded: false,
         failing: match disk.child("driver").and_then(|driver| driver.attribute("error_policy")) {
             Some("ignore") => WriteErrorPolicy::IsDeceived,
             Some("report") => WriteErrorPolicy::IsTold,

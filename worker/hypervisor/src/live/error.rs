@@ -62,6 +62,12 @@ pub enum LiveError {
     Started,
     #[error("VM {0} has no disk that can be backed up")]
     NoDisks(String),
+    #[error(transparent)]
+    AllExcluded(#[from] tresor_vocabulary::exclusion::AllExcluded),
+    #[error(
+        "disk {restored} of the point would replace the VM's excluded disk {excluded}; restore to another place or as a new VM"
+    )]
+    ReplacesExcluded { restored: String, excluded: String },
     /// The disk has `error_policy='ignore'`, so its guest would never learn of a dropped write.
     #[error("the guest would lose writes to disk {0} if the scratch space of the backup were full")]
     Lossy(String),
@@ -133,7 +139,7 @@ impl LiveError {
             | Self::Unencryptable { .. }
             | Self::IoThread { .. }
             | Self::Saved(_)
-            | Self::NoDisks(_)
+            | Self::NoDisks(_) | Self::AllExcluded(_) | Self::ReplacesExcluded { .. }
             | Self::Lossy(_)
             | Self::NoDefinition(_)
             | Self::Taken(_)

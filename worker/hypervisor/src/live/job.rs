@@ -107,10 +107,12 @@ impl PreparedVmBackup {
         about.remove(BitmapSelector::OfItem(item, about.marked)).await;
         // A periodic full read still fetches the bitmap, to check it against the data.
         let all = work.read_all.filter(|why| *why == FullReadReason::Distrusted);
-        let look = look(config, machine, item, all, wanted.parent).await?;
+        let mut look = look(config, machine, item, all, wanted.parent).await?;
         if look.state == VmRunState::Off {
             return Err(LiveError::Ended(EarlyEndReason::Off));
         }
+        let unmatched = super::excluded::mark(&mut look.now.domain, &work.excluded_disks)?;
+        unmatched.iter().for_each(|warning| tracing::warn!("{warning}"));
         let plan = plan(&look.now, look.before.as_ref());
         let domain = look.now.domain;
         if plan.disks.is_empty() {
@@ -119,7 +121,7 @@ impl PreparedVmBackup {
         let disks: Vec<&DomainDisk> = plan.disks.iter().filter_map(|disk| domain.disk(&disk.target)).collect();
         refuse_io_threads(hypervisor, machine, &disks).await?;
         let has_luks = hypervisor.qmp().is_none() && disks.iter().any(|disk| disk.is_encrypted);
-        let warnings = warnings(&disks, has_luks)?;
+        let warnings = [warnings(&disks, has_luks)?, unmatched].concat();
         let folder = config.host.folders.join(domain.folder_name().unwrap_or_default());
         let draw = random_bytes();
         let socket = name::socket_path(&folder, draw).ok_or_else(|| LiveError::LongPath(folder.clone()))?;

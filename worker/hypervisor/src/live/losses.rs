@@ -28,6 +28,14 @@ pub async fn losses(
             None
         }
     };
+    if !defines_machine {
+        let excluded = super::excluded::read(reader, point).await.unwrap_or_default();
+        warnings.extend(
+            excluded
+                .iter()
+                .map(|disk| format!("the point does not have disk {}, which was excluded", disk.name)),
+        );
+    }
     for placed in disks {
         let (name, path) = (&placed.disk.name, placed.target.path.display());
         let defined = domain.as_ref().and_then(|domain| domain.disk(name));

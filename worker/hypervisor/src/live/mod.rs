@@ -53,6 +53,8 @@ pub mod domain;
 mod encrypted_scratch;
 pub mod encryption;
 mod error;
+#[doc(hidden)]
+pub mod excluded;
 pub mod guard;
 pub mod hooks;
 pub mod hypervisor;

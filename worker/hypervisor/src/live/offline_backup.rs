@@ -53,9 +53,12 @@ pub async fn open(
         true => saved::definition(hypervisor, machine).await?,
         false => hypervisor.domain(machine).await?,
     };
+    let mut domain = Domain::of(&definition)?;
+    let warnings = super::excluded::mark(&mut domain, &wanted.work.excluded_disks)?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let now = CurrentVmState {
         item: wanted.item,
-        domain: Domain::of(&definition)?,
+        domain,
         all: wanted.work.read_all.filter(|why| *why == FullReadReason::Distrusted),
     };
     let mut opened = BTreeMap::new();
@@ -139,6 +142,7 @@ pub async fn open(
         about: Some(VmBackupContext::of(config, &wanted)),
         snapshots,
         is_off: true,
+        warnings,
         left_out: plan.left_out,
         ..LiveJob::without_job(disks, attached, less)
     })

@@ -66,12 +66,15 @@ pub enum LeftOut {
     Transient,
     /// The guest accesses the device directly, so the hypervisor sees no writes.
     HostDevice,
+    /// A user has excluded it.
+    Excluded,
 }
 
 impl fmt::Display for LeftOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Removable => "it is a removable medium",
+            Self::Excluded => "it is excluded",
             Self::ReadOnly => "it is read-only",
             Self::Shared => "other VMs write to it, too",
             Self::Transient => "it is dropped when the VM ends",
@@ -136,6 +139,7 @@ pub fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
         Medium::Disk if disk.is_read_only => Some(LeftOut::ReadOnly),
         Medium::Disk if disk.is_shared => Some(LeftOut::Shared),
         Medium::Disk if disk.is_transient => Some(LeftOut::Transient),
+        Medium::Disk if disk.is_excluded => Some(LeftOut::Excluded),
         Medium::Disk => None,
     }
 }

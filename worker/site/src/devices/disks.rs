@@ -81,7 +81,9 @@ impl Adapter<'_> {
                     );
                     self.adapted.warnings.push(warning);
                 } else {
-                    self.adapted.lacks.push(lack(disk));
+                    self.adapted
+                        .lacks
+                        .push(self.empty_warning(disk).unwrap_or_else(|| lack(disk)));
                     self.save(position, disk);
                 }
             }
@@ -89,6 +91,17 @@ impl Adapter<'_> {
         for saved in own {
             self.give_back(saved, devices);
         }
+    }
+
+    /// `None` unless the disk is excluded.
+    fn empty_warning(&self, disk: &Element) -> Option<String> {
+        Some(
+            self.arrival
+                .excluded
+                .iter()
+                .find(|excluded| excluded.name == target(disk))?
+                .empty_warning(),
+        )
     }
 
     /// A restored disk gets a plain source. Its security labels return if the VM starts from the same file again.
@@ -149,6 +162,15 @@ impl Adapter<'_> {
         if !self.has_own_image(&saved.part) {
             self.adapted.lacks.push(lack(&saved.part));
             return self.saved.push(saved);
+        }
+        // ◆ An excluded disk takes its place back from the empty one that the VM had at the other site.
+        let stands_in = |other: &Element| {
+            other.name == "disk" && target(other) == target(&saved.part) && !self.adapted.kept.contains(other)
+        };
+        if let Some((warning, at)) = self.empty_warning(&saved.part).zip(devices.iter().position(stands_in)) {
+            self.adapted.lacks.retain(|lack| *lack != warning);
+            devices.remove(at);
+            saved.position = at;
         }
         let at = drive.unwrap_or(saved.position.min(devices.len()));
         match drive {

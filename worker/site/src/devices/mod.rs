@@ -10,6 +10,7 @@ mod saved;
 pub(crate) mod streaming;
 
 use tresor_proto::v1::SiteWork;
+use tresor_worker_hypervisor::live::excluded::ExcludedDisk;
 use tresor_worker_hypervisor::live::xml::{Element, Node};
 
 use saved::Saved;
@@ -20,6 +21,7 @@ pub(crate) struct Arrival<'a> {
     /// The point's term, and the targets of its disks.
     pub(crate) term: u64,
     pub(crate) disks: Vec<&'a str>,
+    pub(crate) excluded: Vec<ExcludedDisk>,
     /// The host's networks and interfaces.
     pub(crate) networks: Vec<String>,
     /// The VM has run on this very host before.

@@ -41,6 +41,7 @@ fn arrive(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arri
         ..Default::default()
     };
     let mut arrival = Arrival {
+        excluded: Vec::new(),
         work: &work,
         term,
         disks: vec!["vda"],
