@@ -83,6 +83,9 @@ pub enum JobError {
     TimeSliceOver,
     #[error("the job crashed: {0}")]
     Panicked(String),
+    /// A backup copy could not read its origin. This says nothing about the lease's own vault.
+    #[error("could not read the point in vault {vault}: {why}")]
+    CopySource { vault: String, kind: Kind, why: String },
 }
 
 impl JobError {
@@ -90,7 +93,7 @@ impl JobError {
         match self {
             Self::Worker(e) => e.kind(),
             Self::Lease(_) | Self::NotAsMade { .. } | Self::SamePlace(..) | Self::LastCopy { .. } => Kind::Invalid,
-            Self::Refused { kind, .. } | Self::Site { kind, .. } => *kind,
+            Self::Refused { kind, .. } | Self::Site { kind, .. } | Self::CopySource { kind, .. } => *kind,
             Self::Call { source, .. } => source.kind(),
             Self::Header { .. } | Self::OtherVault { .. } | Self::Damaged { .. } => Kind::Corrupt,
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,

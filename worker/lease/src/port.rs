@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::lineage::Lineage;
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_pipeline::control::lists::LogLists;
 use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
@@ -111,6 +113,8 @@ pub struct Lease {
     /// How long the lease lasts after its renewal was sent.
     pub term: Duration,
     pub vault: LeaseVault,
+    /// The vault that a backup copy reads.
+    pub source: Option<Box<LeaseVault>>,
     /// The number of the vault's newest damage report.
     pub findings: u64,
     pub work: Work,
@@ -153,6 +157,8 @@ pub struct LeaseVault {
     pub stores: Vec<VaultStore>,
     /// The stores whose puts are locked, by URL.
     pub locks: std::collections::BTreeMap<String, tresor_vocabulary::lock::LockPolicy>,
+    /// The storage classes for packs, by URL.
+    pub storage_classes: BTreeMap<String, StorageClass>,
 }
 
 /// The claimed vaults, for a worker that owns index slots.
@@ -165,6 +171,7 @@ pub struct IndexVaults {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a worker has one for each running job")]
 pub enum Work {
     Backup(BackupWork),
     Restore(RestoreWork),
@@ -300,6 +307,8 @@ pub struct RestoreWork {
     pub decrypt: bool,
     /// A VM to define with these disks, which go into a directory.
     pub machine: Option<MachineTarget>,
+    /// The item's present patterns.
+    pub excluded_disks: Vec<DiskPattern>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

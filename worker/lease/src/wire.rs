@@ -15,6 +15,7 @@ use tresor_storage::catalogue::{HELD_MAX, HIDDEN_MAX, STATE_MAX, SoftDeletion};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Key, ManagedSecret, PassphraseCost};
 use tresor_storage::vault::claim::ListedClaim;
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::lock::LockPolicy;
 use tresor_worker_pipeline::control::POINTS_MAX;
@@ -208,6 +209,12 @@ fn lease(id: LeaseId, message: v1::Lease) -> Result<Lease, Failure> {
         attempt: message.attempt,
         term,
         vault,
+        source: message
+            .source
+            .map(lease_vault)
+            .transpose()
+            .map_err(malformed)?
+            .map(Box::new),
         findings: message.findings,
         work: work_of(work).map_err(malformed)?,
         // Treat a value that makes no sense as missing.
@@ -249,6 +256,7 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
         evicted: Damage::from_bytes(&message.evicted).map_err(|error| format!("evicted packs {error}"))?,
         lists,
         stores: store::vault_stores(message.stores)?,
+        storage_classes: store::storage_classes(message.storage_classes),
         locks: message
             .locks
             .into_iter()
@@ -300,6 +308,7 @@ pub fn restore_work(work: v1::RestoreWork) -> Result<RestoreWork, String> {
         overwrite: work.overwrite,
         in_place: work.in_place,
         decrypt: work.decrypt,
+        excluded_disks: DiskPattern::parse_known(&work.exclude_disks),
         machine: work.machine.map(machine::machine_target),
     })
 }
@@ -332,7 +341,8 @@ fn first_slot(work: &v1::ClaimWork) -> Result<FirstSlot, String> {
     )
 }
 
-fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
+#[doc(hidden)]
+pub fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
     if work.together.len() > MACHINES_MAX || work.together.iter().any(|other| !other.together.is_empty()) {
         return Err(String::from("its group of VMs makes no sense"));
     }
@@ -666,6 +676,7 @@ mod tests {
 
     fn message() -> v1::Lease {
         v1::Lease {
+            source: None,
             id: Some(v1::LeaseId { job: 3, epoch: 9 }),
             session: 9,
             start_epoch: 0,

@@ -279,6 +279,7 @@ mod tests {
         });
         let lease = LeaseVault {
             locks: Default::default(),
+            storage_classes: Default::default(),
             keys: Default::default(),
             id: VaultId([1; 16]),
             name: String::from("main"),

@@ -334,9 +334,11 @@ impl Vaults {
         }
         let open = |url: String| async move {
             let policy = lease.locks.get(&url).copied();
+            let class = lease.storage_classes.get(&url).copied();
             self.shared(entry, url)
                 .await
                 .map(|store| policy.into_iter().fold(store, OpenStore::locked))
+                .map(|store| class.into_iter().fold(store, OpenStore::with_pack_class))
         };
         match lease.stores.is_empty() {
             true => open(lease.url.clone()).await.map(LeaseStores::One),

@@ -41,7 +41,7 @@ fn message(error: &JobError) -> String {
 /// Whether a disk or the index on this host failed. Callers must not mistake that for an unreachable store or a damaged vault.
 fn is_of_machine(error: &JobError) -> bool {
     match error {
-        JobError::DrillFailed(_) => true,
+        JobError::DrillFailed(_) | JobError::CopySource { .. } => true,
         JobError::Worker(WorkerError::Source { .. } | WorkerError::Sink { .. }) => true,
         JobError::Worker(WorkerError::Storage(error)) => matches!(cause(error), Error::Index(_)),
         _ => error.component::<LiveError>().is_some() || error.component().is_some_and(FilesError::is_of_machine),

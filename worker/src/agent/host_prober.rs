@@ -14,6 +14,7 @@ use tresor_vocabulary::ids::JobId;
 use tresor_worker_disk::source;
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::encryption::Passphrase;
+use tresor_worker_hypervisor::live::excluded;
 use tresor_worker_hypervisor::live::secrets::SECRETS;
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError, define, instant_restore, losses};
 use tresor_worker_pipeline::control::manifests::read_logged;
@@ -139,6 +140,14 @@ impl HostProber {
         }
         let (to, format) = place_of(work)?;
         let mut placed = place_disks(disks, &to, format);
+        let spared = Box::pin(excluded::spare_in_job(
+            self.machines.as_ref(),
+            &reader,
+            &manifest,
+            work,
+            &mut placed,
+        ))
+        .await;
         let existing = Existing::of(work.overwrite, work.in_place);
 
         let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
@@ -165,6 +174,10 @@ impl HostProber {
         if let Err(error) = refuse_saved(self.machines.as_ref(), &placed).await {
             refuse(&mut plan, &error, vault);
         }
+        let spared = spared
+            .map_err(|error| refuse(&mut plan, &error.into(), vault))
+            .unwrap_or_default();
+        plan.warnings.extend(spared.warnings);
         let lost = losses(&reader, &manifest, (&placed, existing), work.machine.is_some());
         plan.warnings.extend(lost.await);
         if config.is_none() && starts_now {
@@ -175,7 +188,9 @@ impl HostProber {
             let looked = async {
                 let config = config.ok_or(LiveError::Off)?.libvirt()?;
                 let replaces = existing != Existing::Refuse;
-                Ok::<_, JobError>(define::look(&config, &reader, &manifest, machine, replaces).await?)
+                Ok::<_, JobError>(
+                    define::look_keeping(&config, &reader, &manifest, machine, replaces, &spared.kept).await?,
+                )
             };
             match looked.await {
                 Ok(warnings) => plan.warnings.extend(warnings),

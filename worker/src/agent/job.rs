@@ -200,7 +200,12 @@ impl Job {
     /// The index in which readers find pieces when the hints fail. Without one, readers use the hints alone.
     /// If only unreachable workers may know a piece's location, readers wait up to `patience` for new slot owners.
     pub(crate) async fn index_for_reading(&self, vault: &JobVault, patience: Duration) -> Option<Arc<dyn ChunkIndex>> {
-        let claim = self.lease.vault.claim?;
+        let source = self
+            .lease
+            .source
+            .as_deref()
+            .filter(|source| source.id == vault.vault.id);
+        let claim = source.unwrap_or(&self.lease.vault).claim?;
         let routed = match self.routed(vault, claim).await {
             Ok(Some(routed)) => routed,
             Ok(None) => {

@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 use tresor_proto::trace;
-use tresor_proto::v1::lease::Work as Message;
 
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
@@ -42,7 +41,7 @@ use super::failure::Failure;
 use super::host_prober::HostProber;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
-use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, Offer, Registered, Work};
+use super::port::{CallError, Coordinator, HeartbeatReply, Lease, LeaseId, Life, Offer, Registered};
 use super::progress::StopCause;
 use super::running::{RunningAttempt, ShutdownDeadlines, TaskEndGuard};
 use super::vaults::Vaults;
@@ -502,10 +501,7 @@ impl Agent {
         }
         let mut running = RunningAttempt::new(LeaseClock::granted(asked, lease.term), Some(&lease.work));
 
-        // A job that needs no key gets zeros. A key job may use a recovery kit, and ends with its lease.
-        let is_key_job = matches!(lease.work, Work::Plain(Message::Keys(_)));
-        running.vault = (!is_key_job && *lease.vault.key.expose() != [0; 32]).then_some(lease.vault.id);
-        self.vaults.loans.extend(lease.vault.id, lease.vault.keys.loan, now);
+        running.borrow_keys(&lease, &self.vaults, now);
         let span = tracing::info_span!(
             "job",
             job = id.job.0,
@@ -672,7 +668,7 @@ impl Agent {
     fn upkeep(&mut self, now: Instant) {
         self.limits.expire(now);
         for (id, running) in &self.running {
-            if running.vault.and_then(|vault| self.vaults.loans.left(vault, now)) == Some(Duration::ZERO) {
+            if running.has_expired_key(&self.vaults, now) {
                 running.stop.stop(StopCause::Locked);
             }
             if running.is_bound() && now >= running.clock.end() {

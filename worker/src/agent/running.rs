@@ -8,14 +8,15 @@ use tresor_proto::v1::lease::Work as Message;
 use tresor_vocabulary::ids::VaultId;
 
 use super::lease::LeaseClock;
-use super::port::Work;
+use super::port::{Lease, Work};
 use super::progress::{Activity, Stop};
+use super::vaults::Vaults;
 use super::work::{JobProfile, Mode};
 
 pub(super) struct RunningAttempt {
     pub(super) clock: LeaseClock,
-    /// The vault whose keys the attempt uses.
-    pub(super) vault: Option<VaultId>,
+    /// The vaults whose keys the attempt uses.
+    pub(super) vaults: Vec<VaultId>,
     /// Whether the attempt must stop when its lease expires by our clock.
     pub(super) needs_lease: bool,
     /// Whether the attempt needs no permit.
@@ -58,7 +59,7 @@ impl RunningAttempt {
         stop.set_needed(is_failover || matches!(work, Some(Work::Start(_))));
         Self {
             clock,
-            vault: None,
+            vaults: Vec::new(),
             needs_lease: matches!(mode, Some(Mode::NeedsLease | Mode::Urgent)),
             is_detached: matches!(mode, Some(Mode::Reader | Mode::Urgent | Mode::Detached)),
             shares_permit: is_slow_vm
@@ -68,7 +69,9 @@ impl RunningAttempt {
                         Work::Verify(_)
                             | Work::Sweep(_)
                             | Work::Store(_)
-                            | Work::Plain(Message::Delete(_) | Message::Locks(_) | Message::Batch(_))
+                            | Work::Plain(
+                                Message::Delete(_) | Message::Locks(_) | Message::Batch(_) | Message::BackupCopy(_)
+                            )
                     )
                 ),
             outlives_worker: mode == Some(Mode::Detached),
@@ -77,6 +80,24 @@ impl RunningAttempt {
             give_up: CancellationToken::new(),
             ended: CancellationToken::new(),
         }
+    }
+
+    /// Records the loans of a lease's keys.
+    pub(super) fn borrow_keys(&mut self, lease: &Lease, vaults: &Vaults, now: Instant) {
+        // A job that needs no key gets zeros. A key job may use a recovery kit, and ends with its lease.
+        let is_key_job = matches!(lease.work, Work::Plain(Message::Keys(_)));
+        for vault in std::iter::once(&lease.vault).chain(lease.source.as_deref()) {
+            if !is_key_job && *vault.key.expose() != [0; 32] {
+                self.vaults.push(vault.id);
+            }
+            vaults.loans.extend(vault.id, vault.keys.loan, now);
+        }
+    }
+
+    pub(super) fn has_expired_key(&self, vaults: &Vaults, now: Instant) -> bool {
+        self.vaults
+            .iter()
+            .any(|vault| vaults.loans.left(*vault, now).is_some_and(|left| left.is_zero()))
     }
 
     /// Whether the lease's expiry must be watched: the attempt needs its lease, and has not been stopped.

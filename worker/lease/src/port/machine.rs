@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::exclusion::{DiskNames, DiskPattern};
 use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::PointMade;
@@ -55,6 +56,8 @@ pub struct MachineWork {
     /// The VM has exceeded that before. Other jobs may start on this one's permit.
     #[doc(hidden)]
     pub is_slow: bool,
+    #[doc(hidden)]
+    pub excluded_disks: Vec<DiskPattern>,
 }
 
 /// The results for the VMs of a lease.
@@ -103,6 +106,8 @@ pub struct DiscoveredVm {
     pub copy: tresor_proto::v1::VmCopy,
     /// The item from whose point a restore created this VM.
     pub restored_from: Option<ItemId>,
+    #[doc(hidden)]
+    pub disk_names: Vec<DiskNames>,
 }
 
 /// A VM to create from a point.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tresor_proto::v1;
+use tresor_vocabulary::exclusion::{DiskNames, DiskPattern};
 use tresor_vocabulary::ids::{ItemId, MachineId};
 use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 
@@ -44,6 +45,7 @@ pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String>
         moment: Some(work.moment).filter(|moment| *moment != 0),
         time_slice: (work.time_slice_ms > 0).then(|| Duration::from_millis(work.time_slice_ms.into())),
         is_slow: work.slow,
+        excluded_disks: DiskPattern::parse_known(&work.exclude_disks),
     })
 }
 
@@ -97,6 +99,12 @@ pub fn report_machines(life: Life, machines: &[DiscoveredVm], drill_memory: u64)
         .to_owned(),
         bytes: seen.bytes,
         disks: seen.disks,
+        disk_names: seen
+            .disk_names
+            .iter()
+            .cloned()
+            .map(|DiskNames { target, serial, path }| v1::SeenDisk { target, serial, path })
+            .collect(),
         metadata: seen.metadata.clone(),
         missing_secret: seen.missing_secret.clone(),
         copy: Some(seen.copy.clone()),

@@ -1,5 +1,6 @@
 //! Messages about vaults with several stores.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use tresor_storage::catalogue::NamedStore;
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
 use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values;
 
 use super::super::port::store::{
@@ -198,6 +200,14 @@ pub(super) fn to_be_named(stores: Vec<v1::VaultStore>) -> Vec<NamedStore> {
         follows: !store.direct,
     };
     stores.into_iter().map(named).collect()
+}
+
+/// A class of a newer version is left out, so its packs get the bucket's default class.
+pub(super) fn storage_classes(names: BTreeMap<String, String>) -> BTreeMap<String, StorageClass> {
+    let known = names
+        .into_iter()
+        .filter_map(|(url, name)| StorageClass::of_store(&url, &name).ok().map(|class| (url, class)));
+    known.collect()
 }
 
 #[cfg(test)]

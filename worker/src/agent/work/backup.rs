@@ -34,43 +34,10 @@ pub(super) const PROFILE: JobProfile = JobProfile::new("backup", Mode::Fenced);
 
 pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, JobError> {
     let specs = specs(work)?;
-    let claim = job.claim()?;
-    let vault = job.open_vault().await?;
-    // Fail on a read-only key now, and not after the first disk.
-    vault.vault.cutter()?;
-    let pins = work.parent.iter().map(|(point, _)| *point).collect();
-    let routed = job.routed(&vault, claim).await?;
-    let control = job.control(&vault, claim, pins, routed.clone());
-    job.enter(Stage::Indexing);
-    let indexing = async {
-        let index: Arc<dyn ChunkIndex> = match &routed {
-            Some(routed) => Arc::new(routed.clone()),
-            None => job.vaults.index(&vault, claim).await?,
-        };
-        Ok::<_, JobError>(index)
-    };
-    let checking = async { Ok::<_, JobError>(control.check_log().await?) };
-    // Run these concurrently, because the store may have high latency. List the catalogues now, however long the index takes.
-    // A catalogue written meanwhile would have a higher number than this lease.
-    let beginning = Box::pin(try_join3(parent(work, &vault), checking, indexing));
-    let ((parent, harmed), (), index) = job.unless_stopped(beginning).await?;
-    // This is the only call that sets it.
-    let _ = control.harmed.set(harmed);
-    let index = vault.to_rely_on(index);
+    let (engine, parent, _vault) = Box::pin(open_engine(job, work)).await?;
     let disks = job
         .unless_stopped(open_disks(specs, &job.vaults.limits.disks()))
         .await?;
-    let helpers = helpers(job, work, (&vault, claim), routed.as_ref());
-    let engine = Engine {
-        vault: Arc::clone(&vault.vault),
-        reader: vault.reader(Some(Arc::clone(&index))),
-        index,
-        control,
-        shares: routed.map(|routed| Arc::new(routed) as Arc<dyn Shares>),
-        helpers,
-        damage: Arc::clone(&vault.damage),
-        grain_cache: Some(job.vaults.grain_cache()),
-    };
     let request = BackupRequest {
         point: PointId::random(),
         files: Vec::new(),
@@ -94,6 +61,49 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
     };
     log(&Box::pin(backup::run(&engine, request, steering)).await?);
     Ok(AttemptSuccess::Committed)
+}
+
+/// Opens the lease's vault for a backup, and reads the parent. The vault counts as in use until the caller drops it.
+pub(super) async fn open_engine(
+    job: &Job,
+    work: &BackupWork,
+) -> Result<(Engine, Option<Manifest>, JobVault), JobError> {
+    let claim = job.claim()?;
+    let vault = job.open_vault().await?;
+    // Fail on a read-only key now, and not after the first disk.
+    vault.vault.cutter()?;
+    let pins = work.parent.iter().map(|(point, _)| *point).collect();
+    let routed = job.routed(&vault, claim).await?;
+    let control = job.control(&vault, claim, pins, routed.clone());
+    job.enter(Stage::Indexing);
+    let indexing = async {
+        let index: Arc<dyn ChunkIndex> = match &routed {
+            Some(routed) => Arc::new(routed.clone()),
+            None => job.vaults.index(&vault, claim).await?,
+        };
+        Ok::<_, JobError>(index)
+    };
+    let checking = async { Ok::<_, JobError>(control.check_log().await?) };
+    // Run these concurrently, because the store may have high latency. List the catalogues now, however long the index takes.
+    // A catalogue written meanwhile would have a higher number than this lease.
+    let beginning = Box::pin(try_join3(parent(work, &vault), checking, indexing));
+    let ((parent, harmed), (), index) = job.unless_stopped(beginning).await?;
+    // This is the only call that sets it.
+    let _ = control.harmed.set(harmed);
+    let index = vault.to_rely_on(index);
+
+    let helpers = helpers(job, work, (&vault, claim), routed.as_ref());
+    let engine = Engine {
+        vault: Arc::clone(&vault.vault),
+        reader: vault.reader(Some(Arc::clone(&index))),
+        index,
+        control,
+        shares: routed.map(|routed| Arc::new(routed) as Arc<dyn Shares>),
+        helpers,
+        damage: Arc::clone(&vault.damage),
+        grain_cache: Some(job.vaults.grain_cache()),
+    };
+    Ok((engine, parent, vault))
 }
 
 pub(super) fn log(outcome: &BackupOutcome) {

@@ -1,6 +1,7 @@
 //! Runs the pipeline for each kind of lease.
 
 mod backup;
+mod backup_copy;
 mod batch;
 mod catalogue;
 mod check;
@@ -107,6 +108,7 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(Message::Drill(work)) => (drill::PROFILE, runner(|job| drill::run(job, work))),
         Work::Plain(Message::Locks(work)) => (locks::PROFILE, runner(|job| locks::run(job, work))),
         Work::Plain(Message::Batch(work)) => (batch::PROFILE, runner(|job| batch::run(job, work))),
+        Work::Plain(Message::BackupCopy(work)) => (backup_copy::PROFILE, runner(|job| backup_copy::run(job, work))),
         // These arrive as the variants above. Naming them makes the compiler ask for the row of a new kind.
         Work::Plain(
             Message::Backup(_)

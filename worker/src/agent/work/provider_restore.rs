@@ -9,12 +9,16 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::MachineId;
 use tresor_vocabulary::provider::TARGET;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
+use tresor_worker_disk::sink::{DiskSink, SinkError};
 use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_host::extent::Extent;
 use tresor_worker_hypervisor::live::attached::RUNNING;
 use tresor_worker_hypervisor::live::define::{VmRestore, definition};
 use tresor_worker_hypervisor::live::encryption::was_decrypted;
+use tresor_worker_hypervisor::live::excluded::{self, ExcludedDisk};
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
 use tresor_worker_pipeline::backup::attachments;
+use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::limits::paced_sink;
 use tresor_worker_pipeline::restore::{Existing, PlacedDisk, Target};
 use tresor_worker_provider::config::Config;
@@ -124,7 +128,7 @@ impl<'a> ProviderRestore<'a> {
             let file = job.unless_stopped(attachments::read(reader, point, &name)).await?;
             files.push((name, file.unwrap_or_default().into()));
         }
-        let disks: Vec<_> = self
+        let mut disks: Vec<_> = self
             .placed
             .iter()
             .map(|PlacedDisk { disk, .. }| NewDisk {
@@ -133,6 +137,16 @@ impl<'a> ProviderRestore<'a> {
                 sector: disk.sector_size.unwrap_or(512),
             })
             .collect();
+        let mut empty = job.unless_stopped(excluded::read(reader, point)).await?;
+        empty.retain(|_| self.work.disk.is_empty());
+        for disk in &empty {
+            let new = NewDisk {
+                name: disk.name.clone(),
+                size: disk.size,
+                sector: disk.sector_size.unwrap_or(512),
+            };
+            disks.insert(disk.position.min(disks.len()), new);
+        }
         let creating = async {
             NewMachine::create(self.host, self.target, &disks, &files)
                 .await
@@ -140,19 +154,26 @@ impl<'a> ProviderRestore<'a> {
         };
         let new = job.unless_stopped(Box::pin(creating)).await?;
         let mut sinks = Vec::new();
-        for (placed, (address, sink)) in self.placed.iter_mut().zip(&new.disks) {
+        let (unwritten, restored): (Vec<_>, Vec<_>) = disks
+            .iter()
+            .zip(&new.disks)
+            .partition(|(disk, _)| empty.iter().any(|empty| empty.name == disk.name));
+        for (placed, (_, (address, sink))) in self.placed.iter_mut().zip(restored) {
             placed.target.path = address.into();
             sinks.push(paced_sink(Arc::clone(sink), job.vaults.limits.disks()));
         }
-        let mut written = match Box::pin(write(
-            job,
-            (vault, reader, point),
-            &self.placed,
-            Existing::Refuse,
-            sinks,
-        ))
-        .await
-        {
+        let writing = async {
+            for (disk, (_, sink)) in unwritten {
+                job.unless_stopped(async {
+                    clear(sink.as_ref(), disk.size)
+                        .await
+                        .map_err(|error| WorkerError::sink(&disk.name, error))
+                })
+                .await?;
+            }
+            write(job, (vault, reader, point), &self.placed, Existing::Refuse, sinks).await
+        };
+        let mut written = match Box::pin(writing).await {
             Ok(written) => written,
             Err(error) => {
                 let died = new.session.check_alive().err();
@@ -167,7 +188,8 @@ impl<'a> ProviderRestore<'a> {
             .filter(|_| vm.is_none())
             .map(|machine| (machine.networks.clone(), machine.start))
             .unwrap_or_default();
-        let (machine, warnings) = new.finish(networks, start).await.map_err(LiveError::from)?;
+        let (machine, mut warnings) = new.finish(networks, start).await.map_err(LiveError::from)?;
+        warnings.extend(empty.iter().map(ExcludedDisk::empty_warning));
         tracing::info!(machine, "the provider has created the machine");
         written.report.created_machine = machine;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -186,4 +208,12 @@ impl<'a> ProviderRestore<'a> {
         }
         Ok(written.into())
     }
+}
+
+/// ◆ A platform's new disk may still have the data of somebody else.
+async fn clear(sink: &dyn DiskSink, size: u64) -> Result<(), SinkError> {
+    if !sink.is_zeroed() {
+        sink.zero(Extent::between(0, size)).await?;
+    }
+    sink.finish().await
 }

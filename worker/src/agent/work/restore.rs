@@ -17,7 +17,7 @@ use tresor_worker_disk::sink::DiskSink;
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_hypervisor::live::define::VmRestore;
 use tresor_worker_hypervisor::live::encryption::Passphrase;
-use tresor_worker_hypervisor::live::{LiveConfig, LiveError, saved};
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError, excluded, saved};
 use tresor_worker_pipeline::control::manifests::read_logged;
 use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::restore::{
@@ -97,6 +97,15 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     }
     let (to, format) = place_of(work)?;
     let mut placed = place_disks(disks, &to, format);
+    let spared = job
+        .unless_stopped(Box::pin(excluded::spare_in_job(
+            job.machines.as_ref(),
+            &reader,
+            &manifest,
+            work,
+            &mut placed,
+        )))
+        .await?;
     refuse_wrong_targets(&placed, existing)?;
     refuse_saved(job.machines.as_ref(), &placed).await?;
     let secrets = job.machines.as_ref().map(|host| &host.secrets);
@@ -118,6 +127,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     };
     let mut warnings =
         tresor_worker_hypervisor::live::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
+    warnings.extend(spared.warnings);
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let first = placed.first().map_or("", |placed| placed.disk.name.as_str());
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;
@@ -126,6 +136,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     let mut written = Box::pin(write(job, (&vault, &reader, &manifest), &placed, existing, Vec::new())).await?;
     warnings.append(&mut written.report.warnings);
     if let Some(mut anew) = anew {
+        anew.keep_disks(spared.kept);
         placed
             .iter()
             .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));

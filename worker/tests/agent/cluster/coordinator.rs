@@ -146,6 +146,7 @@ impl Fake {
     pub(crate) fn new(terms: Terms, url: String, key: Key) -> Self {
         let vault = LeaseVault {
             locks: Default::default(),
+            storage_classes: Default::default(),
             keys: Default::default(),
             id: VaultId::random(),
             name: String::from("main"),
@@ -513,6 +514,7 @@ impl Fake {
         job.attempts += 1;
         job.running = Some((worker.to_owned(), life, Epoch(index)));
         Some(Lease {
+            source: None,
             id: LeaseId {
                 job: id,
                 epoch: Epoch(index),

@@ -87,6 +87,7 @@ const SHUT: VaultId = VaultId([0; 16]);
 fn lease_vault(id: VaultId) -> LeaseVault {
     LeaseVault {
         locks: Default::default(),
+        storage_classes: Default::default(),
         id,
         keys: Default::default(),
         name: String::from("main"),

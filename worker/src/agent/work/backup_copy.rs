@@ -1,0 +1,170 @@
+//! Copies a point of the lease's source vault into the lease's own vault.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use async_trait::async_trait;
+use tresor_proto::v1;
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::{Vault, VaultReader};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
+use tresor_vocabulary::lineage::Lineage;
+use tresor_worker_host::blocking::lock;
+use tresor_worker_pipeline::backup::{self, BackupRequest, Steering, point_copy, point_source};
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
+use tresor_worker_pipeline::error::WorkerError;
+
+use super::backup::{log, open_engine};
+use super::{AttemptSuccess, JobProfile, Mode};
+use crate::agent::job::{INDEX_PATIENCE, Job};
+use crate::agent::job_error::JobError;
+use crate::agent::port::LeaseVault;
+use crate::agent::progress::Stage;
+use crate::agent::wire::backup_work;
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("backup copy", Mode::Fenced);
+
+pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptSuccess, JobError> {
+    let source = job.lease.source.as_deref().ok_or_else(|| invalid("source vault"))?;
+    let target = backup_work(work.target.clone().unwrap_or_default()).map_err(JobError::Lease)?;
+    let id = PointId::from_slice(&work.copy).map_err(|_| invalid("id for the copy"))?;
+    let (mut engine, parent, _vault) = Box::pin(open_engine(job, &target)).await?;
+
+    let meter = OnceLock::new();
+    let opening = job.vaults.open_with(job.lease.id.job, source, Vec::new(), &meter);
+    let opened = Box::pin(job.unless_stopped(opening))
+        .await
+        .map_err(|error| JobError::CopySource {
+            vault: source.name.clone(),
+            kind: error.kind(),
+            why: chain(&error),
+        })?;
+    let index = job.index_for_reading(&opened, INDEX_PATIENCE).await;
+    let reader = Arc::new(VaultReader::with_room(
+        Arc::clone(&opened.vault),
+        index,
+        point_copy::SOURCE_CACHE_BYTES,
+    ));
+    let preparing = async {
+        reader.moves().list().await;
+        let origin = read_origin(source, &opened.vault, work).await?;
+        point_copy::request(&reader, &origin, id, &engine.reader, parent)
+            .await
+            .map_err(|error| match error {
+                WorkerError::Storage(error) => source_error(source, &error),
+                error => error.into(),
+            })
+    };
+    let request = job.unless_stopped(Box::pin(preparing)).await?;
+    let request = BackupRequest {
+        item: target.item,
+        item_name: target.item_name,
+        keep_until: target.keep_until,
+        // The term is the target's. Copies of one consistency group still share their instant.
+        lineage: Lineage {
+            moment: request.lineage.moment,
+            ..target.lineage
+        },
+        effort: job.effort,
+        ..request
+    };
+
+    let failure = Arc::new(Mutex::new(None));
+    if work.verify {
+        engine.control = Arc::new(VerifyingControl {
+            control: engine.control,
+            vault: Arc::clone(&engine.vault),
+            request: request.clone(),
+            is_parent_verified: work.parent_verified,
+            failure: Arc::clone(&failure),
+        });
+    }
+    job.enter(Stage::Reading);
+    let steering = Steering {
+        progress: job.activity.count(),
+        cancel: job.stop.token(),
+    };
+    let outcome = backup::run(&engine, request, steering).await.map_err(|error| {
+        let error = lock(&failure).take().unwrap_or(error);
+        match point_source::read_error(&error) {
+            Some(error) => source_error(source, error),
+            None => error.into(),
+        }
+    })?;
+    log(&outcome);
+    Ok(AttemptSuccess::Committed)
+}
+
+async fn read_origin(source: &LeaseVault, vault: &Vault, work: &v1::BackupCopyWork) -> Result<Manifest, JobError> {
+    let item = ItemId::from_slice(&work.item).map_err(|_| invalid("item"))?;
+    let point = PointId::from_slice(&work.point).map_err(|_| invalid("point"))?;
+    let hash = work.manifest[..].try_into().map_err(|_| invalid("manifest hash"))?;
+    read_logged(vault, item, point, &hash)
+        .await
+        .map_err(|error| source_error(source, &error))
+}
+
+fn invalid(what: &str) -> JobError {
+    JobError::Lease(format!("it has no valid {what}"))
+}
+
+fn source_error(source: &LeaseVault, error: &tresor_storage::Error) -> JobError {
+    JobError::CopySource {
+        vault: source.name.clone(),
+        kind: if error.is_lost() { Kind::Corrupt } else { error.kind() },
+        why: chain(error),
+    }
+}
+
+/// ◆ Commits a copy only after it was read back from the store. A move removes the original on this evidence.
+struct VerifyingControl {
+    control: Arc<dyn Control>,
+    vault: Arc<Vault>,
+    request: BackupRequest,
+    is_parent_verified: bool,
+    /// Why the verification failed. The pipeline sees only a refusal, which makes it delete the manifest.
+    failure: Arc<Mutex<Option<WorkerError>>>,
+}
+
+impl VerifyingControl {
+    async fn verify(&self, commit: &Commit) -> Result<(), WorkerError> {
+        let copy = read_logged(&self.vault, commit.item, commit.point, &commit.manifest_hash).await?;
+        // A new reader has no cached frames. It has no index either, like a restore with only the store and a key.
+        let reader = Arc::new(VaultReader::new(Arc::clone(&self.vault), None));
+        point_copy::verify(&self.request, &reader, &copy, self.is_parent_verified).await
+    }
+}
+
+#[async_trait]
+impl Control for VerifyingControl {
+    async fn open_session(&self, request: OpenSession) -> Result<Session, ControlError> {
+        self.control.open_session(request).await
+    }
+
+    async fn commit(&self, commit: Commit) -> Result<(), ControlError> {
+        let Err(error) = self.verify(&commit).await else {
+            return self.control.commit(commit).await;
+        };
+        let refusal = ControlError::Refused {
+            kind: error.kind(),
+            why: chain(&error),
+            hint: String::new(),
+        };
+        *lock(&self.failure) = Some(error);
+        Err(refusal)
+    }
+
+    async fn has(&self, point: PointId) -> Result<bool, ControlError> {
+        self.control.has(point).await
+    }
+
+    async fn pins(&self) -> Vec<PointId> {
+        self.control.pins().await
+    }
+
+    async fn close_session(&self, session: SessionId) {
+        self.control.close_session(session).await;
+    }
+}
