@@ -33,6 +33,8 @@ pub struct App {
     /// The values of `--store`.
     given: Vec<String>,
     node: Mutex<Option<Arc<NodeHandle>>>,
+    /// The vault that takes the place of the chosen one: see [`Self::switch_vault`].
+    switched_vault: Mutex<Option<String>>,
 }
 
 impl App {
@@ -54,6 +56,7 @@ impl App {
             secrets,
             given: args.store.clone(),
             node: Mutex::default(),
+            switched_vault: Mutex::default(),
         }
     }
 
@@ -238,11 +241,24 @@ impl App {
     /// The vault to use: the verb's argument, or the setting, or `main`, or the only vault. None if the home has no vault.
     pub fn chosen_vault(&self, home: &Home, given: Option<&str>) -> Result<Option<String>, CliError> {
         let setting = &self.settings.vault;
-        match given {
+        let switched = self
+            .switched_vault
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        match given.or(switched.as_deref()) {
             Some(name) => Ok(Some(name.to_owned())),
             None if setting.origin != Origin::Default => Ok(Some(setting.value.clone())),
             None => Ok(home.default_vault()?.map(|entry| entry.name)),
         }
+    }
+
+    /// Makes the command work on another vault of its home, which has a moved item or backup copies. Returns the earlier switch.
+    pub fn switch_vault(&self, name: Option<String>) -> Option<String> {
+        std::mem::replace(
+            &mut self.switched_vault.lock().unwrap_or_else(PoisonError::into_inner),
+            name,
+        )
     }
 
     /// As [`Self::chosen_vault`]. In a home without a vault, the name that its first vault would get.

@@ -65,6 +65,7 @@ async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets)
         Request::CreateVault(request) => {
             _ = Box::pin(wait_done(app, cluster, cluster.create_vault(request).await?)).await?;
         }
+        Request::SetStorageClass(request) => _ = cluster.set_storage_class(request).await?,
         Request::SetQuota(request) => _ = cluster.set_quota(request).await?,
         Request::AddStore(request) => {
             let store = cluster.add_store(request).await?;

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use tresor_vocabulary::values::ItemState;
 
+use super::common::DetachArgs;
 use super::common::{CountArgs, parse_label};
 use super::formats::FormatArgs;
 use super::machine::{ItemDiscoverArgs, MachineArgs, RuleVerb};
@@ -20,6 +21,7 @@ pub enum ItemVerb {
         item: String,
     },
     Rename(ItemRenameArgs),
+    Move(ItemMoveArgs),
     Unprotect(ItemUnprotectArgs),
     Each(ItemEachArgs),
 
@@ -169,6 +171,25 @@ pub struct ItemRenameArgs {
     pub name: String,
 }
 
+/// Moves an item and its points into another vault
+///
+/// A job copies each point and verifies the copy, while backups go on. Only then does the item change its vault, and
+/// the original points are soft-deleted. If the job is interrupted, the same command resumes it.
+#[derive(Debug, Args)]
+pub struct ItemMoveArgs {
+    /// The item
+    #[arg(value_name = "ITEM")]
+    pub item: String,
+    /// Its new vault
+    #[arg(long, value_name = "VAULT")]
+    pub to: String,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub detach: DetachArgs,
+}
+
 /// Stops backing up an item, and keeps its existing points
 #[derive(Debug, Args)]
 pub struct ItemUnprotectArgs {
@@ -185,6 +206,9 @@ impl ItemVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Protect(_) => Needs::STATE.founds(NodeCreation::Needed).vaults(VaultScope::Meant),
+            Self::Move(_) => Needs::WORKER
+                .founds(NodeCreation::ByTheWay)
+                .vaults(VaultScope::There(None)),
             // The worker discovers the VMs.
             Self::Discover(_) => Needs::WORKER,
             _ => Needs::STATE,

@@ -59,6 +59,10 @@ pub struct MachineArgs {
     /// Every Nth backup reads all disks in full, to check the VM's changed block tracking (CBT) [default: 30]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub read_all_every: Option<u32>,
+    /// Do not back up this disk: a target such as vdb, serial:TEXT or path:TEXT, where * stands for any characters;
+    /// may be repeated. It replaces the earlier patterns, and "" removes them
+    #[arg(long = "exclude-disk", value_name = "PATTERN")]
+    pub exclude_disks: Vec<String>,
 }
 
 impl MachineArgs {
@@ -104,7 +108,7 @@ pub struct NewMachineArgs {
 /// What can be done with rules.
 #[derive(Debug, Subcommand)]
 pub enum RuleVerb {
-    Add(RuleAddArgs),
+    Add(Box<RuleAddArgs>),
     /// Lists the rules in their order
     List,
     /// Removes a rule, and keeps the items that it made
@@ -124,9 +128,18 @@ pub struct RuleAddArgs {
     #[arg(value_name = "NAME")]
     pub name: String,
 
-    /// The policy of the new items
-    #[arg(long, value_name = "NAME")]
-    pub policy: String,
+    /// The policy of the new items. Without it, a VM stays unprotected until its tenant chooses an offered policy
+    #[arg(long, value_name = "NAME", required_unless_present = "offered_policies")]
+    pub policy: Option<String>,
+    /// Give the new items this label, and so to the tenant that has it; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+    /// Let the tenant of these VMs choose this policy; may be repeated
+    #[arg(long = "offer-policy", value_name = "NAME")]
+    pub offered_policies: Vec<String>,
+    /// Let that tenant add notification channels that send to this host; may be repeated
+    #[arg(long = "offer-receiver", value_name = "HOST")]
+    pub offered_receivers: Vec<String>,
 
     /// Only VMs whose name matches: * stands for any characters, ? for one
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
@@ -142,6 +155,10 @@ pub struct RuleAddArgs {
     /// Only VMs whose definition has this in its metadata; may be repeated
     #[arg(long = "metadata", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub metadata: Vec<(String, String)>,
+    /// Do not back up this disk: a target such as vdb, serial:TEXT or path:TEXT, where * stands for any characters;
+    /// may be repeated
+    #[arg(long = "exclude-disk", value_name = "PATTERN")]
+    pub exclude_disks: Vec<String>,
 }
 
 /// Lists the VMs on the workers' hosts, and which of them are protected

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::CountArgs;
+use super::common::DetachArgs;
 use super::needs::{Needs, NodeCreation, VaultScope};
 
 /// What can be done with recovery points.
@@ -17,6 +18,7 @@ pub enum PointVerb {
         point: String,
     },
     Diff(PointDiffArgs),
+    Copy(PointCopyArgs),
     /// Puts recovery points on legal hold: no user or policy can remove them until you release them
     Hold {
         /// The points: their ids or prefixes of them, or other names of points
@@ -62,6 +64,25 @@ pub struct PointListArgs {
 
     #[command(flatten)]
     pub limit: CountArgs,
+}
+
+/// Copies a recovery point into another vault
+///
+/// The backup copy keeps the point's time, and needs nothing of the first vault. If the item's policy copies into that
+/// vault, its retention for copies applies. Otherwise the copy stays until you remove it.
+#[derive(Debug, Args)]
+pub struct PointCopyArgs {
+    /// The point: its id, ITEM for the item's newest point, or ITEM@TIME
+    #[arg(value_name = "POINT")]
+    pub point: String,
+    /// The vault that gets the copy
+    #[arg(long, value_name = "VAULT")]
+    pub to: String,
+    /// Keep the copy until then, whatever the retention says: 2033-12-31
+    #[arg(long, value_name = "TIME")]
+    pub keep_until: Option<String>,
+    #[command(flatten)]
+    pub detach: DetachArgs,
 }
 
 /// Points.
@@ -112,7 +133,7 @@ impl PointVerb {
             Self::Hold { .. } | Self::Release(_) | Self::Remove(_) | Self::Undelete(_) => Needs::STATE
                 .founds(NodeCreation::ByTheWay)
                 .vaults(VaultScope::There(None)),
-            Self::Lock { .. } => Needs::WORKER
+            Self::Lock { .. } | Self::Copy(_) => Needs::WORKER
                 .founds(NodeCreation::ByTheWay)
                 .vaults(VaultScope::There(None)),
             Self::Diff(_) => Needs::NOTHING,

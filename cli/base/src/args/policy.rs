@@ -50,6 +50,15 @@ pub struct PolicyOptions {
     #[arg(long, value_name = "TEXT")]
     pub retention: Option<String>,
 
+    /// Make backup copies in this vault; --copy-retention says of which points
+    #[arg(long, value_name = "VAULT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub copy_to: Option<String>,
+    /// The retention of the backup copies: "monthly 12, yearly 7"
+    #[arg(long, value_name = "TEXT")]
+    pub copy_retention: Option<String>,
+    /// Make no more backup copies. The existing ones stay until you remove them
+    #[arg(long, conflicts_with_all = ["copy_to", "copy_retention"])]
+    pub no_copies: bool,
     /// Waiting jobs with a higher priority run first; 0 is normal
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub priority: Option<i32>,

@@ -182,6 +182,10 @@ pub struct StoreSetArgs {
     #[arg(long, value_name = "SPAN", conflicts_with_all = ["role", "least", "read_every"])]
     pub lock: Option<String>,
 
+    /// Put new packs into this storage class, such as GLACIER_IR, Cold or COLDLINE, or `default`. The class sets the
+    /// default of `tresor vault sweep --min-age`
+    #[arg(long, value_name = "CLASS", conflicts_with_all = ["role", "least", "read_every", "lock"])]
+    pub storage_class: Option<String>,
     /// Who can end a lock early [default: the present mode, or compliance]
     #[arg(long, value_name = "MODE", requires = "lock", value_parser = word_of([("compliance", "Nobody"), ("governance", "Privileged users of the store")]))]
     pub lock_mode: Option<String>,

@@ -48,6 +48,13 @@ pub(super) struct ItemOutput {
     read_all_every: Option<u32>,
     /// Since when all disks are read in full, because changed block tracking proved wrong.
     distrusted_since: Option<String>,
+    /// The patterns, and the disks that they match now.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    exclude_disks: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    excluded_disks: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     allow_live: bool,
     allow_backing: bool,
     points: u64,
@@ -58,6 +65,11 @@ pub(super) struct ItemOutput {
     last_failure: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     drills: Option<DrillsRow>,
+    /// The id of the item whose backup copies this item holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy_of: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    copies: Vec<v1::ItemCopies>,
     /// Lists leave out the conditions that are true.
     conditions: Vec<ConditionOutput>,
     /// The time zone of the item's policy, for text output.
@@ -99,6 +111,9 @@ impl From<v1::Item> for ItemOutput {
             hook: some(machine.hook),
             read_all_every: is_machine.then_some(machine.read_all_every),
             distrusted_since: some(item.distrusted_since),
+            exclude_disks: machine.exclude_disks,
+            excluded_disks: item.excluded_disks,
+            warnings: item.warnings,
             allow_live: spec.allow_live,
             allow_backing: spec.allow_backing,
             points: item.points,
@@ -109,6 +124,8 @@ impl From<v1::Item> for ItemOutput {
             last_failure: some(item.last_failure),
             drills: item.drills.map(DrillsRow::from),
             conditions: ConditionOutput::all(item.conditions),
+            copy_of: some(item.copy_of),
+            copies: item.copies,
             zone: item.zone,
         }
     }
@@ -118,6 +135,17 @@ impl ItemOutput {
     pub(super) fn due(&self) -> Option<String> {
         let due = self.next_due.as_deref()?;
         Some(human::in_zone(due, &self.zone))
+    }
+
+    fn copies_text(&self) -> String {
+        let in_vault = |copies: &v1::ItemCopies| {
+            let due = match copies.due.len() {
+                0 => String::new(),
+                due => format!(" ({due} more due)"),
+            };
+            format!("{} in vault {}{due}", human::count(copies.points), copies.vault)
+        };
+        Vec::from_iter(self.copies.iter().map(in_vault)).join(", ")
     }
 
     pub(super) fn text(&self, now: Timestamp) -> String {
@@ -172,8 +200,13 @@ impl ItemOutput {
             ("next due", self.due().unwrap_or_default()),
             ("points", human::count(self.points)),
             ("newest", newest),
+            ("copies", self.copies_text()),
+            ("copy of", text(&self.copy_of)),
             ("failures", failures),
             ("machine", machine),
+            ("excludes", self.exclude_disks.join(", ")),
+            ("excluded now", self.excluded_disks.join(", ")),
+            ("warning", self.warnings.join("; ")),
             ("freeze", held),
             ("key access", text(&self.key_access)),
             ("suspect", text(&self.suspect)),
@@ -211,7 +244,9 @@ pub(super) fn table(items: &[ItemOutput], now: Timestamp) -> String {
             item.item.clone(),
             item.vault.clone(),
             item.policy.clone().unwrap_or_default(),
-            item.state.clone(),
+            item.copy_of
+                .as_ref()
+                .map_or_else(|| item.state.clone(), |_| String::from("copies")),
             human::count(item.points),
             newest.unwrap_or_else(|| String::from("none")),
             item.due().unwrap_or_default(),

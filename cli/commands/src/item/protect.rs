@@ -71,6 +71,9 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
             "warning: {why}; the item's backups wait until that worker joins"
         ));
     }
+    for warning in &item.warnings {
+        app.screen.say(&format!("warning: {}", human::plain(warning)));
+    }
     let item = ItemOutput::from(item);
     Ok(app.screen.answer(&item, || text(&item)))
 }

@@ -9,10 +9,12 @@ use tresor_cli_base::args::MachineArgs;
 use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_proto::v1::{ItemSpec, ListItemsRequest, ListMachinesRequest, MachineSpec};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker::WorkerError;
 use tresor_worker::live::LiveError;
 use tresor_worker::live::domain::Domain;
+use tresor_worker::live::excluded;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::provider::session::Session;
 
@@ -128,13 +130,15 @@ pub async fn changed(
         hook_limit,
         hook_may_fail,
         read_all_every,
+        exclude_disks,
     } = args;
     let says_more = freeze.is_some()
         || !mounts.is_empty()
         || hook.is_some()
         || hook_limit.is_some()
         || *hook_may_fail
-        || read_all_every.is_some();
+        || read_all_every.is_some()
+        || !exclude_disks.is_empty();
     let located = match (machine, provider) {
         (Some(text), _) => named(app, cluster, text).await?,
         (_, Some(text)) => provided(app, cluster, text).await?,
@@ -183,5 +187,29 @@ pub async fn changed(
     if let Some(every) = read_all_every {
         spec.read_all_every = *every;
     }
+    if !exclude_disks.is_empty() {
+        spec.exclude_disks = exclude_disks
+            .iter()
+            .filter(|pattern| !pattern.is_empty())
+            .cloned()
+            .collect();
+        if app.is_node_brief() {
+            check_exclusions(app, &spec).await?;
+        }
+    }
     Ok(Some(spec))
+}
+
+/// A node that runs for one command knows no VMs, so this asks libvirt. If that fails, the next backup checks the patterns.
+async fn check_exclusions(app: &App, spec: &MachineSpec) -> Result<(), CliError> {
+    if let (Some(hypervisor), Ok(machine)) = (app.settings.machines.of_home().hypervisor(), spec.uuid.parse())
+        && let Ok(definition) = hypervisor.domain(machine).await
+        && let Ok(mut domain) = Domain::of(&definition)
+    {
+        let warnings = excluded::mark(&mut domain, &DiskPattern::parse_known(&spec.exclude_disks));
+        for warning in warnings.map_err(|error| CliError::usage(error.to_string()))? {
+            app.screen.say(&format!("warning: {warning}"));
+        }
+    }
+    Ok(())
 }

@@ -23,6 +23,14 @@ struct RuleOutput {
     metadata: BTreeMap<String, String>,
     policy: String,
     vault: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    exclude_disks: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    offered_policies: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    offered_receivers: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -40,13 +48,31 @@ impl From<v1::Rule> for RuleOutput {
             metadata: rule.metadata,
             policy: rule.policy,
             vault: rule.vault,
+            exclude_disks: rule.exclude_disks,
+            labels: rule.labels,
+            offered_policies: rule.offered_policies,
+            offered_receivers: rule.offered_receivers,
         }
+    }
+}
+
+impl RuleOutput {
+    /// The settings that few rules have.
+    fn remarks(&self) -> String {
+        let settings = [
+            ("labels", labels(&self.labels)),
+            ("offers", self.offered_policies.join(", ")),
+            ("receivers", self.offered_receivers.join(", ")),
+            ("excludes", self.exclude_disks.join(", ")),
+        ];
+        let given = settings.iter().filter(|(_, value)| !value.is_empty());
+        Vec::from_iter(given.map(|(name, value)| format!("{name} {value}"))).join("; ")
     }
 }
 
 pub async fn run(app: &App, verb: RuleVerb) -> Result<Answer, CliError> {
     match verb {
-        RuleVerb::Add(args) => add(app, args).await,
+        RuleVerb::Add(args) => add(app, *args).await,
         RuleVerb::List => list(app).await,
         RuleVerb::Remove { name } => {
             let removed = app.need_cluster("item rule remove")?.remove_rule(&name).await;
@@ -83,8 +109,12 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
         host: args.host,
         provider: args.provider.unwrap_or_default(),
         metadata: args.metadata.into_iter().collect(),
-        policy: args.policy,
+        policy: args.policy.unwrap_or_default(),
         vault: app.cluster_vault(None),
+        exclude_disks: args.exclude_disks,
+        labels: args.labels.into_iter().collect(),
+        offered_policies: args.offered_policies,
+        offered_receivers: args.offered_receivers,
     };
     let request = AddRuleRequest {
         rule: Some(rule),
@@ -93,6 +123,13 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
     let rule = cluster.add_rule(request).await;
     let rule = RuleOutput::from(rule.doing(|| format!("could not add rule {name}"))?);
     Ok(app.screen.answer(&rule, || {
+        if rule.policy.is_empty() {
+            return human::plain(&format!(
+                "new VMs that fit {} stay unprotected until their tenant chooses a policy: {}",
+                rule.pattern,
+                rule.offered_policies.join(", ")
+            ));
+        }
         human::plain(&format!(
             "new VMs that fit {} are protected in vault {} from now on, by policy {}",
             rule.pattern, rule.vault, rule.policy
@@ -112,7 +149,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || match shown.rules.is_empty() {
         true => String::from("no rules; `tresor item rule add NAME --policy POLICY` makes one"),
         false => {
-            let mut table = Table::new(&["rule", "pattern", "host", "metadata", "policy", "vault"]);
+            let mut table = Table::new(&["rule", "pattern", "host", "metadata", "policy", "vault", ""]);
             for rule in &shown.rules {
                 table.row([
                     rule.rule.clone(),
@@ -125,6 +162,7 @@ async fn list(app: &App) -> Result<Answer, CliError> {
                     labels(&rule.metadata),
                     rule.policy.clone(),
                     rule.vault.clone(),
+                    rule.remarks(),
                 ]);
             }
             table.render()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{PointListArgs, PointRemoveArgs, PointVerb};
+use tresor_cli_base::args::{PointCopyArgs, PointListArgs, PointRemoveArgs, PointVerb};
 use tresor_cli_base::cluster::{Cluster, ClusterError};
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
@@ -13,6 +13,7 @@ use tresor_vocabulary::human;
 
 use super::named_point;
 use super::output::PointOutput;
+use crate::job::{Finished, finish};
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result<Answer, CliError> {
     match verb {
@@ -25,6 +26,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result
             Ok(app.screen.answer(&shown, || shown.text()))
         }
         PointVerb::Diff(_) => Err(app.not_in_cluster("point diff")),
+        PointVerb::Copy(args) => Box::pin(copy(app, cluster, args)).await,
         PointVerb::Hold { points, reason } => {
             let hold = async |name: String| {
                 let request = HoldPointRequest {
@@ -67,6 +69,7 @@ async fn list(app: &App, cluster: &Cluster, args: PointListArgs) -> Result<Answe
         },
         item: args.item.unwrap_or_default(),
         hidden: args.all,
+        with_copies: app.cluster_vault(None).is_empty(),
         ..Default::default()
     };
     let listed = cluster
@@ -75,6 +78,34 @@ async fn list(app: &App, cluster: &Cluster, args: PointListArgs) -> Result<Answe
         .doing(|| String::from("could not list points"))?;
     let points = listed.rows.into_iter().map(PointOutput::from).collect();
     Ok(super::listed(app, points, None, listed.more))
+}
+
+async fn copy(app: &App, cluster: &Cluster, args: PointCopyArgs) -> Result<Answer, CliError> {
+    app.refuse(args.detach.detach && app.is_node_brief(), "--detach")?;
+    let doing = || format!("could not copy point {}", args.point);
+    let keep_until = args
+        .keep_until
+        .as_deref()
+        .map(|text| human::parse_keep_until(text, app.now))
+        .transpose();
+    let request = v1::StartBackupCopyRequest {
+        point: named_point(app, cluster, &args.point).await.doing(doing)?,
+        to_vault: args.to.clone(),
+        keep_until: keep_until
+            .map_err(|why| CliError::usage(format!("--keep-until: {why}")))?
+            .unwrap_or_default(),
+        ..Default::default()
+    };
+    let job = cluster.start_backup_copy(request).await.doing(doing)?;
+    let job = match finish(app, cluster, job, args.detach.detach).await.doing(doing)? {
+        Finished::Detached(answer) => return Ok(answer),
+        Finished::Done(job) => *job,
+    };
+    let stored = human::size(job.counts.unwrap_or_default().bytes_stored);
+    let shown = PointOutput::from(cluster.get_point(&job.point).await?);
+    Ok(app.screen.answer(&shown, || {
+        shown.line(&format!("is the copy in vault {}; stored {stored}", job.vault))
+    }))
 }
 
 async fn lock(app: &App, cluster: &Cluster, name: String, until: &str, yes: bool) -> Result<Answer, CliError> {
@@ -148,6 +179,13 @@ async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<A
         })
         .collect();
     let question = format!("{cautions}Nobody can restore {what} after this, and Tresor deletes the data. Go on?");
+    for point in points.iter().filter(|point| !point.copied_to.is_empty()) {
+        let vaults = point.copied_to.join(", ");
+        app.screen.say(&format!(
+            "warning: the backup copy of point {} in vault {vaults} stays, with the same data",
+            point.id
+        ));
+    }
     confirm(&app.screen, args.yes, &human::plain(&question))?;
     let forget = async |name: String| {
         let request = RemovePointRequest {

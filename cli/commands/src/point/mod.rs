@@ -28,6 +28,7 @@ pub async fn run(app: &App, verb: PointVerb) -> Result<Answer, CliError> {
         // No node can change this point: the command names a store, or the vault does not exist.
         PointVerb::Hold { .. }
         | PointVerb::Lock { .. }
+        | PointVerb::Copy(_)
         | PointVerb::Release(_)
         | PointVerb::Remove(_)
         | PointVerb::Undelete(_) => {

@@ -6,18 +6,28 @@ use tresor_cli_base::app::App;
 use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
 use tresor_cli_base::error::CliError;
 use tresor_coordinator::view::fields::parse_moment;
+use tresor_proto::{some, v1};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::shell;
 
-/// Resolves a point's name for a request. Several vaults of a home may have the same item, so there the chosen vault decides.
+/// Resolves a point's name for a request. Several vaults may have the same item, so the chosen vault decides.
 pub async fn named_point(app: &App, cluster: &Cluster, text: &str) -> Result<String, CliError> {
     let vault = app.meant_vault(cluster)?;
-    if cluster.is_of_home()
-        && !vault.is_empty()
-        && let Some(name) = of_vault(cluster, &vault, text).await
+    if !vault.is_empty()
+        && let Some((item, time)) = of_vault(cluster, &vault, text).await
     {
+        let is_named = !app.cluster_vault(None).is_empty();
+        // A bare name means the source item while that exists, also if a home's default vault has its copies.
+        let source = match some(item.copy_of).filter(|_| !is_named) {
+            Some(source) => cluster.find_item(&source, "").await?,
+            None => None,
+        };
+        let name = source.map_or(item.id, |source| source.id) + time;
         let name = named(cluster, &name).await?;
         check_time(cluster, text, &name).await?;
+        if is_named && !item.copies.is_empty() {
+            check_vault(cluster, text, &name, &item.spec.unwrap_or_default().vault).await?;
+        }
         return Ok(name);
     }
     named(cluster, text).await
@@ -42,17 +52,29 @@ async fn check_time(cluster: &Cluster, text: &str, name: &str) -> Result<(), Cli
     }
 }
 
-/// Replaces the item's name in `text` by its id, if this vault has the item.
-async fn of_vault(cluster: &Cluster, vault: &str, text: &str) -> Option<String> {
-    let item = async |name: &str| {
-        // Other errors appear when the command asks for the point.
-        cluster.find_item(name, vault).await.ok().flatten().map(|item| item.id)
-    };
-    if let Some(id) = item(text).await {
-        return Some(id);
+/// ◆ The cluster also searches an item's backup copies. A user who names one vault must not remove a point of another.
+async fn check_vault(cluster: &Cluster, text: &str, name: &str, vault: &str) -> Result<(), CliError> {
+    match cluster.get_point(name).await {
+        Ok(point) if point.vault != vault => Err(CliError::usage_hint(
+            format!(
+                "{text} means a backup copy in vault {}, and no point of vault {vault}",
+                point.vault
+            ),
+            "leave out --vault, or give the id of a point",
+        )),
+        _ => Ok(()),
     }
-    let (name, time) = text.rsplit_once('@')?;
-    item(name).await.map(|id| format!("{id}@{time}"))
+}
+
+/// The item that `text` names in this vault, and the `@TIME` that follows its name.
+async fn of_vault<'t>(cluster: &Cluster, vault: &str, text: &'t str) -> Option<(v1::Item, &'t str)> {
+    // Other errors appear when the command asks for the point.
+    let item = async |name: &str| cluster.find_item(name, vault).await.ok().flatten();
+    if let Some(item) = item(text).await {
+        return Some((item, ""));
+    }
+    let (name, time) = text.split_at(text.rfind('@')?);
+    Some((item(name).await?, time))
 }
 
 async fn named(cluster: &Cluster, text: &str) -> Result<String, CliError> {

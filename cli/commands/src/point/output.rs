@@ -37,6 +37,12 @@ pub(super) struct PointOutput {
     /// The site that made a branch point.
     #[serde(skip_serializing_if = "Option::is_none")]
     site: Option<String>,
+    /// The point of which this is a backup copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<String>,
+    /// The vaults that have a backup copy of this point.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    copied_to: Vec<String>,
     #[serde(flatten)]
     known: PointDetails,
     /// The time zone of the item's policy, for text output.
@@ -92,6 +98,8 @@ impl From<v1::Point> for PointOutput {
             immutable_until: point.immutable_until.into_iter().collect(),
             suspect: some(point.suspect),
             site: some(point.site),
+            origin: some(point.origin),
+            copied_to: point.copied_to,
             known: PointDetails::Log {
                 undo_until: some(point.undo_until),
                 harmed: point.harmed,
@@ -136,6 +144,8 @@ impl PointOutput {
             immutable_until: BTreeMap::new(),
             suspect: None,
             site: None,
+            origin: None,
+            copied_to: Vec::new(),
             known: PointDetails::Manifest {
                 parent: manifest.parent.map(|parent| parent.to_string()),
                 consistency_reason: manifest.consistency_reason.clone(),
@@ -161,6 +171,7 @@ impl PointOutput {
                 self.site.is_some() || self.held.as_deref().map(Hold::of) == Some(Hold::Branch),
                 &branch,
             ),
+            (self.origin.is_some(), "copy"),
             (self.held.is_some(), "held"),
             (self.suspect.is_some(), "suspect"),
             (matches!(self.known, PointDetails::Manifest { live: true, .. }), "live"),
@@ -208,6 +219,8 @@ impl PointOutput {
             ("time", self.there(&self.time)),
             ("consistency", self.consistency.clone()),
             ("keep until", self.there(&text(&self.keep_until))),
+            ("copy of", text(&self.origin)),
+            ("copied to", self.copied_to.join(", ")),
             ("held", text(&self.held)),
             ("removed", self.there(&removed)),
         ];

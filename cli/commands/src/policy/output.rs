@@ -16,6 +16,8 @@ pub(super) struct PolicyOutput {
     windows: Vec<String>,
     jitter: Option<String>,
     retention: Option<String>,
+    copy_to: Option<String>,
+    copy_retention: Option<String>,
     priority: i32,
     late_after: Option<String>,
     /// For a consistency group: how its guests are quiesced (`freeze` or `suspend`).
@@ -59,6 +61,7 @@ struct VerdictOutput {
 impl From<v1::Policy> for PolicyOutput {
     fn from(policy: v1::Policy) -> Self {
         let spec = policy.spec.unwrap_or_default();
+        let copies = spec.copies.unwrap_or_default();
         let drills = spec.drills.unwrap_or_default();
         let checks = drills.checks.unwrap_or_default();
         Self {
@@ -70,6 +73,8 @@ impl From<v1::Policy> for PolicyOutput {
             windows: spec.windows,
             jitter: some(spec.jitter),
             retention: some(spec.retention),
+            copy_to: some(copies.vault),
+            copy_retention: some(copies.retention),
             priority: spec.priority,
             late_after: some(spec.late_after),
             together: some(spec.together),
@@ -97,6 +102,8 @@ impl PolicyOutput {
             ("windows", self.windows.join(", ")),
             ("jitter", text(&self.jitter)),
             ("retention", text(&self.retention)),
+            ("copy to", text(&self.copy_to)),
+            ("copy retention", text(&self.copy_retention)),
             ("priority", self.priority.to_string()),
             ("late after", text(&self.late_after)),
             ("together", text(&self.together)),
@@ -118,7 +125,14 @@ pub(super) fn table(policies: &[PolicyOutput]) -> String {
             human::count(policy.items),
             text(&policy.schedule),
             text(&policy.zone),
-            text(&policy.retention),
+            match &policy.copy_to {
+                Some(vault) => format!(
+                    "{} (in vault {vault}: {})",
+                    text(&policy.retention),
+                    text(&policy.copy_retention)
+                ),
+                None => text(&policy.retention),
+            },
             text(&policy.late_after),
         ]);
     }
@@ -238,6 +252,7 @@ mod tests {
             id: "cd".repeat(16),
             version: 4,
             spec: Some(v1::PolicySpec {
+                copies: None,
                 name: String::from("daily"),
                 schedule: String::from("daily 02:30"),
                 zone: String::from("Europe/Berlin"),

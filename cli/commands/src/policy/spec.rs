@@ -46,6 +46,13 @@ pub(super) fn changed(mut spec: PolicySpec, options: &PolicyOptions) -> PolicySp
             ..drills
         });
     }
+    if options.no_copies {
+        spec.copies = Some(Default::default());
+    } else if options.copy_to.is_some() || options.copy_retention.is_some() {
+        let copies = spec.copies.get_or_insert_default();
+        set(&mut copies.vault, &options.copy_to);
+        set(&mut copies.retention, &options.copy_retention);
+    }
     spec.priority = options.priority.unwrap_or(spec.priority);
     spec
 }
@@ -57,6 +64,9 @@ mod tests {
     #[test]
     fn what_is_not_named_stays() {
         let options = |schedule: Option<&str>, windows: &[&str]| PolicyOptions {
+            copy_to: None,
+            copy_retention: None,
+            no_copies: false,
             schedule: schedule.map(str::to_owned),
             zone: None,
             windows: windows.iter().map(|window| (*window).to_owned()).collect(),

@@ -55,6 +55,8 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point:
     let (host, path) = (host.to_owned(), path.to_owned());
     let machine = request.machine.as_ref().and_then(|machine| some(machine.name.clone()));
     let job = cluster.start_restore(request).await.doing(doing)?;
+    // The cluster may give a tenant's VM a longer name.
+    let machine = machine.map(|asked| some(job.machine_name.clone()).unwrap_or(asked));
     super::warn_suspect(app, &job.suspect);
     let filled = job.target.split_once(':').filter(|_| path.is_empty());
     let (host, path) = filled.map_or((host, path), |(host, path)| (host.to_owned(), path.to_owned()));

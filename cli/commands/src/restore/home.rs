@@ -18,12 +18,13 @@ use tresor_proto::v1::NoteRestoreRequest;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_vocabulary::counts::Requests;
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{self, OpenVault};
 use tresor_worker::live::encryption::Passphrase;
-use tresor_worker::live::saved;
+use tresor_worker::live::{excluded, saved};
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, Damage, DisksRequest, Existing, PlacedDisk, RestoreOutcome, merge_gap};
 
@@ -98,6 +99,9 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let disks = restore::choose_disks(manifest, &args.disks)?;
     let mut work = restore::place_disks(disks, to, args.format);
     let existing = Existing::of(args.overwrite, args.in_place);
+    if (args.overwrite || args.in_place) && args.disks.is_empty() {
+        Box::pin(spare_excluded(app, &vault, manifest, &mut work)).await?;
+    }
     let secrets = app.host().secrets;
     Box::pin(Passphrase::Original(Some(&secrets)).unless(args.decrypt).apply(
         &vault.reader,
@@ -138,6 +142,45 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let damaged = tell_damage(app, args, &shown);
     let answer = app.screen.answer(&shown, || text(&shown));
     Ok(answer.with_code_if(damaged, Code::Damage))
+}
+
+/// Takes excluded disks out of the restore. Without the node, only the point says which disks these are.
+async fn spare_excluded(
+    app: &App,
+    vault: &OpenVault,
+    point: &Manifest,
+    work: &mut Vec<PlacedDisk<'_>>,
+) -> Result<(), CliError> {
+    let mut item = None;
+    if let Some(node) = app.node_of_home() {
+        item = node.find_item(&point.item.to_string(), "").await?;
+        if let Some(copy) = item.take_if(|item| !item.copy_of.is_empty()) {
+            item = node.find_item(&copy.copy_of, "").await?;
+        }
+    }
+    let patterns = DiskPattern::parse_known(
+        &item
+            .and_then(|item| item.spec?.machine)
+            .unwrap_or_default()
+            .exclude_disks,
+    );
+    let restore = excluded::Replacement {
+        patterns: &patterns,
+        machine: None,
+    };
+    let libvirt = app.settings.machines.of_home().hypervisor();
+    let spared = excluded::spare(
+        libvirt.as_ref().map(|libvirt| libvirt as _),
+        &vault.reader,
+        point,
+        restore,
+        work,
+    )
+    .await?;
+    for warning in spared.warnings {
+        app.screen.say(&format!("warning: {}", human::plain(&warning)));
+    }
+    Ok(())
 }
 
 /// Records this restore in the node's audit trail. A failure to do so only prints a warning.
