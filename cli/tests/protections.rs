@@ -33,8 +33,10 @@ enum Fate {
     Delay,
     /// The item is not safe until a user has set the protection anew, or has ended it.
     Asks,
-    /// The point cannot be removed, and its objects stay locked in the former store.
+    /// It stays with the former store. A locked point still cannot be removed.
     OldStore,
+    /// The new owner has the points, but no settings for new ones. Its items are unprotected.
+    Points,
 }
 
 fn fate(protection: Protection, of: Move) -> Fate {
@@ -53,6 +55,10 @@ fn fate(protection: Protection, of: Move) -> Fate {
         Protection::StoreLock if leaves_store => Fate::Asks,
         Protection::PointLock if leaves_store => Fate::OldStore,
         Protection::TwoPersonRule | Protection::StoreLock | Protection::PointLock => Fate::Stays,
+        Protection::StorageClass if leaves_store => Fate::OldStore,
+        Protection::BackupCopy | Protection::ExcludedDisk if matches!(of, Takeover | Seed) => Fate::Points,
+        Protection::BackupCopy if of == SiteFailover => Fate::Asks,
+        Protection::StorageClass | Protection::BackupCopy | Protection::ExcludedDisk => Fate::Stays,
         Protection::Tenant
         | Protection::SuspectMark
         | Protection::Hold
@@ -178,6 +184,7 @@ fn the_manual_shows_every_cell() {
         Fate::Delay => "delay",
         Fate::Asks => "asks",
         Fate::OldStore => "old store",
+        Fate::Points => "points",
     };
     let rows = MOVES.map(|of| {
         format!(

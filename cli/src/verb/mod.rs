@@ -1,6 +1,7 @@
 //! Runs each verb: opens what it needs, calls the other crates, and formats the output.
 
 mod backup;
+mod backup_copies;
 mod bootstrap;
 mod cluster;
 mod config;
@@ -60,7 +61,9 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     let is_backup = matches!(&verb, Verb::Backup(args) if !args.detach.detach);
     let protects = matches!(
         &verb,
-        Verb::Point(PointVerb::Hold { .. } | PointVerb::Lock { .. }) | Verb::Approval(_)
+        Verb::Point(PointVerb::Hold { .. } | PointVerb::Lock { .. } | PointVerb::Copy(_))
+            | Verb::Approval(_)
+            | Verb::Item(ItemVerb::Move(_))
     );
     let result = Box::pin(dispatch(app, verb)).await;
     if result.is_ok() {
@@ -97,6 +100,7 @@ pub(crate) fn check(app: &App, verb: &Verb, has_node: bool) -> Result<(), CliErr
 }
 
 async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
+    Box::pin(backup_copies::open_vaults(app, &verb)).await?;
     match verb {
         Verb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         Verb::Restore(args) => Box::pin(restore::run(app, &args)).await,

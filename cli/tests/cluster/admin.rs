@@ -155,6 +155,9 @@ played! {
     remove_vault(RemoveVaultRequest) -> Empty;
     delete_vault(DeleteVaultRequest) -> Job;
     add_store(AddStoreRequest) -> Store;
+    set_storage_class(SetStorageClassRequest) -> Vault;
+    start_backup_copy(StartBackupCopyRequest) -> Job;
+    start_item_move(StartItemMoveRequest) -> Job;
     set_store(SetStoreRequest) -> Store;
     remove_store(RemoveStoreRequest) -> RemoveStoreResponse;
     verify_store(VerifyStoreRequest) -> Job;

@@ -21,6 +21,7 @@ fn policy(version: u64, spec: PolicySpec) -> Policy {
 
 fn daily() -> PolicySpec {
     PolicySpec {
+        copies: None,
         drills: None,
         name: text("daily"),
         schedule: text("daily 02:30"),

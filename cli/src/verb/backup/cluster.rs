@@ -162,6 +162,7 @@ async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer
         Some(point) if !point.whole_in.is_empty() => cluster.get_vault(&point.vault).await.ok(),
         _ => None,
     };
+    crate::verb::backup_copies::make_due(app, &job.item_id).await;
     let shown = shown(job, point, vault);
     let answer = app.screen.answer(&shown, || {
         if app.screen.is_terminal() {

@@ -25,8 +25,7 @@ use tresor_worker::home::Home;
 
 pub(super) use adding::{NewVault, VaultAddition};
 pub(super) use moved::take_over;
-use vaults::lend;
-pub(super) use vaults::{adopt, adopt_all, follow_stores, keep_adopting, lend_anew, put_catalogues};
+pub(super) use vaults::{adopt, adopt_all, follow_stores, keep_adopting, lend, lend_anew, put_catalogues};
 
 /// How long to wait for a process that holds the lock but has no socket. It is just starting or stopping.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -79,7 +79,7 @@ struct StatusOutput {
 
 const OK: &str = "ok";
 /// Timeout for probing one store of a replicated vault.
-const STORE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+pub(super) const STORE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Result<Answer, CliError> {
     let home = app.home("status")?;
@@ -99,6 +99,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         node: None,
     };
     let mut known_items = Vec::new();
+    let mut taken_over = BTreeMap::new();
     if let Some(node) = node {
         // A node answers a moment before its worker has sent the first heartbeat.
         let is_starting = |worker: &tresor_proto::v1::Worker| {
@@ -123,6 +124,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         shown.warnings.extend(says.warnings.iter().cloned());
         shown.verdict.clone_from(&says.verdict);
         shown.node = Some(says);
+        taken_over = Box::pin(super::copy_targets::taken_over(app, node)).await?;
         let items = node.items(ListItemsRequest::default(), None).await;
         known_items = items
             .doing(|| String::from("could not list the items of the node"))?
@@ -137,7 +139,8 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         .collect();
     let mut unusable = 0;
     for entry in home.vaults()? {
-        let lost = lost_stores(app, &entry).await;
+        let mut lost = lost_stores(app, &entry).await;
+        lost.extend(taken_over.get(&entry.name).cloned());
         let (mut vault, mut warnings) = look(app, &home, entry, &known_items).await;
         if let (Some(first), Some(OK)) = (lost.first(), vault.store.as_deref()) {
             vault.store = Some(first.clone());
@@ -162,7 +165,10 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     {
         shown.verdict = Some(VerdictOutput {
             state: Verdict::NotSafe.into(),
-            summary: format!("{} cannot be read in full", human::many(unusable, "vault")),
+            summary: match taken_over.keys().next() {
+                Some(vault) => format!("vault {vault} was taken over"),
+                None => format!("{} cannot be read in full", human::many(unusable, "vault")),
+            },
         });
     }
     let answer = app.screen.answer(&shown, || text(&shown, app.now));

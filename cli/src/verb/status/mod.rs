@@ -1,6 +1,7 @@
 //! `tresor status`, for standalone mode or a cluster: is everything protected, and which problems need an operator?
 
 mod cluster;
+mod copy_targets;
 mod home;
 
 use tresor_cli_base::app::App;

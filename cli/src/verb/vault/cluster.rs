@@ -1,5 +1,7 @@
 //! `tresor vault …` in a cluster. The cluster has the keys, and its workers use the stores.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::Serialize;
 use tresor_cli_base::app::App;
@@ -60,6 +62,8 @@ pub(crate) struct VaultOutput {
     pub(crate) locks: Vec<LocksOutput>,
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<QuotaOutput>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    storage_classes: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -98,6 +102,7 @@ impl From<v1::Vault> for VaultOutput {
             versioned: vault.versioned,
             stores: StoreOutput::all(vault.stores),
             least: vault.least,
+            storage_classes: vault.storage_classes,
             quota: (vault.quota > 0).then_some(QuotaOutput {
                 bytes: vault.quota,
                 used: vault.quota_used,
@@ -399,6 +404,7 @@ impl VaultOutput {
                 .map(|verdict| ("data", human::plain(&verdict.summary))),
         );
         pairs.extend(self.key_access().map(|access| ("key access", access)));
+        pairs.push(("storage class", super::storage_class::text(&self.storage_classes)));
         pairs.extend(self.quota.iter().map(|quota| {
             (
                 "quota",

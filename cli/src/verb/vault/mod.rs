@@ -23,6 +23,7 @@ mod show;
 mod space;
 pub(crate) mod standby;
 mod standby_key;
+mod storage_class;
 mod store_shown;
 mod stores;
 mod sweep;

@@ -224,6 +224,10 @@ fn listed(app: &App, vault: v1::Vault) -> Answer {
         vault: vault.name,
     };
     app.screen.answer(&shown, || match shown.stores.as_slice() {
+        [] if vault.url.is_empty() => format!(
+            "other teams share vault {}, so only an unlimited role sees its stores",
+            human::plain(&shown.vault)
+        ),
         [] => format!(
             "vault {} has one store, {}{}; `tresor vault store add` adds another one",
             human::plain(&shown.vault),
@@ -340,9 +344,12 @@ async fn act(app: &App, cluster: &Cluster, args: StoreOfArgs, action: StoreActio
 }
 
 async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Result<Answer, CliError> {
+    if let (Some(store), Some(class)) = (&args.store, &args.storage_class) {
+        return super::storage_class::set(app, cluster, &args.name, store, class).await;
+    }
     if args.role.is_none() && args.read_every.is_none() && args.least.is_none() {
         return Err(CliError::usage(
-            "say what changes: --role, --read-every, --lock or --least",
+            "say what changes: --role, --read-every, --lock, --storage-class or --least",
         ));
     }
     let vault = of_either(app, cluster, Some(&args.name)).await?;
