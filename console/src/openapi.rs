@@ -169,7 +169,7 @@ mod tests {
         let kind = &schemas["ListJobsRequest"]["properties"]["kind"]["description"];
         assert!(
             kind.as_str()
-                .is_some_and(|text| text.ends_with(r#""recovery", "locks"."#)),
+                .is_some_and(|text| text.ends_with(r#""recovery", "locks", "backup copy", "move"."#)),
             "{kind}"
         );
     }

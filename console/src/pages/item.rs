@@ -83,6 +83,7 @@ struct Page {
     tags: Vec<String>,
     standing: ItemState,
     protected: bool,
+    is_copy: bool,
     alarm: Option<Alarm>,
     reasons: Vec<String>,
     points: String,
@@ -102,6 +103,8 @@ struct Page {
     due: String,
     disks: Vec<Disk>,
     machine: String,
+    excluded: String,
+    warnings: Vec<String>,
     change_url: String,
     command: String,
     restore_why: Option<String>,
@@ -131,7 +134,12 @@ fn consistency(point: &v1::Point) -> String {
 }
 
 fn about(point: &v1::Point, clock: &Clock) -> Vec<String> {
-    let mut about = vec![consistency(point)];
+    let mut about = Vec::new();
+    if !point.origin.is_empty() {
+        about.push(format!("A backup copy in vault {}.", point.vault));
+    }
+    about.extend(point.copied_to.iter().map(|vault| format!("Vault {vault} has a copy.")));
+    about.push(consistency(point));
     if !point.held.is_empty() {
         about.push(format!("Legal hold: {}", point.held));
     }
@@ -189,6 +197,27 @@ pub(super) fn point_url(point: &v1::Point) -> String {
     format!("{item}#points")
 }
 
+/// As [`point_url`], but a backup copy stays on the page of its source.
+fn url_on_page(point: &v1::Point, ask: &RequestContext) -> String {
+    let page = [
+        ("name", ask.fields.get("name")),
+        ("vault", ask.fields.get("vault")),
+        ("point", &point.id),
+    ];
+    match point.origin.is_empty() {
+        true => point_url(point),
+        false => format!("{}#points", url("/item", &page)),
+    }
+}
+
+fn points_title(item: &v1::Item) -> String {
+    let copies = item
+        .copies
+        .iter()
+        .map(|copies| format!(", {} in vault {}", count(copies.points), copies.vault));
+    many(item.points, "recovery point") + &String::from_iter(copies)
+}
+
 /// Draws the timeline of points and failed backups.
 fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask: &RequestContext) -> String {
     let clock = &ask.frame.clock;
@@ -200,7 +229,7 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
         Some(Dot {
             time: point.time.parse().ok()?,
             label,
-            url: point_url(point),
+            url: url_on_page(point, ask),
             is_held: !point.held.is_empty(),
             is_chosen: point.id == chosen,
         })
@@ -208,6 +237,13 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
     let dots: Vec<Dot> = points
         .iter()
         .filter(|point| point.hidden_at.is_empty())
+        // A copy would cover the dot of its origin.
+        .filter(|copy| {
+            copy.origin.is_empty()
+                || !points
+                    .iter()
+                    .any(|point| point.id == copy.origin && point.hidden_at.is_empty())
+        })
         .filter_map(dot)
         .collect();
     let newest = points.iter().find(|point| point.hidden_at.is_empty());
@@ -323,6 +359,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         item: name.to_owned(),
         vault: vault.to_owned(),
         hidden: has_hidden,
+        with_copies: true,
         ..v1::ListPointsRequest::default()
     };
     let jobs = v1::ListJobsRequest {
@@ -369,7 +406,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let row = |point: &v1::Point| PointRow {
         time: clock.full(&point.time),
-        url: point_url(point),
+        url: url_on_page(point, &ask),
         about: match point.hidden_at.as_str() {
             "" => about(point, clock).join(" "),
             _ => format!(
@@ -394,9 +431,10 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .collect(),
         standing,
         protected: item.protected,
+        is_copy: !item.copy_of.is_empty(),
         alarm: alarm(&item, standing, &reasons, &ask),
         reasons,
-        points: many(item.points, "recovery point"),
+        points: points_title(&item),
         line: line(&points, &jobs, wanted, !standing.is_unsafe(), &ask),
         chosen: point.map(|point| chosen(&point, point.id == item.newest_point, clock)),
         range: match last > from && points.len() > ROWS {
@@ -423,6 +461,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         words: policy,
         due: due(&item.next_due, &ask),
         disks: disks(&spec),
+        excluded: spec
+            .machine
+            .as_ref()
+            .map(|machine| machine.exclude_disks.join(", "))
+            .unwrap_or_default(),
+        warnings: item.warnings.iter().map(|warning| clock.sentence(warning)).collect(),
         machine: match &spec.machine {
             Some(machine) if machine.offered => String::from("offered by its platform"),
             Some(machine) => [&*machine.uuid, &machine.qmp, &machine.provider].concat(),
@@ -439,7 +483,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         drill_why: who.may("StartDrill"),
         conditions: conditions(&item.conditions, &ask.frame.clock),
         drills: drills(item.drills.clone(), &ask.frame.clock),
-        change_why: who.may("UnprotectItem"),
+        change_why: who.may("UpdateItem"),
         frame: ask.frame.titled(spec.name.as_str(), Section::Items),
         id: item.id,
         policy: spec.policy,

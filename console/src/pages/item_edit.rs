@@ -1,9 +1,10 @@
-//! Edits an item's name, labels, host and disk paths.
+//! Edits an item's name, labels, host and disk paths, and moves it into another vault.
 
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 
+use super::job_display::job_url;
 use super::restore::hosts;
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
@@ -41,6 +42,16 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     page(&read(&ask).await?)
 }
 
+pub(crate) async fn move_to_vault(ask: RequestContext) -> Result<Reply, PageError> {
+    let request = v1::StartItemMoveRequest {
+        idempotency_key: ask.key()?,
+        name: ask.text("item"),
+        vault: String::new(),
+        to_vault: ask.text("to"),
+    };
+    Ok(Reply::Go(job_url(&ask.api.start_item_move(request).await?)))
+}
+
 pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
     let Page {
         item, mut spec, labels, ..
@@ -49,6 +60,14 @@ pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
     // A label's value may contain a comma, so an unchanged field is not parsed.
     if ask.text("labels") != labels {
         spec.labels = ask.labels()?;
+    }
+    if let (Some(machine), Some(patterns)) = (&mut spec.machine, ask.fields.all("exclude_disks").next()) {
+        machine.exclude_disks = patterns
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .map(str::to_owned)
+            .collect();
     }
     if spec.machine.is_none() {
         let host = ask.text("host");

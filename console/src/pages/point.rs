@@ -1,4 +1,4 @@
-//! Actions on a recovery point: hold, release, remove, undelete and verify.
+//! Actions on a recovery point: hold, release, remove, undelete, verify and copy.
 
 use tresor_proto::v1;
 
@@ -59,6 +59,19 @@ pub(crate) async fn verify(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let job = ask.api.start_verify(request).await?;
     Ok(Reply::Go(job_url(&job)))
+}
+
+pub(crate) async fn copy(ask: RequestContext) -> Result<Reply, PageError> {
+    let request = v1::StartBackupCopyRequest {
+        idempotency_key: ask.key()?,
+        point: name(&ask),
+        to_vault: ask.text("to"),
+        keep_until: match ask.fields.get("keep_until") {
+            "" => String::new(),
+            day => format!("{day}T23:59:59Z"),
+        },
+    };
+    Ok(Reply::Go(job_url(&ask.api.start_backup_copy(request).await?)))
 }
 
 pub(crate) async fn drill(ask: RequestContext) -> Result<Reply, PageError> {

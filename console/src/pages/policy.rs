@@ -44,6 +44,7 @@ struct Page {
     items: u64,
     items_text: String,
     spec: v1::PolicySpec,
+    copies: v1::BackupCopies,
     /// The item whose points the preview uses.
     item: String,
     /// None if the preview failed. Then `unclear` says why.
@@ -70,6 +71,11 @@ fn spec_of(fields: &Fields) -> v1::PolicySpec {
         late_after: text("late_after"),
         together: text("together"),
         drills: None,
+        copies: Some(v1::BackupCopies {
+            vault: text("copy_to"),
+            retention: text("copy_retention"),
+        })
+        .filter(|_| fields.all("copy_to").next().is_some()),
     }
 }
 
@@ -177,6 +183,7 @@ async fn draw(ask: RequestContext, wrong: Option<String>) -> Result<Reply, PageE
             (Some(version), None) => version,
             _ => known.version,
         },
+        copies: spec.copies.clone().unwrap_or_default(),
         items: known.items,
         items_text: many(known.items, "item"),
         name,
@@ -231,20 +238,26 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
     if known.windows != spec.windows {
         options.extend(spec.windows.iter().map(|window| ("window", window.clone())));
     }
-    let has_no_more_windows = !known.windows.is_empty() && spec.windows.is_empty();
+    let [before, copies] = [known, spec].map(|spec| spec.copies.clone().unwrap_or_default());
+    let mut flags = String::new();
+    if !known.windows.is_empty() && spec.windows.is_empty() {
+        flags.push_str(" --no-windows");
+    }
+    if before != copies && copies.vault.is_empty() {
+        flags.push_str(" --no-copies");
+    } else if before != copies {
+        options.extend([("copy-to", copies.vault), ("copy-retention", copies.retention)]);
+    }
     let (verb, name) = match known.name.as_str() {
         "" => ("create", &spec.name),
-        _ if options.is_empty() && !has_no_more_windows => ("show", &known.name),
+        _ if options.is_empty() && flags.is_empty() => ("show", &known.name),
         _ => ("edit", &known.name),
     };
     let mut command = format!("tresor policy {verb} {}", shell::word(name));
     for (option, value) in options {
         command.push_str(&format!(" --{option} {}", shell::word(&value)));
     }
-    if has_no_more_windows {
-        command.push_str(" --no-windows");
-    }
-    command
+    command + &flags
 }
 
 /// Redirects to the saved policy, or shows the form again with the error.

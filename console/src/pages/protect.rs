@@ -156,12 +156,10 @@ fn disks(ask: &RequestContext) -> Result<Vec<v1::ItemSpec>, PageError> {
 }
 
 fn row(machine: &v1::Machine, ask: &RequestContext) -> Row {
-    let mut about = format!(
-        "{}, {}, {}",
-        machine.state,
-        many(machine.disks.into(), "disk"),
-        human::size(machine.bytes)
-    );
+    let mut about = format!("{}, {}", many(machine.disks.into(), "disk"), human::size(machine.bytes));
+    if !machine.state.is_empty() {
+        about = format!("{}, {about}", machine.state);
+    }
     if !machine.worker.is_empty() {
         about = format!("on {}, {about}", machine.worker);
     }

@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{StoreRole, SweepAction, SweepStep};
 use tresor_vocabulary::{human, shell};
 
@@ -52,6 +53,8 @@ struct Space {
 #[template(path = "vault.html")]
 struct Page {
     frame: Frame,
+    /// The URL of each bucket, and its storage class for packs.
+    buckets: Vec<(String, String)>,
     name: String,
     sign: StatusBadge,
     facts: Vec<(&'static str, String)>,
@@ -180,6 +183,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let name = ask.fields.get("name").to_owned();
     let vault = ask.api.get_vault(v1::GetVaultRequest { name }).await?;
+    let buckets = buckets(&vault);
     // A shared vault tells a limited role nothing but its items.
     if ask.frame.who.is_limited && vault.url.is_empty() {
         return Ok(Reply::Go(url("/items", &[("vault", &vault.name)])));
@@ -226,6 +230,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let is_managed = vault.keys.is_some() && vault.key != "kept";
     page(&Page {
         sign,
+        buckets,
         items_url: url("/items", &[("vault", &vault.name)]),
         stores: vault
             .stores
@@ -315,6 +320,30 @@ pub(crate) async fn sweep(ask: RequestContext) -> Result<Reply, PageError> {
     Ok(Reply::Go(url("/vault", &[("name", name)])))
 }
 
+fn buckets(vault: &v1::Vault) -> Vec<(String, String)> {
+    let replicas = vault
+        .stores
+        .iter()
+        .map(|store| &store.url)
+        .filter(|url| **url != vault.url);
+    let urls = std::iter::once(&vault.url)
+        .chain(replicas)
+        .filter(|url| StorageClass::is_offered_by(url));
+    urls.map(|url| (url.clone(), vault.storage_classes.get(url).cloned().unwrap_or_default()))
+        .collect()
+}
+
+pub(crate) async fn set_storage_class(ask: RequestContext) -> Result<Reply, PageError> {
+    let request = v1::SetStorageClassRequest {
+        idempotency_key: ask.key()?,
+        vault: ask.text("name"),
+        store: ask.text("store"),
+        storage_class: ask.text("class"),
+    };
+    let vault = ask.api.set_storage_class(request).await?;
+    Ok(Reply::Go(url("/vault", &[("name", &vault.name)])))
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
@@ -349,6 +378,7 @@ mod tests {
             let vault = hostile(name);
             let clock = frame().clock;
             let page = Page {
+                buckets: Vec::new(),
                 frame: frame(),
                 name: name.to_owned(),
                 sign: StatusBadge::warn(name),

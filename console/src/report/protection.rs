@@ -82,6 +82,9 @@ struct ItemRow {
     last_job: Option<u64>,
     last_outcome: Option<String>,
     last_error: Option<String>,
+    /// The patterns of the disks that no backup reads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    excluded_disks: Vec<String>,
     points: u64,
     jobs: Outcomes,
     success_percent: Option<f64>,
@@ -384,6 +387,7 @@ fn row(mut known: ItemHistory, window: Window, now: Timestamp) -> ItemRow {
         last_job,
         last_outcome,
         last_error: some(why),
+        excluded_disks: spec.machine.unwrap_or_default().exclude_disks,
         points: known.points,
         jobs: known.jobs,
         success_percent: known.jobs.success(),

@@ -49,6 +49,7 @@ fn what_people_typed_stays_text() {
     assert_harmless(|name| {
         let text = || name.to_owned();
         let page = Page {
+            copies: Default::default(),
             frame: frame(),
             name: text(),
             version: 1,

@@ -73,6 +73,12 @@ impl Protection {
         }
     }
 
+    fn exclusions(&self) -> Option<String> {
+        let items = self.items.iter().filter(|item| !item.excluded_disks.is_empty());
+        let named = Vec::from_iter(items.map(|item| format!("{} ({})", item.item, item.excluded_disks.join(", "))));
+        (!named.is_empty()).then(|| format!("These items exclude disks from their backups: {}.", named.join(", ")))
+    }
+
     /// Lays out the report for rendering.
     pub fn page(&self) -> Page {
         let totals = &self.totals;
@@ -81,7 +87,7 @@ impl Protection {
             title: "Protection report",
             answer: self.answer(),
             about: self.head.about(),
-            notes: self.head.notes.clone(),
+            notes: self.head.notes.iter().cloned().chain(self.exclusions()).collect(),
             facts: vec![
                 ("items", Cell::count(totals.items)),
                 ("ok", Cell::count(totals.ok)),
