@@ -164,6 +164,7 @@ impl Host {
                 other_job_seen: 0,
                 trouble: None,
                 moment: Vec::new(),
+                metadata: None,
             };
             machine.start().await;
             there.insert((*name).to_owned(), (id, Arc::new(Mutex::new(machine))));
@@ -217,7 +218,7 @@ impl Host {
     }
 
     /// Has a machine that was defined here, which is off.
-    fn take_over(&self, domain: &Domain) {
+    fn take_over(&self, domain: &Domain, metadata: Option<Element>) {
         let own = self.folder.path().join(&domain.name);
         let run = self.folder.path().join("run").join(format!("domain-1-{}", domain.name));
         for folder in [&own, &run] {
@@ -247,6 +248,7 @@ impl Host {
             other_job_seen: 0,
             trouble: None,
             moment: Vec::new(),
+            metadata,
         };
         let known = (domain.machine, Arc::new(Mutex::new(machine)));
         self.there().entry(domain.name.clone()).or_insert(known);

@@ -50,6 +50,8 @@ pub(super) struct Machine {
     pub(super) trouble: Option<Trouble>,
     /// What each disk had when the last backup began.
     pub(super) moment: Vec<Vec<u8>>,
+    /// The `<metadata>` with which it was defined.
+    pub(super) metadata: Option<Element>,
 }
 
 impl Machine {
@@ -199,6 +201,9 @@ impl Machine {
             .holding(Element::new("name").saying(&self.name))
             .holding(Element::new("uuid").saying(self.id.to_string()))
             .holding(disks);
+        if let Some(metadata) = &self.metadata {
+            domain = domain.holding(metadata.clone());
+        }
         if is_running {
             domain.set("id", "1");
         }

@@ -210,7 +210,7 @@ impl Hypervisor for Host {
         let domain = Domain::of(definition).unwrap();
         // Others are only noted.
         if self.plays_all.load(Ordering::Relaxed) || domain.disks.iter().any(|disk| !disk.below.is_empty()) {
-            self.take_over(&domain);
+            self.take_over(&domain, definition.child("metadata").cloned());
         }
         Ok(())
     }

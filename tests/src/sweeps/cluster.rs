@@ -77,7 +77,12 @@ impl Ground {
         }
     }
 
-    async fn manifest(&self, vault: &Vault, item: ItemId, point: PointId) -> tresor_storage::Result<Manifest> {
+    pub(super) async fn manifest(
+        &self,
+        vault: &Vault,
+        item: ItemId,
+        point: PointId,
+    ) -> tresor_storage::Result<Manifest> {
         let name = names::point(item, point);
         let bytes = vault.backend.read(&name, 16 << 20).await?;
         Manifest::open(&vault.keyring, &vault.ids, vault.profile, vault.id, &name, &bytes)
@@ -464,8 +469,7 @@ impl Cluster {
 
     /// Points that the log has, removed ones among them.
     pub fn points(&self) -> BTreeSet<PointId> {
-        self.log
-            .read(|state| state.points().iter().map(|(point, _)| *point).collect())
+        self.log.read(|state| originals(state).collect())
     }
 
     /// Nobody is promised any more what the log gave up.
@@ -644,4 +648,13 @@ impl From<Refused> for ControlError {
             hint: String::new(),
         }
     }
+}
+
+/// The points of the simulated vault. Backup copies are in another one.
+pub(super) fn originals(state: &State) -> impl Iterator<Item = PointId> + Clone + '_ {
+    let points = state
+        .points()
+        .iter()
+        .filter(|(_, row)| state.copy_link(row.item).is_none());
+    points.map(|(point, _)| *point)
 }

@@ -82,7 +82,7 @@ pub(super) fn points_of(state: &State, share: ItemShare, store: Option<u16>) -> 
     };
     let items = state.items().iter().map(|(item, _)| *item);
     let points = items
-        .filter(|item| is_of_share(*item))
+        .filter(|item| is_of_share(*item) && state.copy_link(*item).is_none())
         .flat_map(|item| state.points_of(item));
     let points = points.filter_map(|point| logged(state, point));
     let given_up = state.given_up().iter().map(|(point, row)| {
@@ -97,7 +97,8 @@ pub(super) fn points_of(state: &State, share: ItemShare, store: Option<u16>) -> 
         }
     });
     let is_shown = |point: &LoggedPoint| store.is_none_or(|store| state.may_show(store, point.point));
-    let given_up = given_up.filter(|point| is_of_share(point.item) && is_shown(point));
+    let given_up =
+        given_up.filter(|point| is_of_share(point.item) && state.copy_link(point.item).is_none() && is_shown(point));
     points.chain(given_up).collect()
 }
 

@@ -17,7 +17,9 @@ impl Cluster {
     pub(super) fn received(&self, lease: Lease) -> port::Lease {
         let built = self.log.read(|state| message(state, lease.job, lease.epoch, LEASE_MS));
         let mut built = built.unwrap();
-        built.vault.as_mut().unwrap().key = KEY.into();
+        for vault in built.vault.iter_mut().chain(&mut built.source) {
+            vault.key = KEY.into();
+        }
         let answer = v1::NextLeaseResponse {
             lease: Some(built),
             ..Default::default()

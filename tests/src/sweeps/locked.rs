@@ -234,7 +234,7 @@ impl Locked {
             state
                 .points()
                 .iter()
-                .filter(|(point, _)| is_meant(point))
+                .filter(|(point, row)| is_meant(point) && state.copy_link(row.item).is_none())
                 .map(|(point, row)| (row.item, *point))
                 .collect()
         });
@@ -337,6 +337,7 @@ impl Locked {
             state
                 .points()
                 .iter()
+                .filter(|(_, row)| state.copy_link(row.item).is_none())
                 .filter_map(|(id, row)| Some((row.item, *id, until(*id)?)))
                 .collect()
         })

@@ -5,10 +5,12 @@
 //!
 //! Read `cluster` (a cluster that holds the vault, and its backups), then `cycle` (what its leader and its workers do to free space). `log` keeps the state, and
 //! `late` has what comes late. `takeover` lets another cluster take the vault. `stores` has the copies of a vault that lies in several places, and `faults` what goes
-//! wrong there. `mixed` draws stories from a seed that combine all of this with locks, keys, tenants and approvals.
+//! wrong there. `copy_target` is a second vault, for backup copies.
+//! `mixed` draws stories from a seed that combine all of this with locks, keys, tenants and approvals.
 
 mod bucket;
 mod cluster;
+mod copy_target;
 mod cycle;
 mod faults;
 mod helpers;
@@ -21,6 +23,7 @@ mod stores;
 mod takeover;
 
 pub use cluster::{Backup, Cluster, Ground, How, INDEXES};
+pub use copy_target::{CopyAttempt, CopyTarget};
 pub use cycle::{Due, Part, STILL, Slow, TRIES};
 pub use faults::Trouble;
 pub use late::{Gate, Late, LateStore};

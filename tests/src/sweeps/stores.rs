@@ -338,7 +338,7 @@ impl Cluster {
         let memory = ground.memory(store);
         let harmed = ground.harmed.lock().unwrap().clone();
         let (points, whole) = self.log.read(|state| {
-            let counting = state.points().iter().map(|(point, _)| *point);
+            let counting = super::cluster::originals(state);
             let given_up = state.given_up().iter().map(|(point, _)| *point);
             let points: BTreeSet<PointId> = counting.clone().chain(given_up).collect();
             let whole = counting.filter(|point| state.restores(vault.id, store, *point));

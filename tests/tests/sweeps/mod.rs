@@ -1,5 +1,6 @@
 //! Space is freed while backups run, and nothing that a point needs is lost.
 
+mod backup_copies;
 mod intruder;
 mod mixed;
 mod removals;

@@ -15,6 +15,7 @@ use tresor_vocabulary::level::Level;
 use tresor_worker::agent::port::sweep::ItemShare;
 
 use super::MixedLife;
+use crate::sweeps::CopyAttempt;
 use crate::sweeps::cycle::points_of;
 use crate::sweeps::faults::damage_of;
 
@@ -39,6 +40,10 @@ impl MixedLife {
                 let Command::Enqueue(spec) = command else {
                     panic!("no job: {command:?}")
                 };
+                if let Some(target) = self.copy_target.as_ref().filter(|_| spec.vault != self.vault()) {
+                    target.verifies(spec).await;
+                    continue;
+                }
                 match spec.work {
                     Work::Locks(job) => _ = Box::pin(self.bucket(job.store).runs(job.task)).await,
                     Work::Store(job) => _ = self.cluster.verifies_store(job.store).await,
@@ -48,6 +53,13 @@ impl MixedLife {
             }
         }
         self.applies_retention();
+        self.makes_backup_copies(CopyAttempt::Succeeds).await;
+    }
+
+    pub(super) async fn makes_backup_copies(&self, attempt: CopyAttempt) {
+        if let Some(target) = &self.copy_target {
+            Box::pin(target.copies_due_points(attempt)).await;
+        }
     }
 
     /// Reads the claims of each store that the leader asks for, as a worker does after a heartbeat.
@@ -63,9 +75,10 @@ impl MixedLife {
         }
         for check in asked {
             let number = |(number, url): (u16, &str)| (url == check.url).then_some(number);
-            let store = self
-                .read(|state| state.stores_of(vault).into_iter().find_map(number))
-                .unwrap();
+            let Some(store) = self.read(|state| state.stores_of(vault).into_iter().find_map(number)) else {
+                // The store of the backup copies has no faults.
+                continue;
+            };
             let standing = check_standing(cluster.ground.backend(store).as_ref(), vault, cluster.claim).await;
             let fault = standing.err().map(|error| (Fault::Lost, error.to_string()));
             let has_fault = self.read(|state| state.condition(vault, store).is_some_and(|known| known.fault.is_some()));
@@ -118,7 +131,8 @@ impl MixedLife {
         let (mut plans, now) = (Plans::default(), self.cluster.log.now());
         let commands = self.read(|state| {
             plans.refresh(state);
-            pass::expired_in(state, &plans, self.vault(), now)
+            let vaults = state.vaults().iter();
+            Vec::from_iter(vaults.flat_map(|(vault, _)| pass::expired_in(state, &plans, *vault, now)))
         });
         for command in commands {
             self.cluster.log.does(command);
@@ -130,7 +144,8 @@ impl MixedLife {
         let (cluster, now) = (Arc::clone(&self.cluster), self.cluster.log.now());
         if self
             .read(|state| pass::catalogues_due(state, &BTreeSet::new(), now))
-            .is_empty()
+            .iter()
+            .all(|command| *command != pass::catalogue(self.vault(), now))
         {
             return;
         }

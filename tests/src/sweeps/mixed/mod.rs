@@ -1,10 +1,12 @@
 //! Mixes the features of a cluster by a seed: replicas, seeds, locks, holds, retention, garbage collection, takeovers, keys, quotas,
-//! approvals and tenants.
+//! approvals, tenants, backup copies, storage classes and excluded disks.
 //!
-//! This file has the events. `checks` runs the jobs that the leader finds due, and `oracle` tests what the cluster then promises.
+//! This file has the events, and `requests` those that the cluster may refuse.
+//! `checks` runs the jobs that the leader finds due, and `oracle` tests what the cluster then promises.
 
 mod checks;
 mod oracle;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +23,9 @@ use tresor_coordinator::state::key_slots::{KeyChange, SlotSecret};
 use tresor_coordinator::state::locks::LockTask;
 use tresor_storage::vault::names;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
+use tresor_vocabulary::storage_class::StorageClass;
 
-use super::{Cluster, Due, How, Locked, STILL};
+use super::{Cluster, CopyAttempt, CopyTarget, Due, How, Locked, STILL};
 use crate::disk::Disk;
 use crate::random::Random;
 
@@ -48,10 +51,15 @@ enum Event {
     FillQuota,
     RequireApprovals,
     TakeOver,
+    StartBackupCopies,
+    KillBackupCopy,
+    SetStorageClass,
+    ExcludeDisk,
+    TenantChoosesPolicy,
 }
 
 /// Each event, and how often it is drawn.
-const WEIGHTS: [(Event, usize); 14] = [
+const WEIGHTS: [(Event, usize); 19] = [
     (Event::Backup, 7),
     (Event::Days, 2),
     (Event::GarbageCollection, 3),
@@ -66,6 +74,11 @@ const WEIGHTS: [(Event, usize); 14] = [
     (Event::FillQuota, 1),
     (Event::RequireApprovals, 1),
     (Event::TakeOver, 2),
+    (Event::StartBackupCopies, 2),
+    (Event::KillBackupCopy, 1),
+    (Event::SetStorageClass, 1),
+    (Event::ExcludeDisk, 1),
+    (Event::TenantChoosesPolicy, 1),
 ];
 
 /// A vault, its present cluster, and what users were promised.
@@ -79,6 +92,8 @@ pub struct MixedLife {
     random: Random,
     /// Points that must stay: for ever after a hold, or until their lock ends.
     kept: BTreeMap<PointId, Option<Time>>,
+    copy_target: Option<CopyTarget>,
+    storage_class: Option<StorageClass>,
     has_rule: bool,
     is_key_revoked: bool,
     /// The events so far, for the text of a failure.
@@ -129,6 +144,8 @@ impl MixedLife {
             now_ms: 0,
             random,
             kept: BTreeMap::new(),
+            copy_target: None,
+            storage_class: None,
             has_rule: false,
             is_key_revoked: false,
             story: Vec::new(),
@@ -252,6 +269,24 @@ impl MixedLife {
                 self.has_rule = true;
             }
             (Event::TakeOver, _) if stores.len() == 1 || self.is_healthy() => self.is_taken_over().await,
+            (Event::StartBackupCopies, _) if self.copy_target.is_none() => {
+                self.copy_target = Some(CopyTarget::new(&self.cluster, POLICY, "last 3").await);
+            }
+            (Event::KillBackupCopy, _) => {
+                self.changes_disk(at);
+                self.backs_up(at).await;
+                self.makes_backup_copies(CopyAttempt::IsKilled).await;
+            }
+            (Event::SetStorageClass, _) => {
+                self.storage_class = Some(StorageClass::S3IntelligentTiering);
+                self.cluster.log.does(Command::SetStorageClass {
+                    vault,
+                    store: FIRST_STORE,
+                    class: self.storage_class,
+                });
+            }
+            (Event::ExcludeDisk, _) => self.excludes_disk()?,
+            (Event::TenantChoosesPolicy, _) => self.tenant_chooses_policy(at)?,
             _ => {}
         }
         Ok(())
@@ -382,6 +417,7 @@ impl MixedLife {
         self.cluster = Box::pin(self.cluster.loses_vault_to(true)).await;
         self.presence = Presence::default();
         self.buckets.remove(&REPLICA);
+        self.copy_target = None;
         self.bucket(FIRST_STORE).cluster = Arc::clone(&self.cluster);
         self.protects_items();
     }

@@ -94,6 +94,11 @@ impl MixedLife {
                 None => Err(String::from("it has no point")),
             };
             restored.map_err(|why| format!("item {team} is called safe, and does not restore: {why}"))?;
+            if let Some(target) = &self.copy_target
+                && target.restores_copies_of(*item).await? == 0
+            {
+                return Err(format!("item {team} is called safe, and has no backup copy"));
+            }
         }
         Ok(())
     }
@@ -124,9 +129,12 @@ impl MixedLife {
         Ok(())
     }
 
-    /// No hold, point lock or two-person rule has ended by itself.
+    /// No hold, point lock, storage class or two-person rule has ended by itself.
     fn protections_stay(&self) -> Result<(), String> {
         let (now, vault, log) = (self.cluster.log.now(), self.vault(), &self.cluster.log);
+        if self.read(|state| state.storage_class(vault, state.store_url(vault, 0).unwrap())) != self.storage_class {
+            return Err(String::from("the store has lost its storage class"));
+        }
         let attempt = |actor: Actor, point| {
             let before = log.copy();
             let is_removed = log
