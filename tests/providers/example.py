@@ -213,4 +213,5 @@ def long_cluster():
     until("a listing removes the mark", lambda: marks() == 0)
 
 
-main(globals())
+if __name__ == "__main__":
+    main(globals())

@@ -15,7 +15,8 @@ CONSOLE = "http://127.0.0.1:7424"
 # A method that is not here must refuse a limited caller.
 OPEN = """WhoAmI StartSession EndSession BeginSignIn FinishSignIn GetStatus Explain ListVaults GetVault ListPolicies GetPolicy PreviewPolicy
 ListWorkers ListItems GetItem ListPoints GetPoint HoldPoint ReleasePoint UndeletePoint StartBackup StartRestore PlanRestore OpenFiles
-StartVerify StartDrill ListJobs GetJob GetJobLog WatchJob CancelJob RetryJob""".split()
+StartVerify StartDrill ListJobs GetJob GetJobLog WatchJob CancelJob RetryJob VerifyStore ListMachines ProtectItem UpdateItem
+ListChannels AddChannel RemoveChannel TestChannel""".split()
 
 
 def fetch(path, *options):

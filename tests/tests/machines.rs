@@ -3,8 +3,10 @@
 //!
 //! `records` is about what QEMU records of changes, `together` about several machines, and `rounds` lets everything happen in any order. `at_once` has machines that
 //! start before their disks are restored. `harm` has what must never happen to a guest. `hooks` has programs that speak to applications, and `moves` has migrations.
+//! `excluded` has the disks that backups leave out.
 
 mod at_once;
+mod excluded;
 mod harm;
 mod hooks;
 mod moves;

@@ -19,6 +19,7 @@ mod machines;
 mod model;
 mod patches;
 mod plans;
+mod point_copies;
 mod point_disk;
 mod power_cuts;
 mod recovery;

@@ -19,6 +19,7 @@ mod vault;
 mod watch;
 
 mod at_once;
+mod backup_copies;
 mod broken_hosts;
 mod chaos;
 mod console;

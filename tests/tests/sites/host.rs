@@ -37,6 +37,7 @@ fn site_host<'a>(host: &'a Arc<Host>, work: &'a v1::SiteWork) -> SiteHost<'a> {
 async fn update(host: &Arc<Host>, stage: &Stage, point: &Manifest, arguments: Vec<String>) -> bool {
     let manifest = blake3::hash(&stage.memory.objects()[&point.object_name()]);
     let vm = Vm {
+        excluded_disks: Vec::new(),
         item: point.item,
         name: String::from("db"),
         uuid: MachineId([1; 16]),
@@ -108,6 +109,7 @@ fn only_a_layer_keeps_a_replica_whole_when_the_store_fails() {
 async fn vm_survives_a_late_job() -> bool {
     let host = Host::new(Bitmaps::Memory, &[("db", &[4096])]).await;
     let vms = [Vm {
+        excluded_disks: Vec::new(),
         item: ItemId([1; 16]),
         name: String::from("db"),
         uuid: host.id("db"),
@@ -157,6 +159,7 @@ async fn a_former_replica_is_deleted_only_if_the_plan_says_so_and_nobody_has_cha
     let (disk, image) = (Disk::empty(1 << 20), host.folder().join("old.raw"));
     let point = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
     let vms = [Vm {
+        excluded_disks: Vec::new(),
         item: point.item,
         name: String::from("db"),
         uuid: MachineId([1; 16]),

@@ -2,7 +2,7 @@
 
 use tresor_proto::v1;
 
-use super::site::Site;
+use super::site::{Site, VM};
 use super::world::{A, B, World};
 use crate::in_process::key;
 
@@ -129,4 +129,74 @@ async fn a_failover_after_a_key_rotation_keeps_holds_the_quota_and_the_two_perso
     assert_eq!(b.vault().await.quota, 1 << 30);
     // The new primary needs more hosts at once.
     b.cluster.join_token().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_asks_for_another_target_of_the_backup_copies() {
+    let mut world = World::paired(false).await;
+    let a = &world.sites[A];
+    let url = format!("file://{}", a.cluster.path("far").display());
+    a.cluster
+        .done(
+            call!(
+                a,
+                create_vault,
+                CreateVaultRequest {
+                    idempotency_key: key(),
+                    name: "far".into(),
+                    url
+                }
+            )
+            .unwrap(),
+        )
+        .await;
+    let copies = Some(v1::BackupCopies {
+        vault: "far".into(),
+        retention: "yearly 7".into(),
+    });
+    let spec = Some(v1::PolicySpec {
+        name: "gold".into(),
+        copies,
+        ..Default::default()
+    });
+    call!(
+        a,
+        create_policy,
+        CreatePolicyRequest {
+            idempotency_key: key(),
+            spec
+        }
+    )
+    .unwrap();
+    let (spec, update_mask) = (
+        Some(v1::ItemSpec {
+            policy: "gold".into(),
+            ..Default::default()
+        }),
+        vec!["policy".into()],
+    );
+    call!(
+        a,
+        update_item,
+        UpdateItemRequest {
+            idempotency_key: key(),
+            name: VM.into(),
+            spec,
+            update_mask
+        }
+    )
+    .unwrap();
+    world.replicate(A).await;
+    world.move_to(B).await.unwrap();
+
+    let item = call!(world.sites[B], get_item, GetItemRequest { name: VM.into() }).unwrap();
+    let condition = item
+        .conditions
+        .iter()
+        .find(|condition| condition.kind == "backup copy")
+        .unwrap();
+    assert!(
+        condition.state == "false" && condition.cure.contains("policy edit gold --copy-to"),
+        "{condition:?}"
+    );
 }
