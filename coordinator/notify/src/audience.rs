@@ -61,7 +61,7 @@ impl<'s> Audience<'s> {
         if self.tenant.is_some() && !notes.is_empty() {
             let workers = self.state.workers().values().filter(|worker| !self.uses(worker));
             let names = workers.flat_map(|worker| [&worker.name, &worker.facts.host]);
-            let foreign = ForeignHosts(names.filter(|name| !name.is_empty()).cloned().collect());
+            let foreign = ForeignHosts::named(names.filter(|name| !name.is_empty()).cloned().collect());
             notes
                 .iter_mut()
                 .flat_map(|note| [&mut note.why, &mut note.hint])

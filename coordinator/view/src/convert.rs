@@ -515,7 +515,8 @@ pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: Stri
         zone,
         owner: state
             .channel_owner(&spec.name)
-            .map(|scope| crate::scope::message(state, "", scope)),
+            .map(|scope| crate::scope::message(state, "", scope).limits())
+            .unwrap_or_default(),
         has_secret,
         taken: channel.taken,
         refused: channel.refused,

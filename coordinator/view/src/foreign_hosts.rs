@@ -9,9 +9,14 @@ const HIDDEN: &str = "(other)";
 
 /// The names of the workers that have no item of the caller, and of their hosts.
 #[derive(Debug, Default)]
-pub struct ForeignHosts(pub BTreeSet<String>);
+pub struct ForeignHosts(pub(crate) BTreeSet<String>);
 
 impl ForeignHosts {
+    #[doc(hidden)]
+    pub fn named(names: BTreeSet<String>) -> Self {
+        Self(names)
+    }
+
     pub fn hide(&self, text: &mut String) {
         let is_gap = |letter: char| !letter.is_alphanumeric() && !"-_.".contains(letter);
         let hidden = |piece: &str| match piece.trim_end_matches(is_gap).trim_end_matches('.') {

@@ -169,7 +169,7 @@ pub fn export(state: &State, channels: &[v1::ChannelRow]) -> String {
     add("limit", &mut limits.into_iter().map(|(_, entry)| entry));
     add(
         "channel",
-        &mut channels.iter().filter(|row| row.owner.is_none()).map(channel),
+        &mut channels.iter().filter(|row| row.owner.is_empty()).map(channel),
     );
     let plans = vaults().filter_map(|id| state.recovery_plan(id));
     add(
