@@ -10,6 +10,7 @@ from pathlib import Path
 sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("providers", "ransomware", "teams")]
 from kit import MIB, children, fails, main, restored, sh, start_cluster, tresor, until
 from moves import recover, stop
+from patterns import noise, text, write
 from tenants import fetch, start_console
 
 
@@ -92,6 +93,24 @@ def home():
     shutil.rmtree("main")
     assert tresor("item", "show", "web")["copy_of"]
     assert_restores(copy, points[1])
+
+
+def suspect():
+    create_vaults("main", "far")
+    tresor("policy", "create", "gold", "--copy-to", "far", "--copy-retention", "yearly 7", "--yes")
+    protect("--policy", "gold")
+    disk = Path("web.img")
+    disk.write_bytes(bytes(4096) + text(5 * MIB))
+    points = []
+    for change in [*(text(4096) for _ in range(6)), noise(5 * MIB)]:
+        write(disk, [(4096, change)])
+        points.append(tresor("backup", "--item", "web")["point"])
+    clean = tresor("--vault", "far", "point", "show", "web")
+    assert clean["origin"] == points[-2] and clean["held"], clean
+    tresor("point", "copy", points[-1], "--to", "far")
+    assert tresor("--vault", "far", "item", "show", "web")["suspect"]
+    tresor("item", "accept", "web")
+    assert not tresor("point", "show", clean["point"])["held"]
 
 
 def move():

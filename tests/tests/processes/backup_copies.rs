@@ -8,6 +8,11 @@ fn a_home_copies_points_and_restores_them_by_date() {
 }
 
 #[test]
+fn the_last_clean_point_is_copied_and_held() {
+    run_case("copies/points.py", "suspect");
+}
+
+#[test]
 fn an_item_moves_with_its_history() {
     run_case("copies/points.py", "move");
 }
