@@ -5,6 +5,7 @@ import random
 import shutil
 import sys
 import uuid
+from datetime import datetime
 from pathlib import Path
 
 sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("providers", "ransomware", "teams")]
@@ -31,7 +32,8 @@ def back_up(seed, size=MIB):
 
 
 def times_in(vault):
-    return sorted(point["time"] for point in tresor("--vault", vault, "point", "list")["points"])
+    # As text, "34Z" would sort after "34.7Z".
+    return sorted(times(tresor("--vault", vault, "point", "list")["points"]), key=datetime.fromisoformat)
 
 
 def times(points):
