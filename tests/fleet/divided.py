@@ -95,6 +95,10 @@ def long_verify():
         assert repeated < 3 * BATCH
 
 
+def is_locked(cluster):
+    return any(store["immutable_until"] for store in cluster.run("vault", "show", "main")["locks"])
+
+
 def long_minio():
     """A lock round is divided from 2048 packs on, so tiny packs fill this vault."""
     start_minio("--with-lock")
@@ -116,6 +120,8 @@ def long_minio():
             before = batches(cluster)
             cluster.run("vault", "store", *command)
             assert batches(cluster) > before, command
+        # The command does not wait for the first round if that has to wait for an older job.
+        until("the first round has ended", lambda: is_locked(cluster))
 
         store.rename("lost")
         bare = ["--store", URL, "--key-file", key]

@@ -570,7 +570,7 @@ impl Fake {
                 assert!(state.points.insert(made.point, (index, logged)).is_none());
             }
             (Outcome::Copied(copied), Work::Store(work)) => {
-                drop(state);
+                state.owed.reached.insert(work.store, copied.clone());
                 self.take_copied(work.store, copied);
             }
             (Outcome::Findings(findings), Work::Store(_)) => job.findings = Some(findings.clone()),
@@ -580,7 +580,6 @@ impl Fake {
                 if !findings.harmed.is_empty() || !before.covers(&findings.damage) {
                     state.findings = index;
                 }
-                drop(state);
                 let now = match findings.damage_is_all {
                     true => findings.damage.clone(),
                     false => before.with(&findings.damage),
@@ -589,7 +588,6 @@ impl Fake {
             }
             (Outcome::Claimed(claimed), Work::Claim { .. }) => {
                 state.claimed = Some(claimed.clone());
-                drop(state);
                 self.change_vault(|vault| {
                     vault.claim = Some(claimed.claim);
                     vault.header = Some(claimed.header);
@@ -599,7 +597,7 @@ impl Fake {
             (Outcome::Swept(swept), Work::Sweep(work)) => {
                 job.swept = Some(swept.clone());
                 state.owed.enter(index, Vec::new(), completion.placed.clone());
-                drop(state);
+                // The state stays locked, so no test sees the job done before the vault has changed.
                 self.change_vault(|vault| {
                     if swept.list.is_some() {
                         let id = ListId {

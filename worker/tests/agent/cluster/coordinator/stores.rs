@@ -134,7 +134,6 @@ impl Fake {
     }
 
     pub(super) fn take_copied(&self, store: u16, copied: &CopyJobResult) {
-        self.state().owed.reached.insert(store, copied.clone());
         if copied.is_compared {
             self.change_store(store, |store| store.standing = LeaseStoreState::Counts);
         }
