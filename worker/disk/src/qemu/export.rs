@@ -94,6 +94,10 @@ impl QemuExport {
         }
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        self.server.is_running()
+    }
+
     /// Explains a failed request. If the server has exited, its error output is more informative.
     pub async fn explain(&self, error: NbdError) -> QemuError {
         explain(&self.server, error).await

@@ -5,6 +5,7 @@
 mod error;
 mod export;
 mod image;
+mod map;
 mod node;
 mod secret;
 mod server;
@@ -15,6 +16,9 @@ pub use export::{Access, QemuExport};
 pub use image::{
     Qcow2Metadata, contents, create, create_layer, flatten, luks_header, merge_layer, remove_bitmap, stand_on, unlocks,
 };
+pub(crate) use map::{MapEntry, map};
 pub use node::{Node, VhdSize};
 pub use secret::Secret;
+#[doc(hidden)]
+pub use server::REUSE_BUFFERS;
 pub use server::{PrivateFolder, SandboxUser, Server};

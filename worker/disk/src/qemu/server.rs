@@ -29,6 +29,13 @@ use super::{Cause, QemuError};
 
 const PROGRAM: &str = "qemu-nbd";
 
+/// The environment for `qemu-nbd`. Without it, glibc returns each request's buffer to the kernel, and the page faults cost more than the copy.
+#[doc(hidden)]
+pub const REUSE_BUFFERS: [(&str, &str); 2] = [
+    ("MALLOC_MMAP_THRESHOLD_", "33554432"),
+    ("MALLOC_TRIM_THRESHOLD_", "67108864"),
+];
+
 /// The `setpriv` options that kill the child when the spawning thread exits.
 const BIND: [&str; 3] = ["--pdeathsig", "KILL", "--"];
 
@@ -114,7 +121,7 @@ impl Server {
             .args(["-c", start, "sh", &std::process::id().to_string()])
             .arg(file)
             .args(arguments);
-        command.stdin(OwnedFd::from(listener));
+        command.stdin(OwnedFd::from(listener)).envs(REUSE_BUFFERS);
         Ok((Self::bound(PROGRAM, command)?, streams))
     }
 
@@ -167,6 +174,10 @@ impl Server {
             .await
             .ok()?;
         waited.ok().and_then(|ended| ended.clone())
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.ended.borrow().is_none()
     }
 
     /// Kills the program; does nothing if it has already exited.

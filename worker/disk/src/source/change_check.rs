@@ -79,6 +79,16 @@ impl WatchedFile {
         })
     }
 
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self {
+            path: self.path.clone(),
+            file: self.file.try_clone()?,
+            first: self.first.clone(),
+            live: self.live.clone(),
+            ..*self
+        })
+    }
+
     /// The device and inode numbers.
     pub fn identity(&self) -> (u64, u64) {
         (self.first.device, self.first.inode)

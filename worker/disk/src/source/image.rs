@@ -1,4 +1,4 @@
-//! Reads images of other formats than raw, through our own `qemu-nbd`.
+//! Reads images of other formats than raw, through our own `qemu-nbd`. Most data of a qcow2 image bypass it: see `mapped`.
 //!
 //! A header is untrusted input, and `backing file: /etc/shadow` must not end up in a backup. So before QEMU opens anything,
 //! this module opens every file of the image, checks for writers, and validates all references.
@@ -15,6 +15,7 @@ use tresor_worker_nbd::NbdError;
 use super::cached::is_cached;
 use super::change_check::{WatchedFile, all_steady};
 use super::header::{self, Backing, HeaderError};
+use super::mapped::MappedImage;
 use super::raw::check_size;
 use super::{DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceSpec, check_range};
 use crate::qemu::{Access, Node, QemuExport, Secret};
@@ -25,6 +26,7 @@ pub(super) const CHAIN_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct ImageSource {
     export: QemuExport,
+    mapped: Option<MappedImage>,
     files: std::sync::Arc<Vec<WatchedFile>>,
     size: u64,
     description: SourceDescription,
@@ -48,7 +50,7 @@ impl Chain {
 impl ImageSource {
     pub(super) async fn open(spec: &SourceSpec, secrets: Vec<Option<Secret>>) -> Result<Self, SourceError> {
         let asked = spec.clone();
-        let (chain, access) = blocking(move || {
+        let (chain, access, mapped) = blocking(move || {
             let chain = examine_encrypted(
                 &asked.path,
                 asked.format(),
@@ -61,7 +63,13 @@ impl ImageSource {
             } else {
                 Access::Read
             };
-            Ok::<_, SourceError>((chain, access))
+            // ◆ With `allow_live`, a running QEMU may move clusters, and a change does not fail the backup.
+            let mapped = if asked.allow_live {
+                None
+            } else {
+                MappedImage::open(&chain)
+            };
+            Ok::<_, SourceError>((chain, access, mapped))
         })
         .await?;
         let failed = |source| SourceError::Qemu {
@@ -74,10 +82,16 @@ impl ImageSource {
         let description = SourceDescription::of(spec, chain.node.is_device, None);
         Ok(Self {
             export,
+            mapped,
             files: std::sync::Arc::new(chain.files),
             size,
             description,
         })
+    }
+
+    /// Direct reads end with the server, whose lock marks the image as being read. The next read then reports why it has ended.
+    fn mapped(&self) -> Option<&MappedImage> {
+        self.mapped.as_ref().filter(|_| self.export.is_running())
     }
 
     async fn failed(&self, error: NbdError) -> SourceError {
@@ -107,10 +121,24 @@ impl DiskSource for ImageSource {
 
     async fn read(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, SourceError> {
         check_range(offset, buffer.len() as u64, self.size)?;
+        if let Some(mapped) = self.mapped()
+            && let Some(direct) = mapped.plan(Extent::new(offset, buffer.len() as u64), self.size).await
+        {
+            return direct.run(buffer).await;
+        }
         match self.export.client.read(offset, buffer).await {
             Ok(buffer) => Ok(buffer),
             Err(error) => Err(self.failed(error).await),
         }
+    }
+
+    fn is_cached(&self) -> bool {
+        self.mapped().is_some_and(MappedImage::is_cached)
+    }
+
+    fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        check_range(offset, buffer.len() as u64, self.size).is_ok()
+            && self.mapped().is_some_and(|mapped| mapped.read_cached(offset, buffer))
     }
 
     async fn finish(&self) -> Result<ReadStability, SourceError> {

@@ -1,7 +1,7 @@
 //! Sources of disks: raw files, block devices, images of Hyper-V, and images of other formats through QEMU.
 //!
 //! Start with [`DiskSource`], then `format` (how the format is chosen) and `format_hint` (when the user must name it). Then read `raw`,
-//! `hyperv` and `image`.
+//! `hyperv`, `image` and `mapped`.
 
 mod attributes;
 mod cached;
@@ -16,6 +16,7 @@ mod header;
 mod hyperv;
 mod image;
 pub mod in_use;
+mod mapped;
 mod nbd;
 mod raw;
 
