@@ -5,6 +5,7 @@ mod disks;
 mod image_files;
 
 mod agent;
+mod direct_qcow2;
 mod in_place;
 mod live;
 mod pipeline;

@@ -19,7 +19,7 @@ use tresor_worker::source::{self, DiskFormat, Extent, FormatHint, ReadStability,
 
 const SIZE: usize = 24 << 20;
 
-fn is_changed(steadiness: &ReadStability) -> bool {
+pub(crate) fn is_changed(steadiness: &ReadStability) -> bool {
     matches!(steadiness, ReadStability::Changed { .. })
 }
 
@@ -183,7 +183,7 @@ async fn a_vm_can_be_started_while_its_disk_is_read_and_that_is_told() {
 }
 
 /// Times of files may be as coarse as the kernel's tick.
-fn let_file_times_advance() {
+pub(crate) fn let_file_times_advance() {
     // Real time: a longer pause does no harm.
     std::thread::sleep(Duration::from_millis(20));
 }

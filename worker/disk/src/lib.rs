@@ -1,7 +1,8 @@
 //! Reads disk images and block devices ([`source`]) and writes them ([`sink`]). This crate knows nothing of vaults or jobs.
 //!
 //! `source/raw` reads raw files and devices, and `source/hyperv` reads VHDX and VHD. QEMU reads qcow2, VMDK and VDI (`source/image`), after
-//! `source/header` has checked that they are complete. QEMU writes all image formats. The file name or user chooses the format, never the content.
+//! `source/header` has checked that they are complete. `source/mapped` reads plain qcow2 clusters at the offsets that QEMU names.
+//! `sink/qcow2` writes new qcow2 images, and QEMU writes all other images. The file name or user chooses the format, never the content.
 //!
 //! Raw images in use are read through the page cache with `RWF_NOWAIT`, because direct reads would be slower for them.
 //!
@@ -15,6 +16,8 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 mod huge_pages;
+#[doc(hidden)]
+pub mod qcow2;
 pub mod qemu;
 #[doc(hidden)]
 mod released;

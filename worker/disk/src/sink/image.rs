@@ -1,4 +1,4 @@
-//! Writes images of all formats except plain raw, through our own `qemu-nbd`.
+//! Writes images through our own `qemu-nbd`. Only plain raw disks and most new qcow2 images do without it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
-//! Targets for disks: raw files, block devices, and images of other formats through QEMU.
+//! Targets for disks: raw files, block devices, new qcow2 images, and other images through QEMU.
 //!
-//! Read [`DiskSink`], then `raw` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
+//! Read [`DiskSink`], then `raw`, `qcow2` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
 
 mod access;
 mod clone;
@@ -10,6 +10,7 @@ mod error;
 mod image;
 mod new_file;
 mod owner;
+mod qcow2;
 mod raw;
 mod warnings;
 mod writeback;
@@ -32,6 +33,7 @@ pub use clone::{has_room, would_be as would_be_cloned};
 pub use error::SinkError;
 use image::ImageSink;
 use new_file::NewFile;
+use qcow2::Qcow2Sink;
 use raw::RawSink;
 pub use raw::is_device;
 pub use tresor_worker_host::extent::Extent;
@@ -144,6 +146,13 @@ pub async fn create(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
         DiskFormat::Raw if spec.secret.is_none() => {
             let spec = spec.clone();
             Ok(Arc::new(blocking(move || RawSink::create(&spec)).await?))
+        }
+        DiskFormat::Qcow2 => {
+            let asked = spec.clone();
+            match blocking(move || Qcow2Sink::create(&asked)).await? {
+                Some(sink) => Ok(Arc::new(sink)),
+                None => Ok(Arc::new(ImageSink::create(spec).await?)),
+            }
         }
         _ => Ok(Arc::new(ImageSink::create(spec).await?)),
     }

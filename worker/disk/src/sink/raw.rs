@@ -92,6 +92,38 @@ impl RawSink {
         Ok(Self::new(spec, Target::new(new, spec.durable), true, false, warnings))
     }
 
+    /// Creates an empty file for an image. It grows with its writes.
+    pub(super) fn create_growing(spec: &SinkSpec) -> Result<Self, SinkError> {
+        let new = NewFile::create(spec)?;
+        let warnings = new.warnings.clone();
+        let unbounded = SinkSpec {
+            size: u64::MAX,
+            ..spec.clone()
+        };
+        Ok(Self::new(
+            &unbounded,
+            Target::new(new, spec.durable),
+            true,
+            false,
+            warnings,
+        ))
+    }
+
+    /// Uses the file while no write runs. So buffered I/O never overlaps a direct write.
+    pub(super) async fn alone<T: Send + 'static>(
+        &self,
+        operation: &'static str,
+        act: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, SinkError> {
+        let inner = Arc::clone(&self.inner);
+        blocking(move || {
+            let target = inner.target.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let target = target.as_ref().ok_or_else(|| SinkError::Finished(inner.path.clone()))?;
+            act(target.file()).map_err(|source| SinkError::from_io(operation, &inner.path, source))
+        })
+        .await
+    }
+
     /// Writes to a clone that later replaces the existing file.
     pub(super) fn open_clone(spec: &SinkSpec) -> Result<Option<Self>, SinkError> {
         let Some(new) = clone::of(spec)? else {

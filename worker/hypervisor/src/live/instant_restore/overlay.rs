@@ -13,22 +13,14 @@ use serde_json::json;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::{NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
+use tresor_worker_disk::qcow2::{CLUSTER, COPIED, COUNTS, ENTRIES, Header};
 use tresor_worker_disk::qemu::{self, Secret};
 use tresor_worker_disk::source::{BackingState, EXTENSION_FILLED, SourceError, look_below};
 
 use crate::live::LiveError;
 
-/// QEMU's default cluster size.
-const CLUSTER: u64 = 64 << 10;
-/// Entries in an L2 table.
-const ENTRIES: u64 = CLUSTER / 8;
-/// Refcounts in a refcount block.
-const COUNTS: u64 = CLUSTER / 2;
-/// L1 entry flag: the L2 table is not shared.
-const COPIED: u64 = 1 << 63;
 /// L2 entry flag: the cluster reads as zeros.
 const ZEROS: u64 = 1;
-const HEADER: u32 = 104;
 const BACKING_FORMAT: u32 = 0xe279_2aca;
 const ENCRYPTION_HEADER: u32 = 0x0537_be77;
 /// Segments whose nodes are read at once.
@@ -112,8 +104,8 @@ impl Layout {
     }
 }
 
-/// The first cluster. It follows `docs/interop/qcow2.rst` of QEMU, version 3.
-fn header(size: u64, below: &str, layout: &Layout, tables: u64, luks: Option<&Luks>) -> Vec<u8> {
+/// The first cluster.
+fn header(size: u64, below: &str, layout: &Layout, luks: Option<&Luks>) -> Vec<u8> {
     let encryption = luks.map(|luks| {
         [
             &ENCRYPTION_HEADER.to_be_bytes()[..],
@@ -131,37 +123,17 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64, luks: Option<&Lu
         &8_u32.to_be_bytes(),
         &size.to_be_bytes(),
         &encryption.unwrap_or_default(),
-        // End of the header extensions.
-        &[0; 8],
     ]
     .concat();
-    let name = if below.is_empty() {
-        0
-    } else {
-        u64::from(HEADER) + extensions.len() as u64
+    let header = Header {
+        size,
+        l1_cluster: layout.first_level,
+        refcount_table_clusters: 1..layout.counts,
+        is_luks: luks.is_some(),
+        extensions: &extensions,
+        backing_file: below,
     };
-    [
-        &b"QFI\xfb"[..],
-        &3_u32.to_be_bytes(),
-        &name.to_be_bytes(),
-        &(below.len() as u32).to_be_bytes(),
-        &CLUSTER.ilog2().to_be_bytes(),
-        &size.to_be_bytes(),
-        // The encryption method.
-        &luks.map_or(0_u32, |_| 2).to_be_bytes(),
-        &(tables as u32).to_be_bytes(),
-        &(layout.first_level * CLUSTER).to_be_bytes(),
-        &CLUSTER.to_be_bytes(),
-        &((layout.counts - 1) as u32).to_be_bytes(),
-        // No snapshots, and no features.
-        &[0; 4 + 8 + 8 + 8 + 8],
-        // 16-bit refcounts.
-        &4_u32.to_be_bytes(),
-        &HEADER.to_be_bytes(),
-        extensions.as_slice(),
-        below.as_bytes(),
-    ]
-    .concat()
+    header.encode()
 }
 
 /// Writes an overlay of `size` bytes into an empty file. Holes become zero clusters, and the rest stays unallocated.
@@ -208,7 +180,7 @@ pub fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>], luks: Op
     file.write_all_at(&counts, layout.counts * CLUSTER)?;
     let of_counts = (layout.counts..layout.first_level).flat_map(|cluster| (cluster * CLUSTER).to_be_bytes());
     file.write_all_at(&of_counts.collect::<Vec<_>>(), CLUSTER)?;
-    file.write_all_at(&header(size, below, &layout, tables, luks), 0)?;
+    file.write_all_at(&header(size, below, &layout, luks), 0)?;
     file.set_len(end * CLUSTER)
 }
 
