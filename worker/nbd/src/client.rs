@@ -20,6 +20,8 @@ use super::wire::{self, Command, Request, broken};
 const STATUS_SPAN: u64 = 1 << 30;
 /// Most bytes that one request zeroes: a server that must write the zeros is slow.
 const ZERO_SPAN: u64 = 256 << 20;
+/// A multiple of every minimum block size.
+const SMALL_READ: u32 = 256 << 10;
 /// Connections to a server that permits several.
 pub const CONNECTIONS: usize = 2;
 
@@ -62,6 +64,7 @@ pub struct NbdClient {
     connections: Vec<Connection>,
     next: AtomicUsize,
     permits: Arc<Semaphore>,
+    has_small_reads: bool,
 }
 
 impl std::fmt::Debug for NbdClient {
@@ -120,7 +123,15 @@ impl NbdClient {
             connections,
             next: AtomicUsize::new(0),
             permits: Arc::new(Semaphore::new(options.in_flight.max(1))),
+            has_small_reads: false,
         })
+    }
+
+    /// Splits reads for a QEMU that also serves a guest. The guest's writes then wait less, and QEMU reuses its buffers.
+    /// Ceph has a high cost for each request, so it is faster without this.
+    #[doc(hidden)]
+    pub fn use_small_reads(&mut self) {
+        self.has_small_reads = true;
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -167,7 +178,10 @@ impl NbdClient {
     }
 
     async fn read_aligned(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, NbdError> {
-        let max = self.export.blocks.max as usize;
+        let max = match self.has_small_reads {
+            true => self.export.blocks.max.min(SMALL_READ),
+            false => self.export.blocks.max,
+        } as usize;
         if buffer.len() <= max {
             return self.read_once(offset, buffer).await;
         }
@@ -330,9 +344,14 @@ impl NbdClient {
         // Every request in flight has a timeout, so this wait is bounded.
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
         let connection = &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
+        // Otherwise QEMU would look for holes before each small read.
+        let is_unfragmented = matches!(command, Command::Read)
+            && self.has_small_reads
+            && self.export.is_structured
+            && self.export.flags.can_read_unfragmented();
         let request = Request {
             command,
-            flags: 0,
+            flags: if is_unfragmented { wire::DONT_FRAGMENT } else { 0 },
             cookie: 0,
             offset: at.offset,
             length: at.length as u32,

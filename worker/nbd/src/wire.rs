@@ -53,11 +53,15 @@ pub(super) const NO_ZEROES: u16 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flags(pub(super) u16);
 
+/// The flag of a read whose answer must be one chunk.
+pub(super) const DONT_FRAGMENT: u16 = 1 << 2;
+
 impl Flags {
     const HAS_FLAGS: u16 = 1 << 0;
     const READ_ONLY: u16 = 1 << 1;
     const FLUSH: u16 = 1 << 2;
     const WRITE_ZEROES: u16 = 1 << 6;
+    const SEND_DF: u16 = 1 << 7;
     const MULTI_CONN: u16 = 1 << 8;
 
     const fn has(self, flag: u16) -> bool {
@@ -74,6 +78,10 @@ impl Flags {
 
     pub(super) const fn can_write_zeroes(self) -> bool {
         self.has(Self::WRITE_ZEROES)
+    }
+
+    pub(super) const fn can_read_unfragmented(self) -> bool {
+        self.has(Self::SEND_DF)
     }
 
     /// Several connections see one another's writes after a flush.

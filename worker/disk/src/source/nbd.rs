@@ -53,7 +53,12 @@ pub struct NbdSource {
 impl NbdSource {
     /// Connects to a point-in-time export. The caller checks after the last read that it still is one. `path` is for messages.
     pub async fn snapshot(socket: &Path, options: &NbdOptions, path: &Path) -> Result<Self, SourceError> {
-        Self::new(NbdClient::connect(socket, options).await, path)
+        let mut source = Self::new(NbdClient::connect(socket, options).await, path)?;
+        // The exports of Ceph never have this option.
+        if options.allocation {
+            source.client.use_small_reads();
+        }
+        Ok(source)
     }
 
     /// Opens an NBD address. The protocol does not show other clients' writes, so a writable export counts as in use.
@@ -76,6 +81,9 @@ impl NbdSource {
             false => NbdClient::connect_tcp(&server, &options).await,
         };
         let mut source = Self::new(client, &path)?;
+        if server.starts_with('/') {
+            source.client.use_small_reads();
+        }
         source.may_change = !source.client.is_read_only();
         if source.may_change && !spec.allow_live {
             return Err(SourceError::InUse {

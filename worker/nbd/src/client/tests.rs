@@ -431,3 +431,17 @@ async fn an_error_of_the_server_fails_its_request_only() {
     assert_eq!(error.kind(), Kind::Full);
     assert_eq!(second.unwrap(), [7; 16][..]);
 }
+
+#[tokio::test]
+async fn small_reads_return_the_same_bytes_in_more_requests() {
+    let bytes = some_bytes(4 * SMALL_READ as usize + 512);
+    for (is_small, requests) in [(false, 1), (true, 5)] {
+        let disk = Arc::new(Disk::new(bytes.clone()));
+        let mut client = client(&disk, 2).await;
+        if is_small {
+            client.use_small_reads();
+        }
+        assert!(client.read(0, BytesMut::zeroed(bytes.len())).await.unwrap() == bytes);
+        assert_eq!(disk.reads.load(Ordering::Relaxed), requests);
+    }
+}

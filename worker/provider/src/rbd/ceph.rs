@@ -294,6 +294,7 @@ impl Ceph {
         command
             .args(snapshot.map(|_| "--read-only"))
             .arg(self.node(image, snapshot))
+            .envs(tresor_worker_disk::qemu::REUSE_BUFFERS)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         let mut export = Running(command.spawn().map_err(|error| not_started("qemu-nbd", &error))?);

@@ -208,16 +208,22 @@ impl Rbd {
             ceph.rbd(&["snap", "create", "--no-progress", &format!("{image}@{mark}")])?;
             let snapshots = ceph.snapshots(image)?;
             let named = |name: &str| snapshots.iter().find(|snapshot| snapshot.name == name).cloned();
+            // Each tool of Ceph needs a tenth of a second to connect.
+            let (identity, export) = std::thread::scope(|scope| {
+                let identity = scope.spawn(|| ceph.identity(image));
+                let export = ceph.export(image, Some(mark), &at.to_string());
+                (identity.join().expect("it does not panic"), export)
+            });
             Ok(Disk {
                 image: (*image).to_owned(),
-                identity: ceph.identity(image)?,
+                identity: identity?,
                 snapshot: named(mark)
                     .ok_or_else(|| ProviderError::retry(format!("somebody has removed the new snapshot of {image}")))?,
                 // ◆ Somebody may have removed the parent's snapshot and made it again. The diff would then lack the writes in between.
                 parent: parent
                     .and_then(|parent| named(&parent.mark).filter(|snapshot| parent.token[*image] == snapshot.id)),
                 diffs: BTreeMap::new(),
-                _export: ceph.export(image, Some(mark), &at.to_string())?,
+                _export: export?,
             })
         })?;
         let disks = self.disks.iter().enumerate().map(|(at, disk)| {
