@@ -124,6 +124,8 @@ fn open(path: &Path, options: &Options) -> Result<Rocks, StoreError> {
 fn database() -> Options {
     let mut options = Options::default();
     options.set_max_open_files(OPEN_FILES);
+    // By default, each table starts 15 threads, and every command of a home waits for that.
+    options.set_max_file_opening_threads(1);
     options.set_max_background_jobs(2);
     options.set_max_total_wal_size(WAL_BYTES);
     options.set_bytes_per_sync(1 << 20);

@@ -96,15 +96,28 @@ pub async fn report_scans(
         tokio::select! {
             () = tokio::time::sleep(EVERY.max(took * REST)) => {}
             () = changed.notified() => {}
-            () = new_definition(hypervisor, defined_at, took), if defined_at.is_some() => {}
+            () = new_definition(hypervisor, defined_at, &known, took), if defined_at.is_some() => {}
         }
     }
 }
 
 /// Waits until a VM is defined, because its owner may want to protect it at once. The first `pause` keeps a busy host from scanning all the time.
-async fn new_definition(hypervisor: &dyn Hypervisor, known: Option<SystemTime>, pause: Duration) {
+///
+/// libvirt also rewrites a definition during each backup. So only a change of the list counts, or each backup would cause a scan of all VMs.
+async fn new_definition(
+    hypervisor: &dyn Hypervisor,
+    mut changed_at: Option<SystemTime>,
+    known: &BTreeMap<MachineId, DiscoveredVm>,
+    pause: Duration,
+) {
     tokio::time::sleep(EVERY.min(pause * 5)).await;
-    while hypervisor.definitions_changed_at() == known {
+    let is_known =
+        |machines: Vec<MachineId>| machines.len() == known.len() && machines.iter().all(|id| known.contains_key(id));
+    loop {
+        let before = std::mem::replace(&mut changed_at, hypervisor.definitions_changed_at());
+        if before != changed_at && !hypervisor.machines().await.is_ok_and(is_known) {
+            return;
+        }
         tokio::time::sleep(DEFINITIONS_POLL).await;
     }
 }

@@ -1,7 +1,9 @@
 //! Keeps a few `virsh` shells open. A backup asks libvirt dozens of times, and starting `virsh` costs more than all its other work.
 //!
-//! A shell has no exit status for a command. So it runs only queries, which are repeated alone after any error,
-//! and QMP commands, whose answers prove their result.
+//! A shell has no exit status for a command. So it runs only commands whose result is known without one:
+//! - Queries are repeated alone after any error.
+//! - The answer to a QMP command proves its result.
+//! - The guard polls a backup job after its start and its abort, whatever these commands have reported.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -26,6 +28,7 @@ const QUERIES: [&str; 11] = [
     "secret-dumpxml",
     "secret-list",
 ];
+const JOB_COMMANDS: [&str; 2] = ["backup-begin", "domjobabort"];
 const QMP: &str = "qemu-monitor-command";
 
 /// Each idle shell needs about 3 MB of its own.
@@ -91,7 +94,8 @@ impl Shells {
             .iter()
             .flat_map(|word| word.bytes())
             .all(|byte| matches!(byte, b' '..=b'~') && byte != b'\'');
-        if !is_plain || !is_qmp && !QUERIES.contains(words.first()?) {
+        let is_query = QUERIES.contains(words.first()?);
+        if !is_plain || !(is_qmp || is_query || JOB_COMMANDS.contains(words.first()?)) {
             return None;
         }
         let mut idle = lock(&self.0).pop();
@@ -104,9 +108,10 @@ impl Shells {
             .await
             .unwrap_or_else(|error| format!("error: virsh has ended: {error}"));
         if let Some(error) = text.lines().rev().find_map(|line| Some(line.split_once("error: ")?.1)) {
-            return is_qmp.then(|| {
+            // After a restart of libvirt, the shell reports its new connection as an error, and then runs the command.
+            return (!is_query).then(|| {
                 text.lines()
-                    .find(|line| line.starts_with('{'))
+                    .find(|line| line.starts_with('{') || *line == "Backup started")
                     .map(str::to_owned)
                     .ok_or_else(|| error.to_owned())
             });
