@@ -167,8 +167,12 @@ impl<B: ReusableBuffer> Pool<B> {
 
     /// An empty buffer with the pool's capacity.
     pub fn take(&self) -> B {
-        let idle = self.state().idle.pop();
-        idle.unwrap_or_else(|| B::with_capacity(self.capacity))
+        self.take_idle().unwrap_or_else(|| B::with_capacity(self.capacity))
+    }
+
+    /// The buffer that was returned last, if any is idle.
+    pub(crate) fn take_idle(&self) -> Option<B> {
+        self.state().idle.pop()
     }
 
     /// Returns a buffer, whatever it contains. A buffer that grew is freed, so the pool's memory stays the same.

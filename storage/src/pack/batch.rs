@@ -62,6 +62,14 @@ impl Sealing {
         self.sealed.lock().expect("no panic while held")
     }
 
+    /// Copies the encrypted bytes into `buffer`, and returns their former memory. Panics if a batch is missing, so that the length differs.
+    pub(super) fn move_to(&self, buffer: &mut BytesMut, length: usize) -> BytesMut {
+        let object = &mut self.sealed().object;
+        assert_eq!(object.len(), length, "all batches are sealed before their pack moves");
+        buffer.extend_from_slice(object);
+        std::mem::replace(object, buffer.split())
+    }
+
     /// Takes the pack's bytes and their hash. Panics if a batch is missing, so that the length differs.
     pub(super) fn take(&self, length: usize) -> (BytesMut, blake3::Hash) {
         let Sealed { object, hash, .. } = std::mem::take(&mut *self.sealed());
@@ -114,6 +122,16 @@ mod tests {
         (builder, places, batches)
     }
 
+    fn assert_whole(keyring: &Keyring, object: &[u8], places: &[PlacedFrame]) {
+        PackShape::check(VAULT, pack(), object).unwrap();
+        let keys = PackKeys::from_header(keyring, VAULT, pack(), object).unwrap();
+        for (n, placed) in (0..).zip(places) {
+            let frame = &object[placed.offset as usize..][..placed.length as usize];
+            let chunk = open_pieces(&keys, FrameKind::Data, frame).unwrap().at(0).unwrap();
+            assert!(chunk == vec![n; CHUNK], "frame {n}");
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
@@ -127,13 +145,7 @@ mod tests {
             batches.sort_by_key(|(turn, _)| *turn);
             batches.into_iter().for_each(|(_, batch)| batch.seal());
             let object = builder.finish().unwrap().object;
-            PackShape::check(VAULT, pack(), &object).unwrap();
-            let keys = PackKeys::from_header(&keyring, VAULT, pack(), &object).unwrap();
-            for (n, placed) in (0..).zip(places) {
-                let frame = &object[placed.offset as usize..][..placed.length as usize];
-                let chunk = open_pieces(&keys, FrameKind::Data, frame).unwrap().at(0).unwrap();
-                prop_assert!(chunk == vec![n; CHUNK], "frame {}", n);
-            }
+            assert_whole(&keyring, &object, &places);
         }
     }
 
@@ -154,6 +166,20 @@ mod tests {
         assert_eq!((object.as_ptr(), object.capacity()), (start, PACK_ROOM));
         pool.give(object);
         assert_eq!(pool.take().as_ptr(), start);
+    }
+
+    #[test]
+    fn a_pack_that_moves_ends_in_its_new_buffer_and_gives_the_old_one_back() {
+        let (pool, keyring) = (Pool::<BytesMut>::new(PACK_ROOM, 2), Keyring::generate());
+        let (old, new) = (pool.take(), pool.take());
+        let starts = (old.as_ptr(), new.as_ptr());
+        let (mut builder, places, batches) = fill(&keyring, old);
+        batches.into_iter().for_each(Batch::seal);
+        let old = builder.move_to(new);
+        let object = builder.finish().unwrap().object;
+        assert_eq!((old.as_ptr(), object.as_ptr()), starts);
+        assert_eq!((old.capacity(), object.capacity()), (PACK_ROOM, PACK_ROOM));
+        assert_whole(&keyring, &object, &places);
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl PackBuilder {
         })
     }
 
-    fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         self.offset + self.rest.len()
     }
 
@@ -177,6 +177,14 @@ impl PackBuilder {
             frames: std::mem::take(&mut self.laid),
             pack: Arc::clone(&self.sealing),
         }
+    }
+
+    /// Continues in another empty buffer, and returns the former one. Panics if a taken batch is not sealed yet.
+    pub(crate) fn move_to(&mut self, mut buffer: BytesMut) -> BytesMut {
+        let mut former = self.sealing.move_to(&mut buffer, self.offset);
+        buffer.extend_from_slice(&self.rest);
+        former.unsplit(std::mem::replace(&mut self.rest, buffer));
+        former
     }
 
     /// Encrypts the frames that no batch has taken, and adds footer and trailer. Panics if a taken batch is not sealed yet.

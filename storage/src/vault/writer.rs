@@ -16,7 +16,7 @@ use super::context::Vault;
 use super::names;
 use super::uploads::Uploads;
 use crate::backend::BackendError;
-use crate::bounds::PACKS_IN_FLIGHT;
+use crate::bounds::{PACK_TARGET, PACKS_IN_FLIGHT};
 use crate::buffers::Pool;
 use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId, Writer};
@@ -66,6 +66,24 @@ struct StoredPack {
 /// How long a writer waits for an upload to free a buffer, before it allocates its last one. A fast store then needs a third less memory.
 const BUFFER_WAIT: Duration = Duration::from_millis(200);
 
+/// A pack of this length waits for the main buffer, while the budget for such waits lasts.
+const SPARE_MAX: usize = PACK_TARGET / 4;
+/// That budget begins with this time, and grows by a share of the writer's age.
+const SPARE_WAIT: Duration = Duration::from_millis(100);
+const SPARE_WAIT_SHARE: f64 = 0.03;
+
+/// The time that a writer may lose to keep its spare buffer small.
+struct WaitBudget {
+    begun: tokio::time::Instant,
+    spent: Duration,
+}
+
+impl WaitBudget {
+    fn left(&self) -> Duration {
+        (SPARE_WAIT + self.begun.elapsed().mul_f64(SPARE_WAIT_SHARE)).saturating_sub(self.spent)
+    }
+}
+
 /// Writes the packs of one session's part.
 pub struct PackWriter {
     vault: Arc<Vault>,
@@ -83,6 +101,10 @@ pub struct PackWriter {
     buffers: Arc<Pool<BytesMut>>,
     /// Set once [`BUFFER_WAIT`] has expired.
     has_last_buffer: bool,
+    /// The open pack began during an upload, so it is not in the buffer of the pack before it.
+    is_in_spare_buffer: bool,
+    /// `None` once the store has proven too slow.
+    spare_wait: Option<WaitBudget>,
     uploads: Arc<Uploads>,
     putting: FuturesUnordered<JoinHandle<Result<StoredPack>>>,
     index_segment: IndexSegmentBuilder,
@@ -106,6 +128,11 @@ impl PackWriter {
             puts_max: PACKS_IN_FLIGHT,
             buffers: Pool::new(PACK_ROOM, PACKS_IN_FLIGHT + 1),
             has_last_buffer: false,
+            is_in_spare_buffer: false,
+            spare_wait: Some(WaitBudget {
+                begun: tokio::time::Instant::now(),
+                spent: Duration::ZERO,
+            }),
             uploads: Arc::default(),
             putting: FuturesUnordered::new(),
             index_segment: IndexSegmentBuilder::default(),
@@ -167,13 +194,58 @@ impl PackWriter {
             let buffer = self.buffers.take();
             self.open = Some(PackBuilder::in_buffer(&self.vault.keyring, self.vault.id, id, buffer)?);
             self.next_pack += 1;
+            self.is_in_spare_buffer = !self.putting.is_empty();
         }
+        self.leave_spare_buffer().await?;
         let pack = self.open.as_mut().expect("just opened");
         let placed = pack.place(kind, table, ids, coded)?;
         if let Some(batch) = pack.take_batch() {
             self.sealing.spawn_blocking(|| batch.seal());
         }
         Ok(placed)
+    }
+
+    /// Moves a young pack into the buffer that the last upload has freed.
+    ///
+    /// Only written pages take memory. So with a fast store, the spare buffer takes a quarter of its size.
+    /// A slower store soon exhausts the budget, and the writer then fills whole buffers during uploads.
+    async fn leave_spare_buffer(&mut self) -> Result<()> {
+        let Some(left) = self
+            .spare_wait
+            .as_ref()
+            .filter(|_| self.is_in_spare_buffer)
+            .map(WaitBudget::left)
+        else {
+            return Ok(());
+        };
+        if self.open.as_ref().is_some_and(|pack| pack.length() >= SPARE_MAX) {
+            let begun = tokio::time::Instant::now();
+            let ended = tokio::time::timeout(left, self.next_put()).await;
+            self.spare_wait.take_if(|budget| {
+                budget.spent += begun.elapsed();
+                ended.is_err()
+            });
+            if let Ok(Some(stored)) = ended {
+                self.settle(stored?).await?;
+            }
+        }
+        if self.putting.is_empty() {
+            self.is_in_spare_buffer = false;
+            self.all_sealed().await?;
+            if let Some(pack) = &mut self.open
+                && let Some(freed) = self.buffers.take_idle()
+            {
+                self.buffers.give(pack.move_to(freed));
+            }
+        }
+        Ok(())
+    }
+
+    async fn all_sealed(&mut self) -> Result<()> {
+        while let Some(ended) = self.sealing.join_next().await {
+            finished(ended).ok_or(VaultError::Stopped)?;
+        }
+        Ok(())
     }
 
     /// Starts uploading the open pack, however small, because others wait for its pieces. Reports errors of earlier uploads.
@@ -188,9 +260,7 @@ impl PackWriter {
         while self.backlog().is_behind {
             self.settle_one().await?;
         }
-        while let Some(ended) = self.sealing.join_next().await {
-            finished(ended).ok_or(VaultError::Stopped)?;
-        }
+        self.all_sealed().await?;
         // Take the pack only now. If the caller cancels during the waits above, the pack must stay, because leaves reference its frames.
         let pack = self.open.take().expect("it was there before the waits").finish()?;
         let (vault, index, session) = (Arc::clone(&self.vault), Arc::clone(&self.index), self.session);
@@ -367,23 +437,48 @@ mod tests {
     use crate::index::MemoryIndex;
     use crate::keys::Keyring;
 
+    fn writer(delay: Duration) -> PackWriter {
+        let store = Faulty::new(Memory::new(), 0).rule(Rule::always(Fault::Slow(delay)));
+        let vault = Vault::new(
+            VaultId([1; 16]),
+            Profile::default(),
+            Arc::new(store),
+            Keyring::generate(),
+        );
+        let session = IndexSession {
+            cluster: ClusterId(1),
+            session: SessionId(1),
+            start_epoch: 0,
+        };
+        let writer = Writer::new(session.cluster, session.session, PartId(1));
+        PackWriter::new(Arc::new(vault), Arc::new(MemoryIndex::new()), session, writer)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_slow_store_fills_the_spare_buffer() {
+        const FRAME: usize = 40 << 10;
+        let mut noise = vec![0; FRAME];
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        for (delay, fills) in [(SPARE_WAIT / 4, false), (SPARE_WAIT * 4, true)] {
+            let (mut packs, begun) = (writer(delay), tokio::time::Instant::now());
+            packs.place_nodes(&[(ChunkId([0; 32]), vec![0])]).await.unwrap();
+            packs.put_pack().await.unwrap();
+            for number in 1..=SPARE_MAX / FRAME + 3 {
+                packs
+                    .place_nodes(&[(ChunkId([number as u8; 32]), noise.clone())])
+                    .await
+                    .unwrap();
+            }
+            assert_eq!(packs.is_in_spare_buffer, fills);
+            assert!(begun.elapsed() < SPARE_WAIT * 2, "a slow store costs one wait");
+            assert_eq!(Box::pin(packs.finish()).await.unwrap().packs, 2);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn only_a_slow_store_needs_a_third_buffer() {
         for (delay, buffers) in [(BUFFER_WAIT / 4, 2), (BUFFER_WAIT * 4, 3)] {
-            let store = Faulty::new(Memory::new(), 0).rule(Rule::always(Fault::Slow(delay)));
-            let vault = Vault::new(
-                VaultId([1; 16]),
-                Profile::default(),
-                Arc::new(store),
-                Keyring::generate(),
-            );
-            let session = IndexSession {
-                cluster: ClusterId(1),
-                session: SessionId(1),
-                start_epoch: 0,
-            };
-            let writer = Writer::new(session.cluster, session.session, PartId(1));
-            let mut packs = PackWriter::new(Arc::new(vault), Arc::new(MemoryIndex::new()), session, writer);
+            let mut packs = writer(delay);
             let mut most = 0;
             for number in 0..6 {
                 packs

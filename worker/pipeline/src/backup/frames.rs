@@ -25,7 +25,7 @@ use crate::cores::Cores;
 /// Length of the packer's queue of frames and segments: enough to keep all cores compressing, while memory stays small.
 /// The packer takes frames in order, so at most this many are compressed while it waits for the first.
 pub(super) fn queue(cores: usize) -> usize {
-    (2 * cores).max(12)
+    (2 * cores).max(8)
 }
 
 /// Space for the table before a frame's chunks: a whole page, so that the chunks are page-aligned.
@@ -33,7 +33,7 @@ const HEAD: usize = 4096;
 
 /// How many segments may stay in memory for frames that wait for a core. About one frame waits for each core, and a segment fills four.
 fn loans(cores: usize) -> usize {
-    (cores / 4 + 2).min(6)
+    (cores / 3 + 1).min(6)
 }
 
 /// The chunks of a frame that is being filled.

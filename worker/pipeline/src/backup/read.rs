@@ -74,10 +74,15 @@ pub(super) struct Lane {
     pub(super) look: Option<UnfinishedCheck>,
 }
 
+/// Each disk needs two segments of memory, so few cores read few disks. The second disk makes up for a slow one.
+fn disks_at_once(cores: usize) -> usize {
+    (cores / 2 + 1).clamp(2, DISKS_AT_ONCE)
+}
+
 /// Segments in flight per disk. The total is cores + 2: one on each core, one being read, and one waiting.
 /// Each disk has at least two, so that a slow disk reads the next segment while one is being cut.
 fn ahead(cores: usize, disks: usize) -> usize {
-    let lanes = disks.clamp(1, DISKS_AT_ONCE);
+    let lanes = disks.clamp(1, disks_at_once(cores));
     (cores.max(1) + 2).div_ceil(lanes).max(2)
 }
 
@@ -97,7 +102,7 @@ pub(super) async fn read_disks(
             steps.map_ok(move |read| (disk, read)).boxed()
         })
         .collect();
-    let mut steps = stream::iter(each).flatten_unordered(DISKS_AT_ONCE);
+    let mut steps = stream::iter(each).flatten_unordered(disks_at_once(cores));
     let mut deferrals: Vec<Deferrals> = lanes.iter().map(|_| Deferrals::default()).collect();
     while let Some(read) = steps.next().await {
         let (disk, read) = read?;
@@ -246,5 +251,6 @@ mod tests {
         assert_eq!(ahead(16, 3), 6);
         assert_eq!(ahead(2, 100), 2);
         assert_eq!(ahead(0, 0), 3);
+        assert_eq!([1, 2, 4, 64].map(disks_at_once), [2, 2, 3, DISKS_AT_ONCE]);
     }
 }
