@@ -378,3 +378,34 @@ fn only_an_upgraded_vault_stores_single_grains() {
     site.json(&["restore", "db", "--to", &site.text("back.img")]);
     assert!(std::fs::read(site.path("back.img")).unwrap() == bytes);
 }
+
+#[test]
+fn a_new_vault_has_the_chosen_format() {
+    let site = Site::new();
+    site.says(&["vault", "create", "main", "--format", "3"], 2, &["--format"]);
+    site.json(&["vault", "create", "main"]);
+    let store = format!("file://{}", site.text("db-store"));
+    site.json(&["vault", "create", "db", "--format", "2", "--store", &store]);
+    assert_eq!(site.json(&["vault", "show", "main"])["format"], 1);
+    assert_eq!(site.json(&["vault", "show", "db"])["format"], 2);
+}
+
+#[test]
+fn small_writes_bring_the_advice_of_format_2_once() {
+    let site = Site::new();
+    let is_advised = |bytes: &[u8]| {
+        let ran = site.run(&["backup", &site.file("db.img", bytes)]);
+        assert_eq!(ran.code, 0, "{ran}");
+        ran.to_string().contains("vault format 2")
+    };
+    assert!(!is_advised(&noise(1, 20 << 20)));
+    let mut bytes = noise(2, 20 << 20);
+    assert!(!is_advised(&bytes), "all data are new");
+    for expected in [true, false] {
+        bytes
+            .iter_mut()
+            .step_by(41_000)
+            .for_each(|byte| *byte = byte.wrapping_add(1));
+        assert_eq!(is_advised(&bytes), expected);
+    }
+}

@@ -148,7 +148,9 @@ def post(path, **fields):
 def long_cluster():
     _, fingerprint = start_cluster(one={})
     start_console(fingerprint)
-    create_vaults("far", "next", "legal")
+    create_vaults("far", "next")
+    tresor("vault", "create", "legal", "--store", f"file://{Path.cwd()}/legal", "--format", "2")
+    assert [tresor("vault", "show", name)["format"] for name in ("far", "legal")] == [1, 2]
     copies = ["--copy-to", "far", "--copy-retention", "last 9"]
     tresor("policy", "create", "gold", "--retention", "last 1", *copies, "--yes")
     protect("--policy", "gold", "--worker", "one")

@@ -118,6 +118,11 @@ pub struct VaultCreateArgs {
     #[arg(long, value_parser = one_of(&PROFILES), default_value = "grain-32k")]
     pub profile: Profile,
 
+    /// The vault's format. Format 2 stores small writes, such as those of databases, in less space, but early versions
+    /// of Tresor cannot open it. `tresor vault upgrade` changes 1 to 2 later
+    #[arg(long, value_name = "1|2", value_parser = clap::value_parser!(u32).range(1..=2), default_value_t = 1)]
+    pub format: u32,
+
     /// A label for the region of the store; with several stores one for each, in the same order
     #[arg(long, value_name = "LABEL")]
     pub region: Vec<String>,

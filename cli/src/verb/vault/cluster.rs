@@ -32,7 +32,7 @@ pub(crate) struct VaultOutput {
     url: String,
     region: Option<String>,
     profile: String,
-    /// Absent unless the cluster knows of an upgrade.
+    /// `vault show` names each format that the cluster knows. Other commands name only format 2.
     #[serde(skip_serializing_if = "Option::is_none")]
     format: Option<u32>,
     state: String,
@@ -126,7 +126,12 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::List => list(app, cluster).await,
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;
-            let shown = VaultOutput::from(vault);
+            let format = super::upgrade::known_format(&vault);
+            if format.is_none() && vault.claim > 1 {
+                app.screen
+                    .note("the cluster has not read this vault's format yet; `tresor vault key list` reads it");
+            }
+            let shown = VaultOutput { format, ..vault.into() };
             Ok(app.screen.answer(&shown, || shown.text(app.now)))
         }
         VaultVerb::Quota { name, bytes } => {
@@ -216,7 +221,7 @@ async fn create(app: &App, cluster: &Cluster, args: VaultCreateArgs) -> Result<A
         managed: key_slots::for_new_vault(app),
         ..Default::default()
     };
-    make(app, cluster, request, further, "make").await
+    make(app, cluster, request, further, Some(args.format), "make").await
 }
 
 async fn take_over(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer, CliError> {
@@ -234,7 +239,7 @@ async fn take_over(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<A
         managed,
         ..Default::default()
     };
-    make(app, cluster, request, Vec::new(), "take over").await
+    make(app, cluster, request, Vec::new(), None, "take over").await
 }
 
 async fn make(
@@ -242,6 +247,7 @@ async fn make(
     cluster: &Cluster,
     request: CreateVaultRequest,
     further: Vec<StoreAddition>,
+    format: Option<u32>,
     verb: &str,
 ) -> Result<Answer, CliError> {
     let name = human::plain(&request.name);
@@ -251,6 +257,7 @@ async fn make(
     };
     made.await.doing(|| format!("could not {verb} vault {name}"))?;
     join_all(app, cluster, &name, further).await?;
+
     let vault = Box::pin(key_slots::settled(app, cluster, &name)).await?;
     for warning in super::lifecycle::warnings(&vault)
         .into_iter()
@@ -259,6 +266,10 @@ async fn make(
     {
         app.screen.say(&format!("warning: {warning}"));
     }
+    let vault = match format {
+        Some(2) => super::upgrade::new_in_cluster(app, cluster, &vault).await?,
+        _ => vault,
+    };
     let shown = VaultOutput::from(vault);
     Ok(app.screen.answer(&shown, || {
 if let Some(manager) = app.secrets.key_manager().filter(|_| app.secrets.key_file().is_none()) { return format!("the cluster now has vault {name} at {}; key manager {manager} opens it", shown.url); }

@@ -49,7 +49,7 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
     let new = NewVault {
         profile: args.profile,
         region: args.region_of(0),
-        passphrase,
+        passphrase: passphrase.clone(),
     };
     let making = Box::pin(make(app, &home, name, new));
     let made = making.await;
@@ -63,6 +63,7 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
         warnings.extend(super::lifecycle::warnings(&vault));
         warnings.extend(super::key_slots::warnings(&vault));
     }
+
     let shown = Created {
         vault: entry.name,
         id: entry.id.to_string(),
@@ -79,6 +80,15 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
         app.screen.say(&format!("warning: {warning}"));
     }
     app.screen.note(&kit_advice(&shown.vault));
+    if args.format == 2 {
+        let requested = RequestedUnlock(passphrase);
+        let unlock: &dyn UnlockSource = if app.secrets.key_manager().is_some() {
+            &app.secrets
+        } else {
+            &requested
+        };
+        Box::pin(super::upgrade::new_in_home(app, &home, name, unlock)).await?;
+    }
     Ok(app.screen.answer(&shown, || {
         format!("made vault {} at {}; a {} opens it", shown.vault, shown.url, shown.key)
     }))

@@ -52,9 +52,7 @@ struct VaultOutput {
     url: String,
     header_hash: String,
     profile: String,
-    /// Absent before an upgrade.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    format: Option<u32>,
+    format: u32,
     redundancy: &'static str,
     created_at: String,
     created_by: String,
@@ -106,7 +104,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         url: vault.url.clone(),
         header_hash: hex(&vault.header_hash),
         profile: header.profile.clone(),
-        format: vault.keys.keyring.is_upgraded.then_some(2),
+        format: if vault.keys.keyring.is_upgraded { 2 } else { 1 },
         redundancy: header.redundancy.word(),
         created_at: header.created_at.clone(),
         created_by: header.created_by.clone(),
@@ -169,7 +167,7 @@ fn text(shown: &VaultOutput, now: Timestamp) -> String {
             "made",
             format!("{} by {}", shown.created_at, human::plain(&shown.created_by)),
         ),
-        ("profile", profile_text(&shown.profile, shown.format)),
+        ("profile", profile_text(&shown.profile, Some(shown.format))),
         ("redundancy", shown.redundancy.to_owned()),
         ("written by", held),
         (

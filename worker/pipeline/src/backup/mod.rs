@@ -12,13 +12,15 @@
 //! The rest handles special cases. `deferred` waits for chunks that other sessions are storing. `revalidate` repeats lookups after
 //! index slots have moved. `damage` tracks damaged locations. `undeclared` refuses disks of ambiguous format, and `unfinished` refuses
 //! half-restored disks. `attachments` stores small files with a point. `level` chooses the compression level.
-//! `patch` and `grain_cache` store small writes in a vault of format 2. `point_source` and `point_copy` back up a point again.
+//! `patch` and `grain_cache` store small writes in a vault of format 2, and `format_advice` recommends that format.
+//! `point_source` and `point_copy` back up a point again.
 
 pub mod attachments;
 mod cached_fingerprint;
 mod damage;
 mod deferred;
 mod flight;
+mod format_advice;
 mod frames;
 mod grain_cache;
 mod helpers;
@@ -37,6 +39,7 @@ mod refill;
 mod revalidate;
 mod scrambled;
 mod segment;
+mod segment_buffers;
 mod step;
 mod undeclared;
 mod unfinished;

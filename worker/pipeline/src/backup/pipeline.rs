@@ -1,6 +1,7 @@
 //! One backup from its session to its commit.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,9 @@ use super::ranges::Ranges;
 use super::read::Lane;
 use super::revalidate::{self, NewDisk, RevalidationContext};
 use super::write_pipeline::{WritePipeline, writer_of};
-use super::{BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, undeclared, unfinished};
+use super::{
+    BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, format_advice, undeclared, unfinished,
+};
 use crate::control::stores::put_manifest;
 use crate::control::{Commit, ControlError, OpenSession, Session};
 use crate::disk_attributes;
@@ -88,7 +91,7 @@ async fn make(
     session: Session,
     uploads: &Arc<Uploads>,
 ) -> Result<BackupOutcome, WorkerError> {
-    let warnings = undeclared::check(engine, &request).await?;
+    let mut warnings = undeclared::check(engine, &request).await?;
     let vault = &engine.vault;
     let line = WritePipeline::new(
         (&engine.reader, &engine.index, &engine.damage),
@@ -199,6 +202,18 @@ async fn make(
         bytes_new: counts.bytes_new,
         bytes_stored: counts.bytes_stored,
     };
+    // A repair also stores chunks with their old bounds.
+    if let Some(cache) = engine
+        .grain_cache
+        .as_ref()
+        .filter(|_| !vault.keyring.is_upgraded && line.damage.is_empty())
+    {
+        let bytes = lanes
+            .iter()
+            .map(|lane| lane.context.slightly_changed.load(Ordering::Relaxed))
+            .sum();
+        warnings.extend(format_advice::once(cache, vault.id, bytes, counts.bytes_new).await);
+    }
     commit(&moves, &manifest, &mut counts, &warnings).await?;
     Ok(BackupOutcome {
         manifest,

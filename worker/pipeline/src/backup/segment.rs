@@ -3,8 +3,8 @@
 mod patching;
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures::future::join;
@@ -28,51 +28,10 @@ use super::cached_fingerprint;
 use super::damage::KnownDamage;
 use super::grain_cache::GrainCache;
 use super::plan::SegmentAction;
+use super::segment_buffers::BufferPool;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
 use crate::error::WorkerError;
-
-/// Reusable segment buffers. Fresh ones would fault on every page.
-#[derive(Debug, Default)]
-pub(super) struct BufferPool {
-    free: Mutex<Vec<BytesMut>>,
-}
-
-impl BufferPool {
-    fn take(self: &Arc<Self>, length: usize) -> Pooled {
-        let buffer = self.free.lock().expect("no panic while held").pop();
-        let mut buffer = buffer.unwrap_or_else(|| tresor_worker_disk::source::buffer(SEGMENT as usize));
-        buffer.resize(SEGMENT as usize, 0);
-        Pooled {
-            buffer,
-            length,
-            pool: Arc::clone(self),
-        }
-    }
-}
-
-/// A buffer that returns to the pool when its last slice is dropped.
-struct Pooled {
-    buffer: BytesMut,
-    length: usize,
-    pool: Arc<BufferPool>,
-}
-
-impl AsRef<[u8]> for Pooled {
-    fn as_ref(&self) -> &[u8] {
-        &self.buffer[..self.length]
-    }
-}
-
-impl Drop for Pooled {
-    fn drop(&mut self) {
-        let buffer = std::mem::take(&mut self.buffer);
-        // A failed read has taken the buffer with it.
-        if buffer.capacity() >= SEGMENT as usize {
-            self.pool.free.lock().expect("no panic while held").push(buffer);
-        }
-    }
-}
 
 pub(super) struct DiskContext {
     pub(super) vault: Arc<Vault>,
@@ -91,6 +50,8 @@ pub(super) struct DiskContext {
     pub(super) defers: bool,
     /// The last segment had the parent's fingerprint, so the next one is probably unchanged too.
     pub(super) was_unchanged: AtomicBool,
+    /// New bytes that format 2 would mostly have saved.
+    pub(super) slightly_changed: AtomicU64,
     pub(super) cores: Arc<Cores>,
     pub(super) buffers: Arc<BufferPool>,
     pub(super) progress: Arc<Progress>,
@@ -435,6 +396,8 @@ impl DiskContext {
         };
         if let Some(theirs) = &parents_leaf {
             self.inherit(theirs, &mut leaf.runs).await;
+            let bytes = super::format_advice::slightly_changed(self.vault.profile, theirs, &leaf.runs);
+            self.slightly_changed.fetch_add(bytes, Ordering::Relaxed);
             if let Some(child) = same
                 && leaf.runs.iter().all(|run| !matches!(run, Run::New { .. }))
             {

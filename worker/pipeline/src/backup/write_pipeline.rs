@@ -1,7 +1,7 @@
 //! The stages from segments to durable packs: the frame builder and the packer. Both a backup and a helper's range use them.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -19,7 +19,8 @@ use super::damage::KnownDamage;
 use super::frames::{Frames, queue};
 use super::packer::Packer;
 use super::read::{Lane, ReadError, read_disks};
-use super::segment::{BufferPool, DiskContext};
+use super::segment::DiskContext;
+use super::segment_buffers::BufferPool;
 use super::{BackupDisk, Effort, Steering};
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -91,6 +92,7 @@ impl<'a> WritePipeline<'a> {
             damage: Arc::clone(&self.damage),
             defers: !self.allow_live,
             was_unchanged: AtomicBool::new(false),
+            slightly_changed: AtomicU64::new(0),
             cores: Arc::clone(&self.cores),
             buffers: Arc::clone(&self.buffers),
             progress: Arc::clone(&self.steering.progress),
