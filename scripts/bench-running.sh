@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Compares Tresor with virtnbdbackup on a running VM of a real libvirt: first backup, a night with 1 % changed, and restore.
+# It also measures the fixed cost of a backup, in a home and in a cluster.
 # The VM has the benchmark's disks as qcow2, and no operating system; QEMU's monitor writes for it. It needs root.
 # Usage: bench-running.sh PROGRAM DISKS WORK_FOLDER. ROUNDS=N sets the number of rounds.
 set -euo pipefail
@@ -52,15 +53,35 @@ compare() {
     rm -r a/lib/restored
 }
 
-boot a
-for _ in $(seq "${ROUNDS:-2}"); do
-    devices=
+start_vm() {
+    local devices=
     for disk in 0 1 2; do
-        qemu-img convert -f raw -O qcow2 "$disks/day1/${names[disk]}.raw" "a/lib/libvirt/images/${targets[disk]}.qcow2"
         devices+="<disk type='file'><driver type='qcow2'/><source file='$images/${targets[disk]}.qcow2'/><target dev='${targets[disk]}' bus='virtio'/></disk>"
     done
     echo "<domain type='qemu'><name>vm</name><memory unit='MiB'>192</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>$devices</devices></domain>" >a/lib/vm.xml
     inside a virsh -q "define /var/lib/vm.xml; start vm" >>tool.log
+}
+
+# fixed_cost LABEL COMMAND…: prints the median time of backups that find no change, and the host's mean processor time.
+fixed_cost() {
+    local count=15 ticks begun
+    busy() { awk '/^cpu / { print $2 + $3 + $4 + $7 + $8 }' /proc/stat; }
+    "${@:2}" >>tool.log 2>&1
+    ticks=$(busy)
+    for _ in $(seq $count); do
+        begun=$EPOCHREALTIME
+        "${@:2}" >>tool.log 2>&1
+        echo "[$EPOCHREALTIME, $begun]"
+    done >durations
+    echo "| $1 | $(jq -s 'map(.[0] - .[1]) | sort | .[length / 2 | floor] * 1000 | round' durations) | $((($(busy) - ticks) * 10 / count)) |"
+}
+
+boot a
+for _ in $(seq "${ROUNDS:-2}"); do
+    for disk in 0 1 2; do
+        qemu-img convert -f raw -O qcow2 "$disks/day1/${names[disk]}.raw" "a/lib/libvirt/images/${targets[disk]}.qcow2"
+    done
+    start_vm
     ours 'first backup' backup --machine vm
     theirs 'first backup' virtnbdbackup --domain vm --level full --compress --output /var/lib/theirs
     change
@@ -79,3 +100,14 @@ jq -rs 'def median: sort | (.[(length - 1) / 2 | floor] + .[length / 2 | floor])
     def row($unit; value): .[0][1] as $step | group_by(.[0]) | map(map(value) | median) | . + [.[0] / .[1]] |
         "| \($step), \($unit) | \(map(. * 100 | round / 100) | join(" | ")) |";
     group_by(.[1])[] | row("s"; .[2] - .[3]), (select(.[0][1] != "restore") | row("MB"; (.[4] - .[5]) / 1e6))' results
+
+for target in "${targets[@]}"; do qemu-img create -q -f qcow2 "a/lib/libvirt/images/$target.qcow2" 8G; done
+start_vm
+printf '\n| a backup of three empty disks | ms | processor ms of the host |\n|---|---|---|\n'
+fixed_cost 'a home without a running node' inside a /run/tresor --home /var/lib/ours backup --machine vm
+{
+    start_cluster a 3
+    tresor --cluster site-a vault create main --store file:///run/store-a/main
+    await 'the cluster sees the VM' tresor --cluster site-a item protect vm --machine vm
+} >>tool.log 2>&1
+fixed_cost 'a cluster with three coordinators' tresor --cluster site-a backup --item vm

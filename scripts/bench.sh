@@ -4,6 +4,7 @@
 #   scripts/bench.sh small|full
 #
 # TRESOR=program   TOOLS=tresor,restic,borg,rustic   ROUNDS=2   DISKS=folder with day1/*.raw and day2/*.raw   WORK=folder for repositories
+# BASELINE=an earlier program, for the rows about images and guests
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
@@ -26,5 +27,10 @@ options=(--disks "$disks" --work "$work" --tresor "${TRESOR:-$release/tresor}" -
 "$release/tresor-bench" "${options[@]}"
 if [ "$set_name" = full ]; then
     reports=(benches/results/*-full.md)
-    scripts/bench-running.sh "${TRESOR:-$release/tresor}" "$disks" "$work" | tee -a "${reports[-1]}"
+    program=${TRESOR:-$release/tresor}
+    {
+        scripts/bench-running.sh "$program" "$disks" "$work"
+        /usr/bin/python3 benches/images.py "$program" "$disks" "$work" "${ROUNDS:-2}"
+        /usr/bin/python3 benches/guest_latency.py "$program" "$disks/day1/db.raw" "$work" "${ROUNDS:-2}"
+    } | tee -a "${reports[-1]}"
 fi

@@ -1,8 +1,7 @@
-//! What a backup of a running machine reads after a part of a large disk has changed, and what it costs the guest.
+//! What a backup of a running machine reads after a part of a large disk has changed.
 //!
 //! `cargo bench -p tresor-benches --bench machines` has `qemu-storage-daemon` play the machine, with a disk of 100 GiB. `TRESOR_BENCH_DIR` names the folder for its
-//! image; `TRESOR_BENCH_DATA` (2) says how many GiB of it have data, because they are in memory, too. The guest overwrites 4 KiB of its data at a time, with and
-//! without a backup in one run. Answers are rows of a table.
+//! image; `TRESOR_BENCH_DATA` (2) says how many GiB of it have data, because they are in memory, too. Answers are rows of a table.
 
 #![expect(clippy::print_stdout, reason = "the answers are this program's output")]
 
@@ -11,8 +10,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -35,10 +34,6 @@ const SINCE: &str = "since";
 /// What changes between two backups at most, in pieces that lie apart.
 const CHANGED: u64 = SIZE / 100;
 const PIECE: u64 = 4 << 20;
-/// What the guest writes at a time.
-const PAGE: u64 = 4096;
-/// How long the guest writes while no backup runs.
-const QUIET: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Where one of so many pieces lies.
@@ -249,50 +244,6 @@ fn ask(monitor: &mut BufReader<UnixStream>, command: &str, arguments: &Value) ->
     }
 }
 
-/// The guest writes on, until this is told to end; then it answers how long each write took, sorted.
-struct Guest {
-    ends: Arc<AtomicBool>,
-    took: Arc<Mutex<Vec<Duration>>>,
-    task: tokio::task::JoinHandle<()>,
-}
-
-impl Guest {
-    /// It writes over what lies in so many pieces: QEMU copies that first while a backup runs.
-    fn start(disk: &Arc<NbdClient>, pieces: u64) -> Self {
-        let (ends, took) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let (until, times, disk) = (Arc::clone(&ends), Arc::clone(&took), Arc::clone(disk));
-        let task = tokio::spawn(async move {
-            let mut at = 1_u64;
-            while !until.load(Ordering::Relaxed) {
-                at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                // The lower bits of such numbers repeat soon.
-                let (piece, page) = ((at >> 16) % pieces, (at >> 40) % (PIECE / PAGE));
-                let offset = place(piece, pieces) + page * PAGE;
-                let begun = Instant::now();
-                let written = disk.write(offset, vec![Bytes::from(vec![7; PAGE as usize])]).await;
-                written.expect("the guest writes");
-                times.lock().expect("nobody panics").push(begun.elapsed());
-                tokio::time::sleep(PAUSE).await;
-            }
-        });
-        Self { ends, took, task }
-    }
-
-    async fn end(self, when: &str) {
-        self.ends.store(true, Ordering::Relaxed);
-        self.task.await.expect("the guest does not panic");
-        let mut took = self.took.lock().expect("nobody panics").clone();
-        took.sort_unstable();
-        let at = |percent: usize| took[(took.len() * percent / 100).min(took.len() - 1)].as_secs_f64() * 1000.0;
-        println!(
-            "| a guest's write {when} | median {:.2} ms, 99 % within {:.2} ms | {} writes |",
-            at(50),
-            at(99),
-            took.len()
-        );
-    }
-}
-
 #[tokio::main]
 async fn main() {
     let data: u64 =
@@ -314,14 +265,4 @@ async fn main() {
         let made = machine.back_up(&engine, mark, Some((since, &parent))).await;
         (parent, since) = (made.manifest, mark);
     }
-
-    machine.fill(CHANGED, 9).await;
-    let pieces = CHANGED / PIECE;
-    let guest = Guest::start(&machine.guest, pieces);
-    tokio::time::sleep(QUIET).await;
-    guest.end("without a backup").await;
-    let guest = Guest::start(&machine.guest, pieces);
-    let mark = "1 % changed, and the guest writes";
-    machine.back_up(&engine, mark, Some((since, &parent))).await;
-    guest.end("during it").await;
 }
