@@ -17,7 +17,7 @@ use super::Fake;
 #[derive(Debug, Default)]
 pub(super) struct Owed {
     rows: Vec<LeaseBacklogRow>,
-    reached: BTreeMap<u16, CopyJobResult>,
+    pub(super) reached: BTreeMap<u16, CopyJobResult>,
     doubts: Vec<(u16, String, Damage)>,
     /// Points that were given up, and whose manifests only other stores than the main one may still have.
     pub(super) dropped: Vec<LoggedPoint>,
