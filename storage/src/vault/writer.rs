@@ -67,10 +67,10 @@ struct StoredPack {
 const BUFFER_WAIT: Duration = Duration::from_millis(200);
 
 /// A pack of this length waits for the main buffer, while the budget for such waits lasts.
-const SPARE_MAX: usize = PACK_TARGET / 4;
+const SPARE_MAX: usize = PACK_TARGET / 3;
 /// That budget begins with this time, and grows by a share of the writer's age.
 const SPARE_WAIT: Duration = Duration::from_millis(100);
-const SPARE_WAIT_SHARE: f64 = 0.03;
+const SPARE_WAIT_SHARE: f64 = 0.05;
 
 /// The time that a writer may lose to keep its spare buffer small.
 struct WaitBudget {
@@ -207,7 +207,7 @@ impl PackWriter {
 
     /// Moves a young pack into the buffer that the last upload has freed.
     ///
-    /// Only written pages take memory. So with a fast store, the spare buffer takes a quarter of its size.
+    /// Only written pages take memory. So with a fast store, the spare buffer takes a third of its size.
     /// A slower store soon exhausts the budget, and the writer then fills whole buffers during uploads.
     async fn leave_spare_buffer(&mut self) -> Result<()> {
         let Some(left) = self
@@ -229,14 +229,12 @@ impl PackWriter {
                 self.settle(stored?).await?;
             }
         }
-        if self.putting.is_empty() {
+        // The store releases its buffer before the pack is indexed.
+        if let Some(freed) = self.buffers.take_idle() {
             self.is_in_spare_buffer = false;
             self.all_sealed().await?;
-            if let Some(pack) = &mut self.open
-                && let Some(freed) = self.buffers.take_idle()
-            {
-                self.buffers.give(pack.move_to(freed));
-            }
+            let pack = self.open.as_mut().expect("the caller has opened it");
+            self.buffers.give(pack.move_to(freed));
         }
         Ok(())
     }
@@ -469,8 +467,15 @@ mod tests {
                     .await
                     .unwrap();
             }
-            assert_eq!(packs.is_in_spare_buffer, fills);
+            assert_eq!(packs.putting.len(), usize::from(fills));
             assert!(begun.elapsed() < SPARE_WAIT * 2, "a slow store costs one wait");
+            // A store in memory keeps the buffer for as long as it has the object.
+            let first = names::pack(PackId::new(packs.writer, 0));
+            if !fills {
+                packs.vault.backend.delete(&first).await.unwrap();
+            }
+            packs.place_nodes(&[(ChunkId([0; 32]), vec![0])]).await.unwrap();
+            assert_eq!(packs.is_in_spare_buffer, fills);
             assert_eq!(Box::pin(packs.finish()).await.unwrap().packs, 2);
         }
     }
