@@ -1,5 +1,6 @@
 //! Compares direct reads with `qemu-img convert`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
@@ -99,7 +100,7 @@ fn create(folder: &Path, raw_bytes: Option<u64>, layers: &[Layer]) -> String {
             if round > 0 {
                 qemu_img(folder, &format!("snapshot -c earlier {name}"));
             }
-            let mut commands = Vec::new();
+            let (mut commands, mut compressed) = (Vec::new(), BTreeMap::new());
             for (change, sector, sectors) in changes {
                 let offset = sector * SECTOR % size;
                 let length = (sectors * SECTOR).min(size - offset);
@@ -109,10 +110,7 @@ fn create(folder: &Path, raw_bytes: Option<u64>, layers: &[Layer]) -> String {
                     // QEMU compresses only into an unallocated cluster, and version 2 cannot discard above a backing file.
                     Change::Compress if options != "compat=0.10" => {
                         let start = offset.min(size - cluster) / cluster * cluster;
-                        commands.extend([
-                            format!("discard {start} {cluster}"),
-                            format!("write -c -s {tag} {start} {cluster}"),
-                        ]);
+                        compressed.insert(start, tag);
                     }
                     Change::Write | Change::Compress => commands.push(format!("write -s {tag} {offset} {length}")),
                     Change::Zero => commands.push(format!("write -z {offset} {length}")),
@@ -120,6 +118,13 @@ fn create(folder: &Path, raw_bytes: Option<u64>, layers: &[Layer]) -> String {
                     Change::Discard => commands.push(format!("discard {offset} {length}")),
                 }
             }
+            // These come last. QEMU 10.0 can corrupt an image if it frees a compressed cluster between two compressed writes.
+            commands.extend(compressed.keys().map(|start| format!("discard {start} {cluster}")));
+            commands.extend(
+                compressed
+                    .iter()
+                    .map(|(start, tag)| format!("write -c -s {tag} {start} {cluster}")),
+            );
             qemu_io(folder, &name, &commands);
         }
         if layer.reverts && layer.rounds.len() > 1 {
