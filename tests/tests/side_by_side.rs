@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use tokio::sync::Semaphore;
 use tresor_storage::bounds::{DISKS_AT_ONCE, SEGMENT};
-use tresor_testkit::wait::limit;
+use tresor_testkit::wait::{Wait, limit};
 use tresor_tests::disk::{Disk, MemorySource};
 use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
@@ -176,4 +176,39 @@ async fn long_clones_read_side_by_side_are_stored_once() {
         .map(|name| (name.as_str(), disk.bytes.as_slice()))
         .collect();
     stage.expect_restores(&made.manifest, &expected, "clones").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_lie_far_apart_are_read_at_the_same_time() {
+    let stage = Stage::new().await;
+    let mut disk = Disk::empty(12 * SEGMENT as usize);
+    disk.bytes[..4096].fill(1);
+    let first = stage.back_up(&[("vda", &disk)], None).await.unwrap().manifest;
+    let changes = [1, 11].map(|segment| Extent::new(segment * SEGMENT, 4096));
+    for change in changes {
+        disk.bytes[change.offset as usize..change.end() as usize].fill(2);
+    }
+    let (gate, reading) = (Arc::new(Semaphore::new(LOOKS as usize)), Arc::new(AtomicUsize::new(0)));
+    let gated = BackupDisk {
+        follows: None,
+        sector_size: None,
+        name: String::from("vda"),
+        source: Arc::new(Gated {
+            disk: disk.source(),
+            gate: Some(Arc::clone(&gate)),
+            opens: None,
+            reading: Arc::clone(&reading),
+            segments: Arc::default(),
+        }),
+        changes: Changes::Only(changes.into()),
+    };
+    let opening = async {
+        let wait = Wait::begin();
+        while reading.load(Ordering::SeqCst) < changes.len() {
+            wait.tick("both changes are being read").await;
+        }
+        gate.add_permits(1000);
+    };
+    let (second, ()) = tokio::join!(stage.back_up_sources(vec![gated], Some(&first)), opening);
+    stage.expect_restores(&second.unwrap().manifest, &[("vda", &disk.bytes)], "scattered changes").await;
 }

@@ -12,6 +12,9 @@ use super::open::{self, OpenDatabase, family, trouble};
 use super::options::{self, CHUNKS, FAMILIES};
 use crate::index::IndexError;
 
+/// Replaying this many rows of the WAL takes longer than the syncs of a flush.
+pub(super) const REPLAYED_ROWS_MAX: u64 = 20_000;
+
 pub(super) struct Database {
     path: PathBuf,
     /// The write lock is held while the database opens or closes.
@@ -131,5 +134,19 @@ impl Database {
         *self.closed_size.lock().unwrap_or_else(PoisonError::into_inner) = size_of(opened);
         *state = State::Closed(version_of(opened)?);
         Ok(true)
+    }
+}
+
+/// A home opens its index for each command. After a large backup, the next one would first replay the WAL.
+impl Drop for Database {
+    fn drop(&mut self) {
+        let rows = self.if_open().and_then(|opened| {
+            let db = &opened.db;
+            db.property_int_value_cf(family(db, CHUNKS), "rocksdb.num-entries-active-mem-table").ok()?
+        });
+        if rows > Some(REPLAYED_ROWS_MAX) {
+            // If the flush fails, the WAL still has the rows.
+            let _ = self.close();
+        }
     }
 }

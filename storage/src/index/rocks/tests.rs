@@ -660,3 +660,12 @@ async fn an_index_that_was_rolled_back_while_it_was_closed_is_stale() {
     let looked_up = index.lookup(session(1, 0), &[id(1)]).await;
     assert!(matches!(looked_up, Err(IndexError::Stale(_))), "{looked_up:?}");
 }
+
+#[tokio::test]
+async fn a_large_backup_leaves_no_log_to_replay() {
+    let (dir, index) = fresh().await;
+    insert(&index, 0..database::REPLAYED_ROWS_MAX + 1).await;
+    drop(index);
+    let logs = files(&dir.path().join("index"), ".log");
+    assert!(logs.iter().all(|log| fs::metadata(log).unwrap().len() == 0), "{logs:?}");
+}

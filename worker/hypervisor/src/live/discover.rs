@@ -96,7 +96,7 @@ pub async fn report_scans(
         tokio::select! {
             () = tokio::time::sleep(EVERY.max(took * REST)) => {}
             () = changed.notified() => {}
-            () = new_definition(hypervisor, defined_at, &known, took), if defined_at.is_some() => {}
+            () = new_definition(|| hypervisor.definitions_changed_at(), || lists_only(hypervisor, &known), defined_at, took), if defined_at.is_some() => {}
         }
     }
 }
@@ -104,22 +104,25 @@ pub async fn report_scans(
 /// Waits until a VM is defined, because its owner may want to protect it at once. The first `pause` keeps a busy host from scanning all the time.
 ///
 /// libvirt also rewrites a definition during each backup. So only a change of the list counts, or each backup would cause a scan of all VMs.
-async fn new_definition(
-    hypervisor: &dyn Hypervisor,
+async fn new_definition<Listing: Future<Output = bool>>(
+    last_change: impl Fn() -> Option<SystemTime>,
+    has_same_machines: impl Fn() -> Listing,
     mut changed_at: Option<SystemTime>,
-    known: &BTreeMap<MachineId, DiscoveredVm>,
     pause: Duration,
 ) {
     tokio::time::sleep(EVERY.min(pause * 5)).await;
-    let is_known =
-        |machines: Vec<MachineId>| machines.len() == known.len() && machines.iter().all(|id| known.contains_key(id));
     loop {
-        let before = std::mem::replace(&mut changed_at, hypervisor.definitions_changed_at());
-        if before != changed_at && !hypervisor.machines().await.is_ok_and(is_known) {
+        let before = std::mem::replace(&mut changed_at, last_change());
+        if before != changed_at && !has_same_machines().await {
             return;
         }
         tokio::time::sleep(DEFINITIONS_POLL).await;
     }
+}
+
+async fn lists_only(hypervisor: &dyn Hypervisor, known: &BTreeMap<MachineId, DiscoveredVm>) -> bool {
+    let listed = hypervisor.machines().await;
+    listed.is_ok_and(|machines| machines.len() == known.len() && machines.iter().all(|id| known.contains_key(id)))
 }
 
 fn word(state: &VmRunState) -> &'static str {
@@ -275,7 +278,20 @@ fn local(name: &str) -> &str {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rewritten_definition_causes_no_scan_but_a_new_one_does() {
+        let polls = Cell::new(0);
+        let last_change = || {
+            polls.set(polls.get() + 1);
+            Some(SystemTime::UNIX_EPOCH + Duration::from_secs(polls.get()))
+        };
+        new_definition(last_change, || std::future::ready(polls.get() < 5), None, Duration::ZERO).await;
+        assert_eq!(polls.get(), 5);
+    }
 
     #[test]
     fn rules_can_ask_for_everything_that_the_metadata_says() {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
@@ -17,7 +18,7 @@ use tresor_worker_host::extent::Extent;
 use super::deferred::Deferrals;
 use super::flight::Flight;
 use super::frames::{Frames, PackerGone};
-use super::plan::{Planned, join_holes, plan_changed, plan_read};
+use super::plan::{Planned, SegmentAction, join_holes, plan_changed, plan_read};
 use super::ranges::{Next, Ranges};
 use super::segment::DiskContext;
 use super::step::Step;
@@ -26,6 +27,8 @@ use crate::error::WorkerError;
 
 /// Segments planned at once: one query for allocated extents per GiB.
 const WINDOW: u64 = 256;
+/// Unchanged segments that may wait between those being read. They hold no data.
+const INHERITED_AHEAD: usize = 256;
 
 pub(super) enum ReadError {
     Worker(Box<WorkerError>),
@@ -153,6 +156,8 @@ fn steps(lane: &Lane, ahead: usize, flight: &Arc<Flight>) -> BoxStream<'static, 
 }
 
 /// Processes up to `ahead` segments of a range concurrently, and yields them in order.
+///
+/// Unchanged segments do not count. Otherwise scattered changes would be read one at a time, each after a request for its parent's leaf.
 fn segments(
     context: Arc<DiskContext>,
     range: Range<u64>,
@@ -172,16 +177,26 @@ fn segments(
             Ok::<_, WorkerError>(stream::iter(steps.into_iter().map(Ok::<_, WorkerError>)))
         }
     });
-    let todos = todos.try_flatten();
-    todos
-        .map(move |todo| {
+    let (admitting, slots) = (Arc::clone(&context), Arc::new(Semaphore::new(ahead)));
+    let admitted = todos.try_flatten().then(move |todo| {
+        let (context, slots) = (Arc::clone(&admitting), Arc::clone(&slots));
+        async move {
+            let slot = match &todo {
+                Ok(Planned::Segment(segment, SegmentAction::Inherit)) if context.can_inherit(*segment).await => None,
+                _ => slots.acquire_owned().await.ok(),
+            };
+            (todo, slot)
+        }
+    });
+    admitted
+        .map(move |(todo, slot)| {
             let (segment, todo) = match todo {
                 Ok(Planned::Segment(segment, todo)) => (segment, todo),
                 Ok(Planned::Holes(segments)) => {
                     let read = Read::nothing(context.holes(&segments));
-                    return ready(Ok(Read { segments, ..read })).left_future();
+                    return ready((Ok(Read { segments, ..read }), slot)).left_future();
                 }
-                Err(error) => return ready(Err(ReadError::from(error))).left_future(),
+                Err(error) => return ready((Err(ReadError::from(error)), slot)).left_future(),
             };
             let number = flight.start();
             let work = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&context).run(segment, todo).in_current_span()));
@@ -194,9 +209,10 @@ fn segments(
                     counts,
                 })
             }
-            .right_future()
-        })
-        .buffered(ahead)
+            .map(move |read| (read, slot)).right_future() })
+        .buffered(ahead + INHERITED_AHEAD)
+        // A segment keeps its slot while it waits for its turn, because it holds its data.
+        .map(|(read, _slot)| read)
         .boxed()
 }
 

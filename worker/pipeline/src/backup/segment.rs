@@ -119,6 +119,14 @@ impl DiskContext {
         }
     }
 
+    /// Whether an unchanged segment needs no read of the disk.
+    pub(super) async fn can_inherit(&self, segment: u64) -> bool {
+        match &self.parent {
+            Some(tree) if self.damage.is_empty() => tree.child(0, segment).await.is_ok(),
+            _ => false,
+        }
+    }
+
     /// Executes the plan for one segment.
     pub(super) async fn run(self: Arc<Self>, segment: u64, todo: SegmentAction) -> Result<(Step, Counts), WorkerError> {
         let mut counts = Counts::default();
