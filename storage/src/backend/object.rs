@@ -135,6 +135,11 @@ impl ObjectBackend {
             .map_err(|error| self.refine("put", name, 0, &error))
     }
 
+    /// The client for batch deletes, and the size of a batch.
+    fn batches(&self) -> Option<(Arc<dyn ObjectStore>, usize)> {
+        self.client.stores().batches.filter(|_| !self.is_locked_azure())
+    }
+
     async fn head(&self, name: &str, path: &Path) -> Result<u64, BackendError> {
         let store = self.client.current();
         let error = match store.head(path).await {
@@ -305,6 +310,7 @@ impl Backend for ObjectBackend {
 
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
         let path = self.path("delete", name)?;
+if self.is_locked_azure() { return Box::pin(self.delete_locked_blob(name)).await; }
         let deleted = self.client.current().delete(&path).await;
         match deleted.map_err(|error| self.refine("delete", name, 0, &error)) {
             Err(BackendError::NotFound(..)) => Ok(()),
@@ -313,11 +319,11 @@ impl Backend for ObjectBackend {
     }
 
     fn deletes_at_once(&self) -> usize {
-        self.client.stores().batches.map_or(1, |(_, most)| most)
+        self.batches().map_or(1, |(_, most)| most)
     }
 
     async fn delete_many(&self, names: &[String]) -> Result<(), BackendError> {
-        let ([first, _, ..], Some((store, _))) = (names, self.client.stores().batches) else {
+        let ([first, _, ..], Some((store, _))) = (names, self.batches()) else {
             return delete_each(self, names).await;
         };
         let paths: Result<Vec<Path>, BackendError> = names.iter().map(|name| self.path("delete", name)).collect();

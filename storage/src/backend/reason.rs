@@ -30,6 +30,10 @@ pub enum RefusalCause {
     /// The file system cannot give a file its name atomically.
     #[error("the file system can neither link a file nor rename it without replacing another")]
     NoLinks,
+    /// Azure protects the object with an immutability policy.
+    #[doc(hidden)]
+    #[error("the object is immutable")]
+    Immutable,
 }
 
 impl RefusalCause {
@@ -39,6 +43,7 @@ impl RefusalCause {
         let says = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
         Some(match (status, code) {
             (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => Self::Archived,
+            (_, "BlobImmutableDueToPolicy") => Self::Immutable,
             (_, "RequestTimeTooSkewed") => Self::Clock,
             (413, _) | (_, "EntityTooLarge") => Self::TooLarge,
             // Google also calls its rate limits quotas, but those are transient.
@@ -61,6 +66,7 @@ impl RefusalCause {
             }
             Self::TooLarge => "let the store, and any proxy before it, accept request bodies of 64 MiB",
             Self::NoConditionalPuts => "set create_only = false in [stores.\"URL\"] of the configuration",
+            Self::Immutable => "wait until the lock ends; the container must have no default retention policy",
             Self::NoLinks => "use another file system; for an rclone remote, use `rclone serve s3` instead of a mount",
         }
     }

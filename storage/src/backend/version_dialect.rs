@@ -93,6 +93,7 @@ impl Dialect {
                     continue;
                 };
                 let id = text(entry, "VersionId")?;
+let length = if is_marker { 0 } else { element(entry, size)?.parse().ok()? };
                 entries.push(Version {
                     name: name.to_owned(),
                     created: match self {
@@ -101,16 +102,12 @@ impl Dialect {
                         }
                         _ => StoreTime::parse(element(entry, "LastModified")?)?,
                     },
-                    length: if is_marker {
-                        0
-                    } else {
-                        element(entry, size)?.parse().ok()?
-                    },
+                    length,
                     // ◆ A version that seems deleted may be purged. Only Azure omits the flag of such a version.
                     is_current: id.is_empty()
                         || element(entry, current).map_or(self != Self::Azure, |flag| flag != "false"),
-                    is_marker,
-                    id,
+                    // Azure has no delete markers, so we put empty versions. No object of a vault is empty.
+is_marker: is_marker || (self == Self::Azure && length == 0), id,
                 });
             }
         }

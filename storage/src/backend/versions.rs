@@ -77,6 +77,12 @@ pub trait Versions: Send + Sync + 'static {
     /// Deletes a version permanently. A lock makes this fail with `Denied` or `Refused`.
     async fn delete_version(&self, version: &Version) -> Result<(), BackendError>;
 
+    /// Deletes a locked object by name, as garbage collection does. Returns false if this port cannot do that.
+    #[doc(hidden)]
+    async fn delete_by_name(&self, _name: &str, _policy: LockPolicy) -> Result<bool, BackendError> {
+        Ok(false)
+    }
+
     /// Reads a version's lock, which may have ended.
     async fn lock_of(&self, version: &Version) -> Result<Option<Lock>, BackendError>;
 

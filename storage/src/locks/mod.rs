@@ -116,7 +116,7 @@ async fn extend(store: &dyn Versions, version: &Version, lock: Lock) -> Result<(
 }
 
 /// Puts the likely cause in front of a store's refusal.
-fn because(result: Result<(), BackendError>, name: &str, cause: &str) -> Result<(), BackendError> {
+fn because<T>(result: Result<T, BackendError>, name: &str, cause: &str) -> Result<T, BackendError> {
     result.map_err(|error| match error {
         BackendError::Denied(..) | BackendError::Refused(..) => {
             let why = format!("{cause} ({})", tresor_vocabulary::causes::innermost(&error));
@@ -126,7 +126,7 @@ fn because(result: Result<(), BackendError>, name: &str, cause: &str) -> Result<
     })
 }
 
-/// ◆ Checks that the store locks a put, extends that lock, and then refuses a deletion. Some stores ignore the headers.
+/// ◆ Checks that the store locks a put, extends that lock, deletes by name, and then keeps the version. Some stores ignore the headers.
 /// Only a governance lock tests the full period, so that the bucket's owner can always delete the probe's objects soon.
 pub async fn probe(store: &dyn Versions, policy: LockPolicy) -> Result<(), BackendError> {
     if !holds(Rule::LockProbe) {
@@ -205,5 +205,14 @@ async fn probe_lock(
             .is_some_and(|present| present.with(lock) == present),
         "it ignores extensions",
     )?;
-    check(!try_delete(store, version).await?, "it has deleted a locked version")
+    // ◆ The version must no longer be current, because Azure refuses to delete a current one even without a lock.
+    let is_deleted = because(
+        store.delete_by_name(&name, policy).await,
+        &name,
+        "garbage collection could not delete; the bucket needs versioning and no default retention, and workers must be allowed to delete",
+    )?;
+    let version = Version { is_current: !is_deleted, ..version.clone() };
+    let is_refused = !try_delete(store, &version).await?;
+    let is_kept = History::of(store, &name).await?.versions().any(|kept| kept.id == version.id);
+    check(is_refused && is_kept, "it has deleted a locked version")
 }

@@ -147,7 +147,8 @@ impl Round {
                     (survey.objects, survey.bytes) = (survey.objects + 1, survey.bytes + current.length);
                     survey.has_keys |= self.needs.as_ref().is_some_and(|needs| needs.keys == history.name);
                 }
-                None => survey.bytes_deleted += history.versions().map(|version| version.length).sum::<u64>(),
+                None if history.name.starts_with(PROBE) => {}
+None => survey.bytes_deleted += history.versions().map(|version| version.length).sum::<u64>(),
             }
             survey.moved.extend(names::parse_moved(&history.name));
             if history.name == names::HEADER {

@@ -106,6 +106,11 @@ impl Versions for Bucket {
         Ok(())
     }
 
+    async fn delete_by_name(&self, name: &str, _: LockPolicy) -> Result<bool, BackendError> {
+        self.contents().add(name, None, None);
+        Ok(true)
+    }
+
     async fn lock_of(&self, version: &Version) -> Result<Option<Lock>, BackendError> {
         Ok(self.contents().versions[&key(version)].2)
     }

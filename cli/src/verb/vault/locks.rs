@@ -157,6 +157,9 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
         .await
         .doing(doing)?;
         cost(wanted, &found).lines().for_each(|line| app.screen.say(line));
+        if wanted.mode == "governance" && ["az", "abfs", "adl"].iter().any(|scheme| wanted.url.starts_with(scheme)) {
+            app.screen.say("warning: on Azure, a worker's credentials can remove governance locks; only --lock-mode compliance stops a thief");
+        }
         confirm(&app.screen, args.yes, "Lock the store?")?;
     }
     cluster.set_lock(change).await.doing(doing)?;

@@ -10,7 +10,7 @@ use tresor_vocabulary::lock::{LockPolicy, StoreTime};
 
 use super::ObjectBackend;
 use crate::backend::version_dialect::{Call, Dialect};
-use crate::backend::{Backend, BackendError, Bounded, FlightBounds, Lock, PageToken, Retrying, Version, Versions};
+use crate::backend::{Backend, BackendError, Bounded, FlightBounds, Lock, PageToken, RefusalCause, Retrying, Version, Versions};
 use crate::vault::names;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,6 +18,48 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 impl ObjectBackend {
     fn dialect(&self) -> Dialect {
         self.client.stores().versions.dialect
+    }
+
+    pub(super) fn is_locked_azure(&self) -> bool {
+        self.lock.is_some() && self.dialect() == Dialect::Azure
+    }
+
+    /// Azure refuses to delete a blob while its current version is locked. So this first puts an empty version without a lock.
+    ///
+    /// ◆ Listings of versions show an empty one as a delete marker. So a kill between the steps counts as a deletion, and not as tampering.
+    pub(super) async fn delete_locked_blob(&self, name: &str) -> Result<(), BackendError> {
+        let refusal = match self.delete_blob(name).await {
+            Err(refusal) if refusal.reason() == Some(RefusalCause::Immutable) => refusal,
+            deleted => return deleted,
+        };
+        match self.length(name).await {
+            // The container's default policy has locked an earlier marker. Another one would prolong that lock.
+            Ok(0) => return Err(refusal),
+            Ok(_) => self.put_version(name, Bytes::new(), None).await?,
+            Err(BackendError::NotFound(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.delete_blob(name).await
+    }
+
+    /// object_store would send a batch, whose answer loses the error's code.
+    async fn delete_blob(&self, name: &str) -> Result<(), BackendError> {
+        self.send_delete(name, Call { method: Method::DELETE, ..Call::default() }).await
+    }
+
+    async fn send_delete(&self, name: &str, call: Call) -> Result<(), BackendError> {
+        match self.call("delete", Some(name), call).await {
+            Ok(_) | Err(BackendError::NotFound(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Google turns governance into compliance only with a bypass. ◆ That header also allows a shorter lock, so the later date counts.
+    async fn harden_google_lock(&self, version: &Version, lock: Lock, refusal: BackendError) -> Result<(), BackendError> {
+        let present = self.lock_of(version).await?.filter(|present| present.is_governance);
+        let mut call = Dialect::Google.set_lock(version, present.ok_or(refusal)?.with(lock));
+        call.headers.push(("x-goog-bypass-governance-retention", String::from("true")));
+        self.call("lock", Some(&version.name), call).await.map(drop)
     }
 
     fn retrying(self) -> impl Backend {
@@ -90,17 +132,16 @@ impl Versions for ObjectBackend {
     }
 
     async fn delete_version(&self, version: &Version) -> Result<(), BackendError> {
-        match self
-            .call(
-                "delete",
-                Some(&version.name),
-                self.dialect().on_version(Method::DELETE, version),
-            )
-            .await
-        {
-            Ok(_) | Err(BackendError::NotFound(_)) => Ok(()),
-            Err(error) => Err(error),
+        // Azure never deletes a current version by its id. A deletion by name makes it a previous one, unless it is locked.
+        if self.dialect() == Dialect::Azure && version.is_current && !version.id.is_empty() {
+            self.delete_blob(&version.name).await?;
         }
+        self.send_delete(&version.name, self.dialect().on_version(Method::DELETE, version)).await
+    }
+
+    async fn delete_by_name(&self, name: &str, policy: LockPolicy) -> Result<bool, BackendError> {
+        let locked = Self { lock: Some(policy), ..self.clone() };
+        locked.retrying().delete(name).await.map(|()| true)
     }
 
     async fn lock_of(&self, version: &Version) -> Result<Option<Lock>, BackendError> {
@@ -119,8 +160,11 @@ impl Versions for ObjectBackend {
         if self.dialect() == Dialect::Azure {
             lock = self.lock_of(version).await?.map_or(lock, |present| present.with(lock));
         }
-        self.call("lock", Some(&version.name), self.dialect().set_lock(version, lock))
-            .await
-            .map(drop)
+        match self.call("lock", Some(&version.name), self.dialect().set_lock(version, lock)).await {
+            Err(refusal @ (BackendError::Denied(..) | BackendError::Refused(..))) if self.dialect() == Dialect::Google && !lock.is_governance => {
+                self.harden_google_lock(version, lock, refusal).await
+            }
+            answer => answer.map(drop),
+        }
     }
 }
