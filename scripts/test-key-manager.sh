@@ -28,7 +28,9 @@ transit)
     rotate() { admin write -f transit/keys/backups/rotate >/dev/null; }
     retire() { admin write transit/keys/backups/config min_decryption_version=2 >/dev/null; }
     grant
-    echo "VAULT_TOKEN=$(admin token create -no-default-policy -policy=tresor -field=token)" >managers/transit.env
+    echo 'path "auth/token/renew-self" { capabilities = ["update"] }' | admin policy write renew -
+    periodic=$(admin token create -no-default-policy -policy=tresor -policy=renew -period=168h -field=token)
+    echo "VAULT_TOKEN=$periodic" >managers/transit.env
     key=transit:backups
     ;;
 aws-kms)
@@ -98,6 +100,7 @@ at item protect web "w1:$WORK/disk.raw" | grep 'key access: WARNING'
 at vault recovery-kit main --out kit.txt
 round_trip
 metric access_ok 1
+[ "$manager" != transit ] || admin token lookup -format=json "$periodic" | jq -e .data.last_renewal_time
 at vault upgrade main --yes
 holds a '.format == 2' vault show main
 

@@ -10,8 +10,8 @@ use crate::screen::Screen;
 
 /// The timeout of one attempt. A change waits for the disks of a quorum. A request that takes longer counts as lost.
 const TRY_TIME: Duration = Duration::from_secs(15);
-/// The timeout of one attempt if a worker has to probe disks first. The coordinators wait almost as long for that worker.
-const LONG_TRY_TIME: Duration = Duration::from_secs(28);
+/// The timeout of a slow call's attempt. A key manager has 20 s each to wrap and to unwrap, and coordinators end any call after 60 s.
+const LONG_TRY_TIME: Duration = Duration::from_secs(58);
 /// The backoff between attempts. An election takes a second or two, and a user is waiting.
 const PAUSES: BackoffBounds = BackoffBounds {
     first: Duration::from_millis(200),
@@ -22,6 +22,8 @@ const PAUSES: BackoffBounds = BackoffBounds {
 pub(super) struct RetryBudget<'a> {
     whole: Duration,
     of_one: Duration,
+/// When the last attempt must end, counted from `began`.
+deadline: Duration,
     cluster: &'a str,
     screen: &'a Screen,
     began: Instant,
@@ -33,7 +35,7 @@ impl<'a> RetryBudget<'a> {
     pub(super) fn new(whole: Duration, cluster: &'a str, screen: &'a Screen) -> Self {
         Self {
             whole,
-            of_one: TRY_TIME,
+            of_one: TRY_TIME, deadline: whole,
             cluster,
             screen,
             began: Instant::now(),
@@ -42,17 +44,17 @@ impl<'a> RetryBudget<'a> {
         }
     }
 
-    /// Uses the longer timeout, for a call whose response needs a worker.
+    /// Uses the longer timeout, for a call whose response needs a worker or an outside service.
     pub(super) fn of_long_tries(self) -> Self {
         Self {
-            of_one: LONG_TRY_TIME,
+            of_one: LONG_TRY_TIME, deadline: self.whole.saturating_mul(2),
             ..self
         }
     }
 
     /// The timeout of the next attempt: at most the remaining time, but at least a second.
     pub(super) fn of_one_try(&self) -> Duration {
-        let left = self.whole.saturating_sub(self.began.elapsed());
+        let left = self.deadline.saturating_sub(self.began.elapsed());
         self.of_one.min(left.max(Duration::from_secs(1)))
     }
 
@@ -77,5 +79,19 @@ impl<'a> RetryBudget<'a> {
         }
         sleep(wait).await;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tresor_vocabulary::key_manager::KeyManagers;
+
+    use super::*;
+
+    #[test]
+    fn a_slow_call_outlasts_two_calls_of_a_key_manager() {
+        let screen = Screen::new(true, false);
+        let budget = RetryBudget::new(crate::config::PATIENCE, "prod", &screen).of_long_tries();
+        assert!(budget.of_one.min(budget.deadline) > 2 * KeyManagers::default().timeout);
     }
 }

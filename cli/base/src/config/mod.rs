@@ -28,7 +28,7 @@ pub use stores::{StoreTable, StoreTables, read_bytes, read_small, read_text};
 use values::{parse_cores, parse_level, parse_log_format, parse_patience, parse_target};
 
 /// How long to retry calls to an unreachable cluster. Restarts and elections take seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase", tag = "from", content = "name")]
