@@ -10,7 +10,8 @@ SIZE = 32 * MIB
 CALLER = r"""
 use JSON; use PVE::QemuConfig; use PVE::Storage::Custom::TresorPlugin;
 my ($work, $log) = $ARGV[0] =~ m/(.*)/;
-($ENV{PATH}, $|) = ("$work/bin:/usr/bin:/bin", 1);
+($ENV{PATH}, $|) = ("/sbin:/bin:/usr/sbin:/usr/bin", 1);
+$PVE::Storage::Custom::TresorPlugin::local_bin = "$work/bin";
 delete @ENV{qw(ENV BASH_ENV CDPATH IFS TRESOR_CLUSTER)};
 $PVE::BackupProvider::Plugin::Tresor::offers = "$work/offers";
 $PVE::BackupProvider::Plugin::Tresor::processes = $work;
@@ -21,7 +22,8 @@ my $provider = $plugin->new_backup_provider($scfg, 'vault', sub { $log = $_[1] }
 while (my $line = <STDIN>) {
     my ($config, $method, @arguments) = @{ decode_json(($line =~ m/(.*)/)[0]) };
     %PVE::QemuConfig::config = %$config;
-    my $result = eval { $method eq 'list' ? $plugin->list_volumes('vault', $scfg, undef, ['backup']) : $provider->$method(@arguments) };
+    my $result = eval { $method eq 'list' ? $plugin->list_volumes('vault', $scfg, undef, ['backup'])
+        : $method eq 'tresor' ? PVE::Storage::Custom::TresorPlugin::tresor($scfg, @arguments) : $provider->$method(@arguments) };
     print encode_json([$@, $result // $log]), "\n";
 }
 """
@@ -113,6 +115,11 @@ def long_cluster():
     qemu.write(5 * MIB)
     qemu.write(30 * MIB)
     assert qemu.back_up(one, lambda: qemu.write(5 * MIB, "filter")) == 8
+    try:
+        one("tresor", "vault", "remove", "main")
+        raise AssertionError("an operator has removed the vault")
+    except RuntimeError as error:
+        assert "could not remove vault main" in str(error), error
     # The VM has migrated.
     assert qemu.back_up(two) == 4
     assert one("list") == two("list") and one("list")[-1]["volid"] == f"vault:{qemu.name}"

@@ -78,11 +78,19 @@ sub options {
     };
 }
 
+# Proxmox's PATH lacks the directory into which `make install` puts the program.
+our $local_bin = '/usr/local/bin';
+
+sub program {
+    return 'tresor' if grep { -x "$_/tresor" } split(/:/, $ENV{PATH} // '');
+    return -x "$local_bin/tresor" ? "$local_bin/tresor" : 'tresor';
+}
+
 sub command {
     my ($scfg) = @_;
 
     my $cluster = $scfg->{'tresor-cluster'};
-    return ('tresor', '--home', $scfg->{'tresor-home'}, $cluster ? ('--cluster', $cluster) : (), '--json');
+    return (program(), '--home', $scfg->{'tresor-home'}, $cluster ? ('--cluster', $cluster) : (), '--json');
 }
 
 sub shared_file {
@@ -97,11 +105,18 @@ sub tresor {
     my ($scfg, @words) = @_;
 
     my $said = '';
-    run_command(
-        [command($scfg), @words],
-        outfunc => sub { $said .= shift },
-        errfunc => sub { warn shift() . "\n" },
-    );
+    eval {
+        run_command(
+            [command($scfg), @words],
+            outfunc => sub { $said .= shift },
+            errfunc => sub { warn shift() . "\n" },
+        );
+    };
+    if (my $failure = $@) {
+        # Proxmox shows its user only this message, and not standard error.
+        my $error = eval { decode_json($said)->{error} } or die $failure;
+        die join('; ', grep { $_ } @{$error}{qw(message hint)}) . "\n";
+    }
     # Proxmox runs in taint mode, and values from the answer become arguments of later commands.
     my ($trusted) = $said =~ m/(.*)/s;
     return decode_json($trusted);
