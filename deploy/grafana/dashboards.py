@@ -27,6 +27,10 @@ BAD_ABOVE_ZERO = steps((1, RED))
 WARN_ABOVE_ZERO = steps((1, YELLOW))
 GOOD_FROM_ONE = steps((1, GREEN), first=RED)
 NEUTRAL = [{"color": "blue", "value": None}]
+# Without this, a tile without data has the colour of its first threshold.
+NO_DATA = {"type": "special", "options": {"match": "null+nan", "result": {"text": "No data", "color": "#808080"}}}
+# The timestamp of an event that never happened is 0, so its age is above 40 years.
+NEVER = {"type": "range", "options": {"from": 40 * 365 * 86400, "to": None, "result": {"text": "never", "color": RED}}}
 
 
 def of_cluster(expr: str) -> str:
@@ -55,10 +59,18 @@ def panel(kind, title, description, unit, queries, thresholds=None, width=6, hei
         defaults["max"] = top
     if bottom is not None:
         defaults["min"] = bottom
+    defaults["mappings"] = [NO_DATA] if kind in ("stat", "gauge", "bargauge") else []
+    if any("time() -" in target["expr"] for target in targets):
+        defaults["mappings"].append(NEVER)
     if text:
-        defaults["mappings"] = [{"type": "value", "options": {str(value): {"text": word, "index": at} for at, (value, word) in enumerate(text)}}]
-    options = {}
-    if kind == "timeseries":
+        defaults["mappings"] += [{"type": "value", "options": {str(value): {"text": word, "index": at} for at, (value, word) in enumerate(text)}}]
+    options, overrides = {}, []
+    if kind == "table":
+        # A unit for all columns would turn the item `100` into 1.67 minutes.
+        properties = [{"id": "unit", "value": unit}, {"id": "mappings", "value": defaults.pop("mappings")}]
+        overrides = [{"matcher": {"id": "byName", "options": "Value"}, "properties": properties}]
+        defaults["unit"] = "string"
+    elif kind == "timeseries":
         defaults["min"] = 0 if bottom is None else bottom
         defaults["custom"] = {
             "fillOpacity": 20 if stack else 8,
@@ -72,13 +84,16 @@ def panel(kind, title, description, unit, queries, thresholds=None, width=6, hei
         options = {"reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False}}
         if kind == "stat":
             options["colorMode"] = "background" if thresholds else "value"
+        elif kind == "bargauge":
+            # Grafana hides the name of a single bar, unless the panel sets one.
+            defaults["displayName"] = "${__field.displayName}" if len(targets) > 1 else re.sub(r"\{\{(\w+)\}\}", r"${__field.labels.\1}", targets[0]["legendFormat"])
     return {
         "type": kind,
         "title": title,
         "description": description,
         "datasource": SOURCE,
         "targets": targets,
-        "fieldConfig": {"defaults": defaults, "overrides": []},
+        "fieldConfig": {"defaults": defaults, "overrides": overrides},
         "options": options,
         "gridPos": {"w": width, "h": height},
     }
@@ -115,7 +130,7 @@ def variable(name, label, query, many=True):
         "sort": 1,
         "multi": many,
         "includeAll": many,
-        "allValue": ".*" if many else None,
+        "allValue": ".*" if many else "",
     }
 
 
@@ -123,7 +138,7 @@ def workers(many: bool) -> list[dict]:
     """People choose workers by name. A hidden variable has their addresses."""
     addresses = variable("instance", "Address", f'label_values({W}info{{worker=~"$worker"}}, instance)', many)
     everything = {"current": {"text": "All", "value": "$__all"}} if many else {}
-    return [variable("worker", "Worker", f"label_values({W}info, worker)", many), addresses | everything | {"hide": 2, "allValue": None}]
+    return [variable("worker", "Worker", f"label_values({W}info, worker)", many), addresses | everything | {"hide": 2, "allValue": "", "skipUrlSync": True}]
 
 
 def dashboard(uid, title, description, rows, variables=()):
@@ -163,6 +178,9 @@ def dashboard(uid, title, description, rows, variables=()):
 
 
 C, W = "tresor_coordinator_", "tresor_worker_"
+# An absent series means 0 only while Prometheus hears from a process that would have it.
+OR_ZERO_OF_LEADER = f"or 0 * max({C}is_leader == 1)"
+OR_ZERO_OF_WORKERS = f"or 0 * max({W}info)"
 
 
 def fleet():
@@ -185,11 +203,11 @@ def fleet():
             stat("Workers ready", "These workers reported in the last 25 seconds.", "short", f'max({C}workers{{state="ready"}})', GOOD_FROM_ONE),
             stat("Workers offline", "These workers have not reported for 25 seconds.", "short", f'max({C}workers{{state="silent"}})', WARN_ABOVE_ZERO),
             stat("Workers faulty", "A part of these workers' hosts does not work. `tresor status` names them and the cause.", "short", f'max({C}workers{{state="faulty"}})', WARN_ABOVE_ZERO),
-            stat("Findings", "Verifies found these problems, and no later verify has found them repaired. Vaults that were never verified add nothing.", "short", f"sum(max by (vault) ({C}vault_findings)) or vector(0)", BAD_ABOVE_ZERO),
+            stat("Findings", "Verifies found these problems, and no later verify has found them repaired. Vaults that were never verified add nothing.", "short", f"sum(max by (vault) ({C}vault_findings)) {OR_ZERO_OF_LEADER}", BAD_ABOVE_ZERO),
             stat("Expiry", "Expiry removes old points. It stops until somebody confirms a clock that jumped, or a recovered cluster.", "short", f"max({C}expiry_stopped)", BAD_ABOVE_ZERO, text=[(0, "runs"), (1, "stopped")]),
         ]),
         ("In a minute", [
-            table("VMs that are not safe", "The value is the age of the newest point. Without a point, it counts from 1970.", "s", "time() - max by (item, vault, state, policy, host) (tresor_coordinator_not_safe_item_timestamp_seconds)", width=24),
+            table("VMs that are not safe", "The value is the age of the newest point.", "s", "time() - max by (item, vault, state, policy, host) (tresor_coordinator_not_safe_item_timestamp_seconds)", width=24),
             table("Conditions that are not true", "The value counts items. `tresor explain item NAME` gives the cure.", "short", f'max by (condition, state, reason) ({C}item_conditions{{state!="true"}}) > 0', width=24),
             series("Items by state", "Each item counts in one state.", "short", [(f"max by (state) ({C}items_by_state)", "{{state}}")], stack=True),
             bars("Age of the newest point, worst item of each policy", "Each bar shows the item of a policy whose newest point is the oldest.", "s", (f"time() - max by (policy) ({C}policy_point_timestamp_seconds)", "{{policy}}")),
@@ -202,10 +220,10 @@ def fleet():
         ("Running VMs", [
             stat("New", "No rule protects these VMs. `tresor item discover --standing new` names them.", "short", f'max({C}machines{{standing="new"}})', WARN_ABOVE_ZERO),
             stat("Gone", "These VMs are protected, but no worker sees them. `tresor item discover --standing gone` names them.", "short", f'max({C}machines{{standing="gone"}})', WARN_ABOVE_ZERO),
-            stat("Left paused in 24 h", "These VMs paused during their backups, and did not go on.", "short", f'sum(increase({W}machines_paused_total{{outcome="left"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
-            stat("Not thawed in 24 h", "A backup froze these guests, and the guest agent did not thaw them in order.", "short", f'sum(increase({W}machine_holds_total{{outcome="stuck"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
-            stat("Ended early in 24 h", "These backups ended before all data was read, so that their VMs did not suffer.", "short", f"sum(increase({W}machine_jobs_ended_early_total[24h])) or vector(0)", WARN_ABOVE_ZERO),
-            stat("Wrong bitmaps in 30 d", "These disks' dirty bitmaps missed changes. Backups read all data of their VMs since then.", "short", f"sum(increase({W}change_records_wrong_total[30d])) or vector(0)", BAD_ABOVE_ZERO),
+            stat("Left paused in 24 h", "These VMs paused during their backups, and did not go on.", "short", f'sum(increase({W}machines_paused_total{{outcome="left"}}[24h])) {OR_ZERO_OF_WORKERS}', BAD_ABOVE_ZERO),
+            stat("Not thawed in 24 h", "A backup froze these guests, and the guest agent did not thaw them in order.", "short", f'sum(increase({W}machine_holds_total{{outcome="stuck"}}[24h])) {OR_ZERO_OF_WORKERS}', BAD_ABOVE_ZERO),
+            stat("Ended early in 24 h", "These backups ended before all data was read, so that their VMs did not suffer.", "short", f"sum(increase({W}machine_jobs_ended_early_total[24h])) {OR_ZERO_OF_WORKERS}", WARN_ABOVE_ZERO),
+            stat("Wrong bitmaps in 30 d", "These disks' dirty bitmaps missed changes. Backups read all data of their VMs since then.", "short", f"sum(increase({W}change_records_wrong_total[30d])) {OR_ZERO_OF_WORKERS}", BAD_ABOVE_ZERO),
             series("How disks are read", "Disks per second. changes: only what the VM has changed. Each other word is a reason to read all of the disk.", "cps", [(f"sum by (read) (rate({W}machine_disks_total[{RATE}]))", "{{read}}")], stack=True),
             series("How long guests are held", "The average time for which a backup holds a guest while it begins. Programs in the guest wait meanwhile.", "s", [(f"sum(rate({W}machine_held_seconds_total[{RATE}])) / clamp_min(sum(rate({W}machine_holds_total[{RATE}])), 0.000001)", "held")]),
         ]),
@@ -234,7 +252,7 @@ def jobs():
             stat("Running", "Workers run these jobs now.", "short", f'max({C}jobs{{state="running"}})'),
             stat("Waiting", "These jobs wait for a worker, for their time or for another attempt.", "short", f'max({C}jobs{{state="queued"}})'),
             stat("Longest wait", "The longest time that a job has waited although it could have begun.", "s", f"max({C}jobs_longest_wait_seconds)", steps((900, YELLOW), (3600, RED))),
-            stat("Failed in 24 h", "These jobs failed in all their attempts.", "short", f'round(sum(increase({C}jobs_ended_total{{outcome="failed"}}[24h]))) or vector(0)', BAD_ABOVE_ZERO),
+            stat("Failed in 24 h", "These jobs failed in all their attempts.", "short", f'round(sum(increase({C}jobs_ended_total{{outcome="failed"}}[24h]))) {OR_ZERO_OF_LEADER}', BAD_ABOVE_ZERO),
             stat("Open sessions", "In each session a worker writes to a vault or reads it.", "short", f"max({C}sessions)"),
             stat("Points", "All recovery points, including hidden ones.", "short", f"max({C}points)"),
         ]),
@@ -358,7 +376,7 @@ def worker():
         ("Now", [
             stat("Registered", "This says whether the worker is registered with a coordinator.", "short", f"{W}registered{of}", GOOD_FROM_ONE, text=[(0, "no"), (1, "yes")]),
             stat("Coordinator last seen", "No coordinator has answered the worker for this time.", "s", f"{W}coordinator_silent_seconds{of}", steps((15, YELLOW), (30, RED))),
-            stat("Jobs", "The worker runs these jobs now.", "short", f"sum({W}attempts_running{of}) or vector(0)"),
+            stat("Jobs", "The worker runs these jobs now.", "short", f"sum({W}attempts_running{of}) or 0 * max({W}info{of})"),
             stat("Max concurrent jobs", "The worker may run this many jobs at a time.", "short", f"{W}permits{of}"),
             stat("Drained", "A drained worker gets no new jobs.", "short", f"{W}drained{of}", WARN_ABOVE_ZERO, text=[(0, "no"), (1, "yes")]),
             stat("Certificate ends in", "The worker renews its certificate ten days before the end.", "s", f"{W}certificate_end_timestamp_seconds{of} - time()", steps((7 * 86400, GREEN), first=RED)),
@@ -407,7 +425,7 @@ def item():
             stat("Failed in a row", "This many jobs of the item have failed in a row.", "short", f"max(tresor_item_failures{of})", BAD_ABOVE_ZERO, width=8),
         ]),
         ("Over time", [
-            series("Age of the newest point", "The age falls to zero with every backup.", "s", [(f"time() - max by (vault) (tresor_item_point_timestamp_seconds{of})", "{{vault}}")]),
+            series("Age of the newest point", "The age falls to zero with every backup.", "s", [(f"time() - max by (vault) (tresor_item_point_timestamp_seconds{of} > 0)", "{{vault}}")]),
             series("State", "The item is in the state that shows 1.", "short", [(f"max by (state) (tresor_item_state{of})", "{{state}}")], stack=True),
             series("Failures in a row", "The next successful backup sets this to zero.", "short", [(f"max by (vault) (tresor_item_failures{of})", "{{vault}}")]),
         ]),
