@@ -38,6 +38,9 @@ class Proxy(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        if self.headers["Authorization"] and "client_id" in urllib.parse.parse_qs(body):
+            # Okta's rule.
+            return self.answer(400, "application/json", '{"error": "invalid_request"}')
         answer = json.loads(sh("curl", "-s", "-H", f"Authorization: {self.headers['Authorization']}", "-d", body, VAULT + self.path))
         self.answer(400 if "error" in answer else 200, "application/json", json.dumps(answer | ({"id_token": self.id_token} if self.id_token else {})))
 
@@ -65,11 +68,12 @@ def provider():
         vault(f"identity/entity/id/{login['entity_id']}", name=name)
         vault("identity/group", name=group, member_entity_ids=[login["entity_id"]])
         people[name] = login["client_token"]
-    template = '{"groups": {{identity.entity.groups.names}}, "name": {{identity.entity.name}}}'
-    vault("identity/oidc/scope/people", template=base64.b64encode(template.encode()).decode())
+    # As at Entra ID and Dex, only the scope `profile` gives a name.
+    for scope, template in ("people", '{"groups": {{identity.entity.groups.names}}}'), ("profile", '{"name": {{identity.entity.name}}}'):
+        vault(f"identity/oidc/scope/{scope}", template=base64.b64encode(template.encode()).decode())
     for name, valid in ("tresor", "1s"), ("other", "1h"):
         vault(f"identity/oidc/client/{name}", redirect_uris=REDIRECTS, assignments=["allow_all"], id_token_ttl=valid)
-    vault("identity/oidc/provider/default", scopes_supported=["people"], issuer=PROXY)
+    vault("identity/oidc/provider/default", scopes_supported=["people", "profile"], issuer=PROXY)
     threading.Thread(target=http.server.ThreadingHTTPServer(("127.0.0.1", 8210), Proxy).serve_forever, daemon=True).start()
     client = vault("identity/oidc/client/tresor")["data"]
     Path("secret").write_text(client["client_secret"])
@@ -131,6 +135,8 @@ def long_vault():
     options = ["--client-id", client, "--client-secret-file", "secret", "--scope", "people"]
     fails("https", "cluster", "sign-in", "set", "http://id.example", *options)
     assert "Single sign-on" not in fetch("/sign-in")[1]
+    said = sh("sh", "-c", 'tresor "$@" 2>&1', "-", "cluster", "sign-in", "set", f"{PROXY}/{PROVIDER}", *options, "--scope", "groups")
+    assert said.count("does not list the scope") == 1 and '"groups"' in said, said
     tresor("cluster", "sign-in", "set", f"{PROXY}/{PROVIDER}", *options)
     tresor("cluster", "sign-in", "allow", "shop", "--role", "restorer", "--only-label", "team=shop")
     expired, expiry = id_token(people["ann"], "tresor"), time.monotonic() + 63

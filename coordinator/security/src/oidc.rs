@@ -91,7 +91,7 @@ pub fn verify(
     if keys["keys"].as_array().is_some_and(|keys| keys.len() > KEYS_MAX) {
         return Err("the provider has more than 256 keys");
     }
-    let claims = signed_claims(token, keys).ok_or("no key of the provider has signed the ID token")?;
+    let claims = signed_claims(token, keys).ok_or("no key of the provider has signed the ID token; it needs an RSA or EC signing key, not HS256")?;
     let (client, subject) = (provider.client_id.as_str(), claims["sub"].as_str().unwrap_or_default());
     let is_for_us =
         texts(&claims["aud"]).contains(&provider.client_id) && claims.get("azp").is_none_or(|party| party == client);
@@ -111,6 +111,10 @@ pub fn verify(
             "the ID token is not valid yet",
         ),
         (!subject.is_empty(), "the ID token has no subject"),
+        (
+            claims["_claim_names"][&provider.groups_claim].is_null() || !claims[&provider.groups_claim].is_null(),
+            "you have more groups than an ID token holds; an admin can assign app roles, and set --groups-claim roles",
+        ),
     ];
     if let Some((_, why)) = checks.into_iter().find(|(holds, _)| !holds) {
         return Err(why);
@@ -209,6 +213,9 @@ mod tests {
                 "{claim}"
             );
         }
+        let by_teams = Provider { groups_claim: "teams".into(), ..provider.clone() };
+        let overage = token(&ours, "ES256", "_claim_names", json!({"teams": "src1"}));
+        assert!(verify(&overage, &keys, &by_teams, "v", 1000).unwrap_err().contains("more groups"));
         let admin = |key, algorithm| token(key, algorithm, "groups", json!(["admins"]));
         let altered = format!(
             "{}.{}",

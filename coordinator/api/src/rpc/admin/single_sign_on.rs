@@ -8,7 +8,7 @@ use tresor_coordinator_security::{Purpose, Role, TokenHash, oidc};
 use tresor_coordinator_state::access::{AccessChange, Grant, Provider, TokenAccess};
 use tresor_coordinator_state::command::{ApiTokenSpec, Command, CommandKind as Kind};
 use tresor_coordinator_view::error::shown;
-use tresor_coordinator_view::{fields, scope};
+use tresor_coordinator_view::{RequestError, fields, scope};
 use tresor_proto::input_limits::json;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
@@ -71,6 +71,29 @@ impl Discovered {
         }
     }
 
+    /// None if the provider publishes no list of scopes.
+    fn supports(&self, scope: &str) -> Option<bool> {
+        Some(self.1["scopes_supported"].as_array()?.iter().any(|known| known == scope))
+    }
+
+    /// Most providers tell a person's name only for `profile` or `email`, and refuse a scope that they do not know.
+    fn scopes(&self, provider: &Provider) -> String {
+        let mut scopes = vec!["openid"];
+        let for_names = ["profile", "email"].into_iter().filter(|scope| self.supports(scope) == Some(true));
+        for scope in for_names.chain(provider.scopes.iter().map(String::as_str)) {
+            if !scopes.contains(&scope) {
+                scopes.push(scope);
+            }
+        }
+        scopes.join(" ")
+    }
+
+    fn warnings(&self, provider: &Provider) -> Vec<String> {
+        let unknown = provider.scopes.iter().filter(|scope| self.supports(scope) == Some(false));
+        let warning = |scope| format!("the provider does not list the scope {scope:?}; if sign-ins fail, leave it out");
+        unknown.map(warning).collect()
+    }
+
     fn url(&self, name: &str) -> Answer<Url> {
         secure(name, self.1[name].as_str().unwrap_or_default())
     }
@@ -91,10 +114,10 @@ async fn fetch(request: reqwest::RequestBuilder) -> Answer<Value> {
     json::check(&body).map_err(|error| failed(&error.to_string()))?;
     match serde_json::from_slice::<Value>(&body) {
         Ok(answer) if response.status().is_success() => Ok(answer),
-        Ok(answer) if answer["error"].is_string() => Err(denied(shown(&format!(
-            "the provider refused the sign-in: {}, {}",
-            answer["error"], answer["error_description"]
-        )))),
+        Ok(answer) if answer["error"].is_string() => Err(RequestError::Denied {
+            why: shown(&format!("the provider refused the sign-in: {}, {}", answer["error"], answer["error_description"])),
+            hint: String::from("try again; if that fails, an admin must check the client's id, secret and redirect URIs at the provider"),
+        }.into()),
         _ => Err(failed(&format!(
             "{} answered {} without the expected JSON",
             response.url(),
@@ -131,7 +154,7 @@ impl Services {
             };
             Ok(v1::SignIn {
                 provider,
-                groups: state.grants().iter().map(group).collect(),
+                groups: state.grants().iter().map(group).collect(), warnings: Vec::new(),
             })
         })
         .await
@@ -139,7 +162,7 @@ impl Services {
 
     /// Contacts the provider first, so that a wrong issuer signs nobody out.
     pub(crate) async fn set_sign_in(&self, caller: &Caller, message: v1::SetSignInRequest) -> Answer<v1::SignIn> {
-        let mut provider = None;
+        let (mut provider, mut warnings) = (None, Vec::new());
         if let Some(asked) = message.provider {
             if asked.client_id.is_empty()
                 || prost::Message::encoded_len(&asked) + message.client_secret.len() > 64 << 10
@@ -158,14 +181,11 @@ impl Services {
                 ca_certificates: asked.ca_certificates,
                 secret: secret.map_err(Refused::secrets("wrap the client secret"))?,
             };
-            Discovered::of(&read).await?.url("token_endpoint")?;
+            let found = Discovered::of(&read).await?; found.url("token_endpoint")?; warnings = found.warnings(&read);
             provider = Some(read);
         }
         self.change(caller, Kind::Access, &message.idempotency_key, |_| {
-            Ok(Command::Access(AccessChange::Provider(provider)))
-        })
-        .await?;
-        self.get_sign_in(caller, v1::GetSignInRequest {}).await
+            Ok(Command::Access(AccessChange::Provider(provider))) }).await?; let settings = self.get_sign_in(caller, v1::GetSignInRequest {}).await?; Ok(v1::SignIn { warnings, ..settings })
     }
 
     pub(crate) async fn allow_group(&self, caller: &Caller, message: v1::AllowGroupRequest) -> Answer<v1::SignIn> {
@@ -199,11 +219,11 @@ impl Services {
                 url: String::new(),
             });
         }
-        let mut url = Discovered::of(&provider).await?.url("authorization_endpoint")?;
+        let found = Discovered::of(&provider).await?; let mut url = found.url("authorization_endpoint")?;
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", &provider.client_id),
-            ("scope", format!("openid {}", provider.scopes.join(" ")).trim_end()),
+            ("scope", &found.scopes(&provider)),
             ("redirect_uri", &message.redirect_uri),
             ("state", &message.state),
             ("nonce", &oidc::nonce(&message.code_challenge)),
@@ -227,10 +247,10 @@ impl Services {
             ("code", &message.code),
             ("redirect_uri", &message.redirect_uri),
             ("code_verifier", &message.code_verifier),
-            ("client_id", &provider.client_id),
-        ];
-        let form = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(form)
+            ];
+// With a secret, the header names the client. Okta refuses a request that names it twice.
+let client = secret.is_empty().then_some(("client_id", &provider.client_id)); let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(form).extend_pairs(client)
             .finish();
         let mut request = found
             .0
