@@ -122,7 +122,7 @@ pub struct Catalogue {
     pub parts: Vec<StatePart>,
     /// Points under a legal hold, with the reasons, for the vault's next owner. A home carries over what a cluster wrote.
     pub held: BTreeMap<PointId, String>,
-    /// Damage that verification found, in spans of 64 bytes (`docs/format.md`). An index rebuild and a takeover need it.
+    /// Damage that verification found, in spans of 64 bytes (`docs/internals/format.md`). An index rebuild and a takeover need it.
     /// Every writer carries it over, unless it has better information.
     pub damage: Bytes,
     /// The newest valid pack list. ◆ The vault's next owner relies on it, so every writer carries it over.

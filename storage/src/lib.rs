@@ -1,6 +1,6 @@
 //! The store engine of Tresor. It turns disks into chunks, frames, packs and recipes in any object store, and back.
 //!
-//! This crate knows nothing of jobs, schedules, Raft or the network protocol between processes. `docs/format.md`
+//! This crate knows nothing of jobs, schedules, Raft or the network protocol between processes. `docs/internals/format.md`
 //! describes the bytes.
 //!
 //! # Where to start

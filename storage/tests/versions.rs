@@ -117,18 +117,55 @@ async fn azure_sets_immutability_policies() {
 
 #[tokio::test]
 async fn google_turns_governance_into_compliance_with_a_bypass_and_keeps_the_later_date() {
-    let present = "x-goog-object-lock-mode: GOVERNANCE\r\nx-goog-object-lock-retain-until-date: 2032-01-01T00:00:00Z\r\n";
-    let server = Server::start(vec![code(403, "AccessDenied"), Reply::Say(200, present.into(), Vec::new())]).await;
+    let present =
+        "x-goog-object-lock-mode: GOVERNANCE\r\nx-goog-object-lock-retain-until-date: 2032-01-01T00:00:00Z\r\n";
+    let server = Server::start(vec![
+        code(403, "AccessDenied"),
+        Reply::Say(200, present.into(), Vec::new()),
+    ])
+    .await;
     let store = open("gs://bucket/v", &config_for("gs", &server)).unwrap();
     let until = StoreTime::parse("2031-01-01T00:00:00Z").unwrap();
-    let version = Version { name: "packs/a".into(), id: "1".into(), created: until, length: 1, is_current: true, is_marker: false };
+    let version = Version {
+        name: "packs/a".into(),
+        id: "1".into(),
+        created: until,
+        length: 1,
+        is_current: true,
+        is_marker: false,
+    };
     let versions = store.versions().unwrap();
-    versions.set_lock(&version, Lock { until, is_governance: false }).await.unwrap();
-    versions.set_lock(&version, Lock { until: StoreTime::parse("2032-01-01T00:00:00Z").unwrap(), is_governance: false }).await.unwrap();
+    versions
+        .set_lock(
+            &version,
+            Lock {
+                until,
+                is_governance: false,
+            },
+        )
+        .await
+        .unwrap();
+    versions
+        .set_lock(
+            &version,
+            Lock {
+                until: StoreTime::parse("2032-01-01T00:00:00Z").unwrap(),
+                is_governance: false,
+            },
+        )
+        .await
+        .unwrap();
 
     let sent = server.requests.lock().unwrap();
-    let bypasses = sent.iter().map(|request| request.contains("x-goog-bypass-governance-retention: true"));
+    let bypasses = sent
+        .iter()
+        .map(|request| request.contains("x-goog-bypass-governance-retention: true"));
     assert_eq!(Vec::from_iter(bypasses), [false, false, true, false]);
-    let body_hash = |number: usize| sent[number].lines().find(|line| line.starts_with("content-md5")).unwrap();
+    let body_hash = |number: usize| {
+        sent[number]
+            .lines()
+            .find(|line| line.starts_with("content-md5"))
+            .unwrap()
+    };
     assert_eq!(body_hash(2), body_hash(3));
 }

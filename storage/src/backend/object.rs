@@ -102,7 +102,7 @@ impl ObjectBackend {
     fn listed(&self, prefix: &str, meta: &ObjectMeta) -> Option<ListedObject> {
         let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
         let is_below = name.len() > prefix.len() && name.starts_with(prefix);
-        (is_below && is_name(name)).then(|| ListedObject {
+        (is_below && is_name(name) && !self.is_delete_marker(name, meta.size)).then(|| ListedObject {
             name: name.to_owned(),
             length: meta.size,
         })
@@ -138,6 +138,13 @@ impl ObjectBackend {
     /// The client for batch deletes, and the size of a batch.
     fn batches(&self) -> Option<(Arc<dyn ObjectStore>, usize)> {
         self.client.stores().batches.filter(|_| !self.is_locked_azure())
+    }
+
+    async fn has_delete_marker(&self, name: &str) -> bool {
+        match self.path("read", name) {
+            Ok(path) if self.is_delete_marker(name, 0) => matches!(self.head(name, &path).await, Ok(0)),
+            _ => false,
+        }
     }
 
     async fn head(&self, name: &str, path: &Path) -> Result<u64, BackendError> {
@@ -204,7 +211,11 @@ async fn collect(
 #[async_trait]
 impl Backend for ObjectBackend {
     async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        self.put(name, buffers, self.mode.clone()).await
+        let created = self.put(name, buffers, self.mode.clone()).await;
+        if matches!(created, Err(BackendError::Exists(_))) && self.has_delete_marker(name).await {
+            return Box::pin(self.put(name, buffers, PutMode::Overwrite)).await;
+        }
+        created
     }
 
     async fn overwrite(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
@@ -220,6 +231,9 @@ impl Backend for ObjectBackend {
             .await
             .map_err(|error| self.refine("read", name, 0, &error))?;
         let length = result.meta.size;
+        if self.is_delete_marker(name, length) {
+            return Err(BackendError::NotFound(name.into()));
+        }
         // Dropping the response here closes the connection, so nothing more is read.
         BackendError::check_length(name, length, max)?;
         collect(&self.pace, name, length, length as usize, result).await
@@ -246,6 +260,12 @@ impl Backend for ObjectBackend {
             Ok(result) => result,
             Err(error) => {
                 let error = self.refine("read", name, range.end, &error);
+                if matches!(error, BackendError::Range(..))
+                    && self.version.is_none()
+                    && self.has_delete_marker(name).await
+                {
+                    return Err(BackendError::NotFound(name.into()));
+                }
                 // Some stores answer a range that begins at the end as if it were inside, and object_store refuses that answer.
                 let is_beyond = matches!(error, BackendError::Refused(..))
                     && self.head(name, &path).await.is_ok_and(|length| range.end > length);
@@ -261,7 +281,10 @@ impl Backend for ObjectBackend {
 
     async fn length(&self, name: &str) -> Result<u64, BackendError> {
         let path = self.path("read", name)?;
-        self.head(name, &path).await
+        match self.head(name, &path).await? {
+            length if self.is_delete_marker(name, length) => Err(BackendError::NotFound(name.into())),
+            length => Ok(length),
+        }
     }
 
     /// Pages are sorted by name, so after a failed page the listing resumes after the last name.
@@ -310,10 +333,14 @@ impl Backend for ObjectBackend {
 
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
         let path = self.path("delete", name)?;
-if self.is_locked_azure() { return Box::pin(self.delete_locked_blob(name)).await; }
+        if self.is_locked_azure() {
+            return Box::pin(self.delete_locked_blob(name)).await;
+        }
         let deleted = self.client.current().delete(&path).await;
         match deleted.map_err(|error| self.refine("delete", name, 0, &error)) {
             Err(BackendError::NotFound(..)) => Ok(()),
+            // Blobs keep their locks after the store's lock was turned off, or its vault was removed.
+            Err(error) if self.is_azure() => Box::pin(self.delete_locked_blob(name)).await.or(Err(error)),
             result => result,
         }
     }
@@ -339,6 +366,8 @@ if self.is_locked_azure() { return Box::pin(self.delete_locked_blob(name)).await
             }
         }
         match failed {
+            // The answer does not say whether a lock was the cause.
+            Some(error) if self.is_azure() => delete_each(self, names).await.or(Err(error)),
             Some(error) => Err(error),
             None if count == names.len() => Ok(()),
             // The store has no batch delete: "not found" referred to the request, not to an object.

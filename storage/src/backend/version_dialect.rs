@@ -93,7 +93,11 @@ impl Dialect {
                     continue;
                 };
                 let id = text(entry, "VersionId")?;
-let length = if is_marker { 0 } else { element(entry, size)?.parse().ok()? };
+                let length = if is_marker {
+                    0
+                } else {
+                    element(entry, size)?.parse().ok()?
+                };
                 entries.push(Version {
                     name: name.to_owned(),
                     created: match self {
@@ -107,7 +111,8 @@ let length = if is_marker { 0 } else { element(entry, size)?.parse().ok()? };
                     is_current: id.is_empty()
                         || element(entry, current).map_or(self != Self::Azure, |flag| flag != "false"),
                     // Azure has no delete markers, so we put empty versions. No object of a vault is empty.
-is_marker: is_marker || (self == Self::Azure && length == 0), id,
+                    is_marker: is_marker || (self == Self::Azure && length == 0),
+                    id,
                 });
             }
         }

@@ -211,8 +211,14 @@ async fn probe_lock(
         &name,
         "garbage collection could not delete; the bucket needs versioning and no default retention, and workers must be allowed to delete",
     )?;
-    let version = Version { is_current: !is_deleted, ..version.clone() };
+    let version = Version {
+        is_current: !is_deleted,
+        ..version.clone()
+    };
     let is_refused = !try_delete(store, &version).await?;
-    let is_kept = History::of(store, &name).await?.versions().any(|kept| kept.id == version.id);
+    let is_kept = History::of(store, &name)
+        .await?
+        .versions()
+        .any(|kept| kept.id == version.id);
     check(is_refused && is_kept, "it has deleted a locked version")
 }

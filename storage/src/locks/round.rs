@@ -148,7 +148,7 @@ impl Round {
                     survey.has_keys |= self.needs.as_ref().is_some_and(|needs| needs.keys == history.name);
                 }
                 None if history.name.starts_with(PROBE) => {}
-None => survey.bytes_deleted += history.versions().map(|version| version.length).sum::<u64>(),
+                None => survey.bytes_deleted += history.versions().map(|version| version.length).sum::<u64>(),
             }
             survey.moved.extend(names::parse_moved(&history.name));
             if history.name == names::HEADER {

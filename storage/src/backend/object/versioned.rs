@@ -10,7 +10,10 @@ use tresor_vocabulary::lock::{LockPolicy, StoreTime};
 
 use super::ObjectBackend;
 use crate::backend::version_dialect::{Call, Dialect};
-use crate::backend::{Backend, BackendError, Bounded, FlightBounds, Lock, PageToken, RefusalCause, Retrying, Version, Versions};
+use crate::backend::{
+    Backend, BackendError, Bounded, FlightBounds, Lock, PageToken, RefusalCause, Retrying, Version, Versions,
+};
+use crate::locks::is_locked_at_put;
 use crate::vault::names;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,8 +23,17 @@ impl ObjectBackend {
         self.client.stores().versions.dialect
     }
 
+    pub(super) fn is_azure(&self) -> bool {
+        self.dialect() == Dialect::Azure
+    }
+
     pub(super) fn is_locked_azure(&self) -> bool {
-        self.lock.is_some() && self.dialect() == Dialect::Azure
+        self.lock.is_some() && self.is_azure()
+    }
+
+    /// Whether an interrupted [`Self::delete_locked_blob`] has left this blob. It counts as absent, because no object of a vault is empty.
+    pub(super) fn is_delete_marker(&self, name: &str, length: u64) -> bool {
+        length == 0 && self.is_azure() && is_locked_at_put(name)
     }
 
     /// Azure refuses to delete a blob while its current version is locked. So this first puts an empty version without a lock.
@@ -32,7 +44,7 @@ impl ObjectBackend {
             Err(refusal) if refusal.reason() == Some(RefusalCause::Immutable) => refusal,
             deleted => return deleted,
         };
-        match self.length(name).await {
+        match self.head(name, &self.path("delete", name)?).await {
             // The container's default policy has locked an earlier marker. Another one would prolong that lock.
             Ok(0) => return Err(refusal),
             Ok(_) => self.put_version(name, Bytes::new(), None).await?,
@@ -44,7 +56,14 @@ impl ObjectBackend {
 
     /// object_store would send a batch, whose answer loses the error's code.
     async fn delete_blob(&self, name: &str) -> Result<(), BackendError> {
-        self.send_delete(name, Call { method: Method::DELETE, ..Call::default() }).await
+        self.send_delete(
+            name,
+            Call {
+                method: Method::DELETE,
+                ..Call::default()
+            },
+        )
+        .await
     }
 
     async fn send_delete(&self, name: &str, call: Call) -> Result<(), BackendError> {
@@ -55,10 +74,16 @@ impl ObjectBackend {
     }
 
     /// Google turns governance into compliance only with a bypass. ◆ That header also allows a shorter lock, so the later date counts.
-    async fn harden_google_lock(&self, version: &Version, lock: Lock, refusal: BackendError) -> Result<(), BackendError> {
+    async fn harden_google_lock(
+        &self,
+        version: &Version,
+        lock: Lock,
+        refusal: BackendError,
+    ) -> Result<(), BackendError> {
         let present = self.lock_of(version).await?.filter(|present| present.is_governance);
         let mut call = Dialect::Google.set_lock(version, present.ok_or(refusal)?.with(lock));
-        call.headers.push(("x-goog-bypass-governance-retention", String::from("true")));
+        call.headers
+            .push(("x-goog-bypass-governance-retention", String::from("true")));
         self.call("lock", Some(&version.name), call).await.map(drop)
     }
 
@@ -136,11 +161,15 @@ impl Versions for ObjectBackend {
         if self.dialect() == Dialect::Azure && version.is_current && !version.id.is_empty() {
             self.delete_blob(&version.name).await?;
         }
-        self.send_delete(&version.name, self.dialect().on_version(Method::DELETE, version)).await
+        self.send_delete(&version.name, self.dialect().on_version(Method::DELETE, version))
+            .await
     }
 
     async fn delete_by_name(&self, name: &str, policy: LockPolicy) -> Result<bool, BackendError> {
-        let locked = Self { lock: Some(policy), ..self.clone() };
+        let locked = Self {
+            lock: Some(policy),
+            ..self.clone()
+        };
         locked.retrying().delete(name).await.map(|()| true)
     }
 
@@ -160,8 +189,13 @@ impl Versions for ObjectBackend {
         if self.dialect() == Dialect::Azure {
             lock = self.lock_of(version).await?.map_or(lock, |present| present.with(lock));
         }
-        match self.call("lock", Some(&version.name), self.dialect().set_lock(version, lock)).await {
-            Err(refusal @ (BackendError::Denied(..) | BackendError::Refused(..))) if self.dialect() == Dialect::Google && !lock.is_governance => {
+        match self
+            .call("lock", Some(&version.name), self.dialect().set_lock(version, lock))
+            .await
+        {
+            Err(refusal @ (BackendError::Denied(..) | BackendError::Refused(..)))
+                if self.dialect() == Dialect::Google && !lock.is_governance =>
+            {
                 self.harden_google_lock(version, lock, refusal).await
             }
             answer => answer.map(drop),

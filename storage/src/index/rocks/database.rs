@@ -142,7 +142,8 @@ impl Drop for Database {
     fn drop(&mut self) {
         let rows = self.if_open().and_then(|opened| {
             let db = &opened.db;
-            db.property_int_value_cf(family(db, CHUNKS), "rocksdb.num-entries-active-mem-table").ok()?
+            db.property_int_value_cf(family(db, CHUNKS), "rocksdb.num-entries-active-mem-table")
+                .ok()?
         });
         if rows > Some(REPLAYED_ROWS_MAX) {
             // If the flush fails, the WAL still has the rows.
