@@ -16,8 +16,12 @@ pub const FAILOVER_HOLD: &str = "a failover started from it";
 pub const BRANCH_HOLD: &str = "branch point: it has writes that a failover left behind";
 const BRANCH_PREFIX: &str = "branch point:";
 const SAVED_PREFIX: &str = "saved from a returning store";
+/// The stage of an instant recovery whose VM has crashed, or was stopped.
+pub const VM_DOWN: &str = "serving, but the VM does not run";
 /// The suffix of a restore's format for `--decrypt`.
 pub const DECRYPT: &str = "+decrypt";
+/// The last suffix of a restore's format for `--allow-damage`.
+const ALLOW_DAMAGE: &str = "+damage";
 const EVICTED: &str = "the store was full, so chunks may stay in packs of other points: ";
 const LONG_RUN: &str = "In the long run";
 
@@ -136,26 +140,31 @@ impl<'t> From<&'t v1::AuditEntry> for AuditFacts<'t> {
     }
 }
 
-/// The image format of a restore, and whether it decrypts the disks.
+/// The image format of a restore, and the options that the log keeps with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestoreFormat<'t> {
     pub name: &'t str,
     pub decrypts: bool,
+    pub allows_damage: bool,
 }
 
 impl<'t> RestoreFormat<'t> {
     pub fn of(text: &'t str) -> Self {
+        let rest = text.strip_suffix(ALLOW_DAMAGE);
+        let text = rest.unwrap_or(text);
         let name = text.strip_suffix(DECRYPT);
         Self {
             name: name.unwrap_or(text),
             decrypts: name.is_some(),
+            allows_damage: rest.is_some(),
         }
     }
 }
 
 impl fmt::Display for RestoreFormat<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.name, if self.decrypts { DECRYPT } else { "" })
+        write!(f, "{}{}", self.name, if self.decrypts { DECRYPT } else { "" })?;
+        f.write_str(if self.allows_damage { ALLOW_DAMAGE } else { "" })
     }
 }
 
@@ -225,14 +234,15 @@ mod tests {
 
     #[test]
     fn a_restore_format_is_read_as_it_was_written() {
-        for text in ["", "raw", "+decrypt", "qcow2+decrypt"] {
+        for text in ["", "raw", "+decrypt", "qcow2+decrypt", "+damage", "raw+decrypt+damage"] {
             assert_eq!(RestoreFormat::of(text).to_string(), text);
         }
         assert_eq!(
             RestoreFormat::of("qcow2+decrypt"),
             RestoreFormat {
                 name: "qcow2",
-                decrypts: true
+                decrypts: true,
+                allows_damage: false
             }
         );
     }

@@ -128,12 +128,22 @@ pub fn ago(time: &str, now: Timestamp) -> String {
     }
 }
 
+/// Gives a value that is a timestamp one form: no fraction, and `Z` for UTC.
+fn whole_seconds(value: &str) -> String {
+    if value.parse::<Timestamp>().is_err() {
+        return value.to_owned();
+    }
+    let (seconds, rest) = value.split_once('.').unwrap_or((value, ""));
+    let zone = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+    format!("{seconds}{zone}").replace("+00:00", "Z")
+}
+
 /// Formats names and values, one pair per line. Pairs without a value are left out.
 pub fn pairs(pairs: &[(&str, String)]) -> String {
     let shown = || pairs.iter().filter(|(_, value)| !value.is_empty());
     let width = shown().map(|(name, _)| name.chars().count()).max().unwrap_or(0) + 2;
     let lines: Vec<String> = shown()
-        .map(|(name, value)| format!("{name:<width$}{}", plain(value)))
+        .map(|(name, value)| format!("{name:<width$}{}", whole_seconds(&plain(value))))
         .collect();
     lines.join("\n")
 }
@@ -169,7 +179,15 @@ impl Table {
     /// As [`Self::row`], for a table whose columns are known only at run time.
     pub fn line(&mut self, cells: &[String]) {
         assert_eq!(cells.len(), self.columns.len(), "a row has the columns of its table");
-        self.rows.push(cells.iter().map(|cell| plain(cell)).collect());
+        let shown = cells
+            .iter()
+            .zip(&self.columns)
+            .map(|(cell, (heading, _))| match heading.as_str() {
+                // A file may be named after a time.
+                "name" => plain(cell),
+                _ => whole_seconds(&plain(cell)),
+            });
+        self.rows.push(shown.collect());
     }
 
     /// The text, without a line break at its end.

@@ -57,6 +57,8 @@ pub mod login_throttle;
 pub mod pauses;
 pub mod provider;
 #[doc(hidden)]
+pub mod quantity;
+#[doc(hidden)]
 mod released;
 pub mod row;
 pub mod rule;

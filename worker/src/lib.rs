@@ -44,6 +44,8 @@ pub mod agent;
 pub mod doctor;
 pub mod metrics;
 #[doc(hidden)]
+pub mod point_diff;
+#[doc(hidden)]
 mod released;
 
 pub use tresor_worker_disk::sink;

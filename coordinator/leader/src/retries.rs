@@ -7,6 +7,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::Job;
 use tresor_coordinator_state::work::StoreJob;
 use tresor_proto::site::SiteOperation;
+use tresor_proto::stored_texts::RestoreFormat;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -112,7 +113,12 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
 /// A restore with a bad target (missing directory, no space, no permission, in use) fails for good. Only that host can run it, and the
 /// waiting user can fix the target. An automatic retry is also dangerous: the disk's VM may have been repaired another way by then.
 pub fn retry_reported(state: &State, job: JobId, kind: failure::Kind, of_machine: bool, now: Time) -> Option<Time> {
-    let is_restore = state.jobs().get(&job)?.spec.work.restore().is_some();
+    let restore = state.jobs().get(&job)?.spec.work.restore();
+    // ◆ This restore has written its disks, and the user may be repairing them.
+    let allows_damage = restore.is_some_and(|(_, _, target)| RestoreFormat::of(&target.format).allows_damage);
+    if allows_damage && kind == failure::Kind::Corrupt {
+        return None;
+    }
     let is_of_target = match kind {
         failure::Kind::Missing
         | failure::Kind::Denied
@@ -127,7 +133,7 @@ pub fn retry_reported(state: &State, job: JobId, kind: failure::Kind, of_machine
         | failure::Kind::Invalid
         | failure::Kind::Cancelled => false,
     };
-    if is_restore && is_of_target {
+    if restore.is_some() && is_of_target {
         return None;
     }
     retry_at(state, job, kind, now)

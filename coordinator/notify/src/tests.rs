@@ -693,7 +693,7 @@ fn the_body_of_a_webhook_is_as_it_is_documented() {
     assert_eq!(item["error"], "the disk is not there");
     assert_eq!(item["look"], "tresor explain item web");
     // What is documented is there, and nothing else.
-    let documented = include_str!("../../../docs/notifications.md");
+    let documented = include_str!("../../../docs/operations/notifications.md");
     for field in body.as_object().unwrap().keys().chain(item.as_object().unwrap().keys()) {
         assert!(documented.contains(&format!("`{field}`")), "{field} is not documented");
     }

@@ -1,4 +1,4 @@
-//! Formats a message for people and programs. Pure. `docs/notifications.md` documents the body of a webhook.
+//! Formats a message for people and programs. Pure. `docs/operations/notifications.md` documents the body of a webhook.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

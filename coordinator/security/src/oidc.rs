@@ -91,7 +91,8 @@ pub fn verify(
     if keys["keys"].as_array().is_some_and(|keys| keys.len() > KEYS_MAX) {
         return Err("the provider has more than 256 keys");
     }
-    let claims = signed_claims(token, keys).ok_or("no key of the provider has signed the ID token; it needs an RSA or EC signing key, not HS256")?;
+    let claims = signed_claims(token, keys)
+        .ok_or("no key of the provider has signed the ID token; it needs an RSA or EC signing key, not HS256")?;
     let (client, subject) = (provider.client_id.as_str(), claims["sub"].as_str().unwrap_or_default());
     let is_for_us =
         texts(&claims["aud"]).contains(&provider.client_id) && claims.get("azp").is_none_or(|party| party == client);
@@ -213,9 +214,16 @@ mod tests {
                 "{claim}"
             );
         }
-        let by_teams = Provider { groups_claim: "teams".into(), ..provider.clone() };
+        let by_teams = Provider {
+            groups_claim: "teams".into(),
+            ..provider.clone()
+        };
         let overage = token(&ours, "ES256", "_claim_names", json!({"teams": "src1"}));
-        assert!(verify(&overage, &keys, &by_teams, "v", 1000).unwrap_err().contains("more groups"));
+        assert!(
+            verify(&overage, &keys, &by_teams, "v", 1000)
+                .unwrap_err()
+                .contains("more groups")
+        );
         let admin = |key, algorithm| token(key, algorithm, "groups", json!(["admins"]));
         let altered = format!(
             "{}.{}",

@@ -74,7 +74,7 @@ pub struct DrillRecord {
 }
 
 impl DrillRecord {
-    /// The hash in the audit trail. It covers lines of text, so that an auditor can compute it from a report (`docs/drills.md`).
+    /// The hash in the audit trail. It covers lines of text, so that an auditor can compute it from a report (`docs/guides/drills.md`).
     pub fn hash(&self) -> String {
         let report = &self.report;
         let fields = [

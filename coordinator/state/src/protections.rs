@@ -1,7 +1,7 @@
 //! Carries a vault's protections to its next owner, after a takeover, a failover or the recovery of a cluster.
 //!
 //! Each catalogue has them as [`Carried`] records. ◆ The new owner inherits them before its claim counts, so it never runs without them.
-//! A record only adds or extends a protection. `docs/protections.md` has the table of all protections and moves.
+//! A record only adds or extends a protection. `docs/reference/protections.md` has the table of all protections and moves.
 
 use std::collections::BTreeMap;
 

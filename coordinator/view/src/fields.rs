@@ -53,6 +53,16 @@ pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     zone.to_ambiguous_timestamp(end).later().ok()
 }
 
+/// Like [`parse_moment`], for a time that selects a point. Lists show whole seconds, so a time without a fraction covers its second.
+#[doc(hidden)]
+pub fn parse_point_time(text: &str, zone: &TimeZone) -> Option<Timestamp> {
+    let moment = parse_moment(text, zone)?;
+    match text.contains(['.', ',']) {
+        true => Some(moment),
+        false => Timestamp::new(moment.as_second(), 999_999_999).ok(),
+    }
+}
+
 pub(crate) const MOMENT_RULE: &str = "must be RFC 3339, or a date with or without a time: 2026-11-22, 2026-11-22 03:00";
 
 /// Parses a future time, such as a keep-until date. Empty: none. A date alone means the end of that day in UTC.

@@ -38,6 +38,8 @@ pub mod explain;
 pub mod field_mask;
 pub mod fields;
 pub mod foreign_hosts;
+#[doc(hidden)]
+pub mod growth;
 mod halted_run;
 pub mod intruder;
 pub mod keys;
@@ -57,6 +59,7 @@ pub mod stores;
 pub mod sweep;
 pub mod tenant;
 mod toml_outline;
+mod vm_names;
 
 pub use error::RequestError;
 #[doc(hidden)]

@@ -1,7 +1,5 @@
 //! Converts VMs and protection rules from and to messages.
 
-use std::collections::BTreeSet;
-
 use tresor_coordinator_leader::inventory::ReportedVm;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::providers::PROVIDER_KEY;
@@ -22,6 +20,7 @@ use tresor_vocabulary::values::MachineStanding;
 
 use super::error::{RequestError, shown};
 use super::fields::{path, span, span_text};
+use super::vm_names::VmNames;
 use super::{convert, resolve};
 
 /// Default timeout of a hook, milliseconds.
@@ -57,6 +56,10 @@ pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
 
 /// Parses a VM's backup settings. The state checks lengths and numbers.
 pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineSpec, RequestError> {
+    parse_spec(state, &VmNames::new(presence), message)
+}
+
+fn parse_spec(state: &State, names: &VmNames<'_>, message: &v1::MachineSpec) -> Result<MachineSpec, RequestError> {
     let hold = match message.freeze.as_str() {
         "" => QuiesceMode::Freeze,
         word => {
@@ -70,9 +73,9 @@ pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Re
         may_fail: message.hook_may_fail,
         limit_ms: u32::try_from(limit).unwrap_or(u32::MAX),
     });
-    let at = found(state, presence, message)?;
+    let at = found(state, names, message)?;
     let usual = at.id().map_or(READ_ALL_EVERY, |machine| {
-        presence.machines().spec(machine).read_all_every
+        names.presence.machines().spec(machine).read_all_every
     });
     Ok(MachineSpec {
         at,
@@ -86,12 +89,12 @@ pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Re
     })
 }
 
-fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<VmLocator, RequestError> {
+fn found(state: &State, names: &VmNames<'_>, message: &v1::MachineSpec) -> Result<VmLocator, RequestError> {
     if message.offered {
         return Ok(VmLocator::Offered);
     }
     if !message.provider.is_empty() {
-        return provided(state, presence, &message.provider);
+        return provided(state, names, &message.provider);
     }
     if !message.qmp.is_empty() {
         return path("spec.machine.qmp", &message.qmp).map(VmLocator::Qmp);
@@ -99,19 +102,17 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
     if !message.uuid.is_empty() {
         let machine = message.uuid.parse::<MachineId>();
         let machine = machine.map_err(|error| RequestError::invalid("spec.machine.uuid", error.to_string()))?;
-        return Ok(presence.machines().spec(machine).at);
+        return Ok(names.presence.machines().spec(machine).at);
     }
     if message.name.is_empty() {
         return Err(RequestError::invalid("spec.machine", "must name a VM"));
     }
-    let named = presence.machines().all().filter(|(_, worker, seen)| {
+    let named = names.of_libvirt(&message.name).iter().filter(|(_, worker)| {
         let worker = state.workers().get(worker);
         let is_here = |host: &str| worker.is_some_and(|worker| worker.name == host || worker.facts.host == host);
-        seen.name == message.name
-            && !seen.metadata.contains_key(PROVIDER_KEY)
-            && (message.host.is_empty() || is_here(&message.host))
+        message.host.is_empty() || is_here(&message.host)
     });
-    let named: Vec<_> = named.map(|(machine, worker, _)| (machine, worker)).collect();
+    let named: Vec<_> = named.collect();
     match named.as_slice() {
         [] => Err(RequestError::missing("machine", &message.name)),
         [(machine, _)] => Ok(VmLocator::Libvirt(*machine)),
@@ -136,12 +137,21 @@ pub fn spec_for(
     message: &v1::MachineSpec,
     item: &ItemSpec,
 ) -> Result<MachineSpec, RequestError> {
-    let spec = spec(state, presence, message)?;
+    parse_spec_for(state, &VmNames::new(presence), message, item)
+}
+
+pub(crate) fn parse_spec_for(
+    state: &State,
+    names: &VmNames<'_>,
+    message: &v1::MachineSpec,
+    item: &ItemSpec,
+) -> Result<MachineSpec, RequestError> {
+    let spec = parse_spec(state, names, message)?;
     let Some(machine) = spec.at.id().filter(|_| message.uuid.is_empty()) else {
         return Ok(spec);
     };
     let spec_of = |id: ItemId| Some(&state.items().get(&id)?.spec);
-    let seen = presence.machines().place(machine);
+    let seen = names.presence.machines().place(machine);
     let source = seen
         .and_then(|(_, seen)| restored_from(state, machine, seen))
         .and_then(spec_of);
@@ -170,7 +180,8 @@ pub fn spec_for(
 }
 
 /// Resolves a listed name to its id. Ids may be joined by commas. Without a listing, any text counts as an id.
-fn provided(state: &State, presence: &Presence, text: &str) -> Result<VmLocator, RequestError> {
+fn provided(state: &State, names: &VmNames<'_>, text: &str) -> Result<VmLocator, RequestError> {
+    let presence = names.presence;
     let (provider, name) = split(text).map_err(|rule| RequestError::invalid("spec.machine.provider", rule))?;
     let literal = VmLocator::Provider(text.to_owned());
     if presence.is_of_home() || state.items_of_machine(machine_id(text)).next().is_some() {
@@ -179,23 +190,11 @@ fn provided(state: &State, presence: &Presence, text: &str) -> Result<VmLocator,
     if !presence.providers.0.contains_key(provider) {
         return Err(RequestError::missing("provider", provider));
     }
-    let listed = presence
-        .machines()
-        .listings
-        .get(provider)
-        .into_iter()
-        .flat_map(|(_, listing)| listing.values());
-    let ids: BTreeSet<&str> = listed
-        .clone()
-        .filter_map(|(spec, _)| spec.at.provider())
-        .flat_map(|(_, id)| id.split(','))
-        .collect();
-    match &listed
-        .filter(|(_, seen)| seen.name == name)
-        .map(|(spec, _)| spec)
-        .collect::<Vec<_>>()[..]
-    {
-        [] if ids.is_empty() || name.split(',').all(|id| ids.contains(id)) => Ok(literal),
+    let Some(listed) = names.of_provider(provider) else {
+        return Ok(literal);
+    };
+    match listed.by_name.get(name).map(Vec::as_slice).unwrap_or_default() {
+        [] if name.split(',').all(|id| listed.ids.contains(id)) => Ok(literal),
         [] => Err(RequestError::missing("machine", text)),
         [spec] => Ok(spec.at.clone()),
         several => Err(RequestError::Ambiguous {

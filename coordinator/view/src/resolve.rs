@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId
 use tresor_vocabulary::shell;
 
 use super::error::{RequestError, found, shown};
-use super::fields::{MOMENT_RULE, parse_moment};
+use super::fields::{MOMENT_RULE, parse_point_time};
 
 /// Shortest id prefix, digits.
 const PREFIX_MIN: usize = 4;
@@ -37,7 +37,12 @@ pub fn usual_vault(state: &State, name: &str) -> Result<VaultId, RequestError> {
     let mut vaults = state.vaults_by_name();
     let only = vaults.next().filter(|_| vaults.next().is_none()).map(|(_, only)| only);
     let usual = state.vault_named("main").or(only);
-    usual.ok_or_else(|| RequestError::invalid("spec.vault", "must name a vault, because there is not exactly one"))
+    usual.ok_or_else(|| {
+        RequestError::invalid(
+            "spec.vault",
+            "must name a vault, because there is not exactly one; commands take --vault NAME",
+        )
+    })
 }
 
 /// The store of a vault with that URL or number.
@@ -213,7 +218,7 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
     }
     // Split at the last @, because names may contain one.
     if let Some((name, time)) = text.rsplit_once('@') {
-        let latest = parse_moment(time, zone)
+        let latest = parse_point_time(time, zone)
             .ok_or_else(|| RequestError::invalid("name", format!("the time after @ {MOMENT_RULE}")))?;
         let item = found(item_of(name)?, "item", name)?;
         let items = std::iter::once(item).chain(state.copy_items_of(item).filter(has_item));

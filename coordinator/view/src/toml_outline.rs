@@ -21,6 +21,9 @@ const ENTRY_TOKENS_MAX: usize = 600_000;
 const ENTRIES_MAX: usize = 100_000;
 /// Headers and inline tables of a file. More than the shortest disks that fit into a request.
 const TABLES_MAX: usize = 250_000;
+/// The same two limits for the configuration of the largest cluster.
+const LARGE_ENTRIES_MAX: usize = 250_000;
+const LARGE_TABLES_MAX: usize = 2_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OutlineError {
@@ -32,9 +35,9 @@ pub(crate) enum OutlineError {
     EntryValues,
     #[error("this entry has more than {ENTRY_TOKENS_MAX} tokens, counting comments and line ends")]
     EntryTokens,
-    #[error("a file may have at most {ENTRIES_MAX} entries")]
+    #[error("a file may have at most {ENTRIES_MAX} entries, or {LARGE_ENTRIES_MAX} if it is above 4 MiB")]
     Entries,
-    #[error("a file may have at most {TABLES_MAX} tables")]
+    #[error("a file may have at most {TABLES_MAX} tables, or {LARGE_TABLES_MAX} if it is above 4 MiB")]
     Tables,
     #[error("this closing bracket does not match an opening one")]
     Bracket,
@@ -62,7 +65,10 @@ pub(crate) struct Outline {
 }
 
 pub(crate) fn outline(text: &str) -> Scanned<Outline> {
-    let mut scanner = Scanner::default();
+    let mut scanner = Scanner {
+        is_large: text.len() > crate::config::FILE_BYTES_MAX,
+        ..Scanner::default()
+    };
     let mut is_line_start = true;
     for token in Source::new(text).lex() {
         let (kind, span) = (token.kind(), token.span().start()..token.span().end());
@@ -149,6 +155,7 @@ struct Scanner {
     header_depth: usize,
     depth: usize,
     tables: usize,
+    is_large: bool,
 }
 
 impl Scanner {
@@ -224,11 +231,15 @@ impl Scanner {
             TokenKind::Newline if self.open.is_empty() => self.end_value(),
             _ => return Ok(()),
         }
+        let (entries_max, tables_max) = match self.is_large {
+            true => (LARGE_ENTRIES_MAX, LARGE_TABLES_MAX),
+            false => (ENTRIES_MAX, TABLES_MAX),
+        };
         if self.depth > DEPTH_MAX {
             Err(OutlineError::Depth)
-        } else if self.tables > TABLES_MAX {
+        } else if self.tables > tables_max {
             Err(OutlineError::Tables)
-        } else if self.outline.inline.len() + self.outline.sections.len() > ENTRIES_MAX {
+        } else if self.outline.inline.len() + self.outline.sections.len() > entries_max {
             Err(OutlineError::Entries)
         } else {
             Ok(())

@@ -51,7 +51,8 @@ pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
                 Fault::Lost => ("no longer has the vault", "Mount its disk, or replace the store"),
                 Fault::Away => ("does not answer", "Repair it, or replace the store"),
             };
-            (Some(since), format!("{what}: {}", shown(why)), cure.to_owned())
+            let why = why.replacen(&format!("store {url}: "), "", 1);
+            (Some(since), format!("{what}: {}", shown(&why)), cure.to_owned())
         } else if let Some(suspicion) = known?.suspicions.first() {
             let what = format!("may have lost data: {}", shown(&suspicion.why));
             let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");

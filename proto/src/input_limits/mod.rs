@@ -1,6 +1,6 @@
 //! Limits for requests, checked on their bytes before a parser builds values.
 //!
-//! A limit of bytes is not enough: two bytes on the wire can become hundreds in memory. `docs/api.md` lists all limits.
+//! A limit of bytes is not enough: two bytes on the wire can become hundreds in memory. `docs/reference/api.md` lists all limits.
 
 pub mod json;
 pub mod protobuf;

@@ -45,6 +45,17 @@ closed_set! {
 }
 
 impl StoreState {
+    /// The words of the console and of text output.
+    #[doc(hidden)]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Whole => "in sync",
+            Self::Doubted => "needs a resync",
+            Self::Away => "unreachable",
+            Self::Copying | Self::Drained | Self::BeingDeleted | Self::TakenOver | Self::Lost => self.word(),
+        }
+    }
+
     /// Whether a person has taken the store out of use.
     pub const fn is_retired(self) -> bool {
         match self {
@@ -200,5 +211,16 @@ closed_set! {
         Passphrase = "passphrase",
         Kit = "recovery kit",
         Manager = "key manager",
+    }
+}
+
+impl StoreRole {
+    /// The words of the console and of text output.
+    #[doc(hidden)]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Direct => "synchronous",
+            Self::Follows => "asynchronous",
+        }
     }
 }

@@ -316,6 +316,20 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, LOG, report_look(message)).map(|v1::ReportLookResponse {}| ())
     }
 
+    async fn report_diff(
+        &self,
+        life: Life,
+        look: u64,
+        compared: Result<v1::PointDiff, Failure>,
+    ) -> Result<(), CallError> {
+        let mut message = wire::report_look(life, look, compared.as_ref().err(), None);
+        match compared {
+            Ok(diff) => message.diff = Some(diff),
+            Err(failure) => message.kind = failure.kind.word().to_owned(),
+        }
+        one_try!(self, LOG, report_look(message)).map(|v1::ReportLookResponse {}| ())
+    }
+
     async fn report_log(&self, lease: LeaseId, log: Vec<u8>) -> Result<(), CallError> {
         let message = v1::ReportLogRequest {
             id: wire::some_id(lease),

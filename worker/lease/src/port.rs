@@ -3,6 +3,7 @@
 //! Each method makes one try of a call, with a deadline. The caller decides whether to repeat it
 //! ([`CallError::Unanswered`]). Repeating a change is safe, because the coordinator recognises it by job and epoch.
 
+mod call_error;
 pub mod detached;
 pub mod guest;
 pub mod machine;
@@ -39,6 +40,7 @@ use tresor_vocabulary::failure::Kind;
 pub use tresor_vocabulary::ids::Life;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId, VaultId, WorkerId};
 
+pub use self::call_error::CallError;
 use self::detached::{FilesWork, ServeWork};
 use self::machine::{DiscoveredVm, MachineTarget, MachineWork, VmBackupResults};
 use self::store::{CopyJobResult, LeaseBacklogRow, StoreWork, VaultStore};
@@ -305,6 +307,8 @@ pub struct RestoreWork {
     pub in_place: bool,
     /// Encrypted disks are written as plain text.
     pub decrypt: bool,
+    /// The intact rest of a damaged disk is restored.
+    pub allow_damage: bool,
     /// A VM to define with these disks, which go into a directory.
     pub machine: Option<MachineTarget>,
     /// The item's present patterns.
@@ -506,37 +510,6 @@ pub struct AdoptedPoint {
     pub lineage: Lineage,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// No coordinator answered in time, or it was not ready. The call may be retried. Whether a change was applied is unknown.
-    #[error("no answer from a coordinator: {0}")]
-    Unanswered(String),
-    /// A final refusal. This try changed nothing, but an earlier try of the same change may have.
-    #[error("{why}")]
-    Refused {
-        /// [`Kind::Fenced`] means that the lease, or the worker's incarnation, has ended.
-        kind: Kind,
-        why: String,
-        /// What to do; may be empty.
-        hint: String,
-    },
-    /// Index slots were granted again since they answered. Nothing changed. The worker may repeat its lookups and report again under the same lease.
-    #[error("{0}")]
-    Moved(String),
-    #[error("the coordinator gave an invalid answer: {0}")]
-    Unreadable(String),
-}
-
-impl CallError {
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::Unanswered(_) | Self::Moved(_) => Kind::Retry,
-            Self::Refused { kind, .. } => *kind,
-            Self::Unreadable(_) => Kind::Unsupported,
-        }
-    }
-}
-
 /// One coordinator, or any of several equivalent ones. A call is refused as fenced if `life` is not the worker's latest incarnation,
 /// or if it reports on a lease that has ended.
 #[async_trait]
@@ -574,6 +547,17 @@ pub trait Coordinator: Send + Sync + 'static {
         asks: Option<&Failure>,
         plan: Option<v1::RestorePlan>,
     ) -> Result<(), CallError>;
+
+    /// Returns the result of a look that compares two points.
+    #[doc(hidden)]
+    async fn report_diff(
+        &self,
+        life: Life,
+        look: u64,
+        compared: Result<v1::PointDiff, Failure>,
+    ) -> Result<(), CallError> {
+        self.report_look(life, look, compared.err().as_ref(), None).await
+    }
 
     /// Saves an attempt's log, as [`attempt_log`](tresor_proto::attempt_log) encodes it. Nothing depends on it.
     async fn report_log(&self, lease: LeaseId, log: Vec<u8>) -> Result<(), CallError>;

@@ -150,6 +150,7 @@ pub fn next_lease(life: Life, free: u32, wait: Duration, files: bool) -> v1::Nex
         copies: true,
         key_loans: true,
         plans: true,
+        diffs: true,
         files,
     }
 }
@@ -166,6 +167,7 @@ pub fn report_look(
         message: asks.map(|asks| asks.message.clone()).unwrap_or_default(),
         hint: asks.map(|asks| asks.hint.clone()).unwrap_or_default(),
         plan,
+        ..Default::default()
     }
 }
 
@@ -308,6 +310,7 @@ pub fn restore_work(work: v1::RestoreWork) -> Result<RestoreWork, String> {
         overwrite: work.overwrite,
         in_place: work.in_place,
         decrypt: work.decrypt,
+        allow_damage: work.allow_damage,
         excluded_disks: DiskPattern::parse_known(&work.exclude_disks),
         machine: work.machine.map(machine::machine_target),
     })

@@ -1,4 +1,4 @@
-//! Providers: programs that add a platform for discovery, backup and restore. `docs/providers.md` specifies their protocol.
+//! Providers: programs that add a platform for discovery, backup and restore. `docs/reference/providers.md` specifies their protocol.
 //!
 //! ```text
 //! worker (session) ──► guard (guard) ──► the provider's process

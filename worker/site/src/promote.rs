@@ -146,6 +146,7 @@ impl<'a> Promotion<'a> {
             overwrite: false,
             in_place: false,
             decrypt: false,
+            allow_damage: false,
             machine: Some(target),
         };
         Ok(Some((this, restore)))

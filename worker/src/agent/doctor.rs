@@ -27,7 +27,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_PAUSE: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const STORES_AT_ONCE: usize = 32;
-const IF_REMOVED: &str = "if this worker was removed, see \"Joining again\" in docs/setup.md";
+const IF_REMOVED: &str = "if this worker was removed, see \"Joining again\" in docs/operations/setup.md";
 
 #[derive(Clone)]
 pub(super) struct WorkerChecks {

@@ -3,6 +3,7 @@
 //! - Disks, before an item is protected. A backup refuses a file that looks like an image if its name gives no format.
 //!   The user should learn that at once.
 //! - The target of a restore, for a dry run.
+//! - The recipes of two points, for `tresor point diff`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::JobId;
+use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 use tresor_worker_disk::source;
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::encryption::Passphrase;
@@ -33,6 +34,10 @@ use super::work::{ProviderRestore, place_of, refuse_saved};
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Timeout for the dry run of a restore.
 const PLAN_MAX: Duration = Duration::from_secs(20);
+/// Timeout for comparing two points.
+const DIFF_MAX: Duration = Duration::from_secs(45);
+/// The ranges of all disks that fit into one report.
+const RANGES_MAX: usize = 200_000;
 
 /// The resources that a probe needs.
 pub(super) struct HostProber {
@@ -58,6 +63,13 @@ impl HostProber {
 
     pub(super) async fn run(self, look: v1::Look) {
         let (id, starts_now) = (look.id, look.start_now);
+        if let (Some(pair), Some(vault)) = (look.diff, &look.vault) {
+            let compared = Box::pin(self.diff_in_time(pair, vault.clone())).await;
+            if let Err(error) = self.coordinator.report_diff(self.life, id, compared).await {
+                tracing::debug!(%error, "could not report the differences of two points");
+            }
+            return;
+        }
         let (asks, plan) = match (look.restore, look.vault) {
             (Some(restore), Some(vault)) => match self.plan_in_time(restore, vault, starts_now).await {
                 Ok(plan) => (None, Some(plan)),
@@ -73,6 +85,42 @@ impl HostProber {
         if let Err(error) = reported.await {
             tracing::debug!(%error, "could not report the result of a look");
         }
+    }
+
+    async fn diff_in_time(&self, pair: v1::PointPair, vault: v1::LeaseVault) -> Result<v1::PointDiff, Failure> {
+        let vault = wire::lease_vault(vault).map_err(|why| Failure::new(Kind::Invalid, why, ""))?;
+        match tokio::time::timeout(DIFF_MAX, self.diff(pair, &vault)).await {
+            Ok(compared) => compared.map_err(|error| failure_of(&error, (&vault.name, &vault.url), None)),
+            Err(_) => Err(Failure::new(
+                Kind::Retry,
+                format!("the comparison took more than {} s", DIFF_MAX.as_secs()),
+                "compare one disk with --disk NAME, or read the vault directly with --store URL and a key",
+            )),
+        }
+    }
+
+    async fn diff(&self, pair: v1::PointPair, vault: &LeaseVault) -> Result<v1::PointDiff, JobError> {
+        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let mut manifests = Vec::new();
+        for named in [pair.from, pair.to].map(Option::unwrap_or_default) {
+            let (Ok(item), Ok(point), Ok(hash)) = (
+                named.item[..].try_into(),
+                named.point[..].try_into(),
+                named.manifest[..].try_into(),
+            ) else {
+                return Err(JobError::Lease(String::from("a compared point has a malformed id")));
+            };
+            manifests.push(read_logged(&opened.vault, ItemId(item), PointId(point), &hash).await?);
+        }
+        let only = tresor_proto::some(pair.disk);
+        let mut diff =
+            crate::point_diff::compare(&opened.reader(None), &manifests[0], &manifests[1], only.as_deref()).await?;
+        let share = RANGES_MAX / diff.disks.len().max(1);
+        for disk in &mut diff.disks {
+            disk.ranges_more = disk.ranges.len().saturating_sub(share) as u64;
+            disk.ranges.truncate(share);
+        }
+        Ok(diff)
     }
 
     async fn plan_in_time(

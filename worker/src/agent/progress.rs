@@ -35,6 +35,8 @@ pub(crate) enum Stage {
     Deleting,
     /// Clients read the point.
     Serving,
+    /// The VM of an instant recovery has stopped, and its point is still served.
+    VmDown,
     /// A drill's guest boots, and is checked.
     Booting,
     /// A drill keeps its VM for a person.
@@ -57,6 +59,7 @@ impl Stage {
             Self::Copying => "copying",
             Self::Deleting => "deleting",
             Self::Serving => "serving",
+            Self::VmDown => tresor_proto::stored_texts::VM_DOWN,
             Self::Booting => "booting",
             Self::Keeping => "keeping",
             Self::Reporting => "reporting",
@@ -98,6 +101,14 @@ impl Activity {
     pub(crate) fn enter(&self, stage: Stage) {
         *lock(&self.stage) = stage;
         self.log.enter(stage.word());
+    }
+
+    /// Changes the stage only if it is `from`.
+    pub(crate) fn advance(&self, from: Stage, to: Stage) {
+        let present = *lock(&self.stage);
+        if present == from {
+            self.enter(to);
+        }
     }
 
     /// Returns a new progress counter for all disks of a backup or restore.

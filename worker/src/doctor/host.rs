@@ -225,7 +225,7 @@ async fn drills(config: Option<&DrillConfig>, expected: &Expectations) -> Vec<Fi
     let Some(config) = config.filter(|config| config.memory > 0) else {
         return Vec::new();
     };
-    let cure = "install dnsmasq and iproute2, and allow user namespaces (docs/drills.md); or set machines.drill_memory = \"0%\"";
+    let cure = "install dnsmasq and iproute2, and allow user namespaces (docs/guides/drills.md); or set machines.drill_memory = \"0%\"";
     let lab = match lab::probe(config).await {
         Ok(()) => Check::Drills.ok("an isolated network starts"),
         Err(why) if expected.libvirt => Check::Drills.failed(why, cure),
@@ -236,7 +236,8 @@ async fn drills(config: Option<&DrillConfig>, expected: &Expectations) -> Vec<Fi
 
 async fn file_level_restore() -> Vec<Finding> {
     if let Err(error) = guest_files::image() {
-        let cure = "for file-level restores on this host, install the package tresor-files-image (docs/files.md)";
+        let cure =
+            "for file-level restores on this host, install the package tresor-files-image (docs/guides/files.md)";
         return vec![Check::Files.warning(chain(&error), cure)];
     }
     vec![match guest_files::probe().await {

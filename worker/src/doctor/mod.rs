@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// What a finding is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "docs/setup.md describes each check")]
+#[allow(missing_docs, reason = "docs/operations/setup.md describes each check")]
 pub enum Check {
     Setup,
     Service,

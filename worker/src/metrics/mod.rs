@@ -1,4 +1,4 @@
-//! Metrics of a worker for Prometheus. `docs/metrics.md` explains them, and a test compares that page with this code.
+//! Metrics of a worker for Prometheus. `docs/reference/metrics.md` explains them, and a test compares that page with this code.
 //!
 //! Nothing here runs for each chunk. Pipelines count each segment and frame, and stores count each request. A scrape puts these numbers together.
 //! Labels are fixed strings or store URLs. There are at most as many URLs as vaults, and nothing grows with the number of items.

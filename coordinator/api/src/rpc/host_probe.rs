@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
@@ -16,6 +16,11 @@ use tresor_vocabulary::ids::WorkerId;
 pub(crate) const DISKS_PATIENCE: Duration = Duration::from_secs(4);
 /// The timeout of a restore preview. A worker takes at most twenty seconds.
 pub(crate) const PLAN_PATIENCE: Duration = Duration::from_secs(24);
+/// The timeout of a comparison of points. A worker takes at most 45 seconds.
+pub(crate) const DIFF_PATIENCE: Duration = Duration::from_secs(50);
+/// How long a new leader waits for its workers' first polls.
+const NEW_LEADER: Duration = Duration::from_secs(4);
+const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum pending probes. Further requests get no probe.
 const LOOKS_MAX: usize = 64;
 
@@ -32,6 +37,8 @@ pub(crate) struct ProbeCapabilities {
     pub look: bool,
     /// It can preview a restore.
     pub(crate) plan: bool,
+    /// It can compare two points.
+    pub(crate) diff: bool,
     /// It can read the files of points.
     pub(crate) files: bool,
 }
@@ -39,6 +46,7 @@ pub(crate) struct ProbeCapabilities {
 impl ProbeCapabilities {
     fn is_for(self, look: &v1::Look) -> bool {
         match look.restore {
+            None if look.diff.is_some() => self.diff,
             None => self.look,
             Some(_) => self.plan,
         }
@@ -106,6 +114,23 @@ impl HostProbes {
         let _forget = ProbeGuard(self, id);
         self.news.notify_waiters();
         tokio::time::timeout(patience, answered).await.ok()?.ok()
+    }
+
+    /// As [`Self::ask`], but retries for a moment. A new leader learns its workers' capabilities only when they poll for work.
+    pub(crate) async fn ask_once_able(
+        &self,
+        workers: &BTreeSet<WorkerId>,
+        what: v1::Look,
+        patience: Duration,
+    ) -> Option<v1::ReportLookRequest> {
+        let begun = Instant::now();
+        loop {
+            let answer = self.ask(workers, what.clone(), patience).await;
+            if answer.is_some() || begun.elapsed() > NEW_LEADER {
+                return answer;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 
     /// Workers that can read the files of points, according to their last poll.

@@ -1,5 +1,5 @@
 //! Prometheus metrics of a coordinator's requests and state. The leader also exports cluster-wide metrics.
-//! `docs/metrics.md` explains them, and a test compares that page with this code.
+//! `docs/reference/metrics.md` explains them, and a test compares that page with this code.
 //!
 //! Label values are fixed words, methods from the permission table, and names of vaults, policies, workers and coordinators.
 //! Only a bounded number of names get series. Per-item series are opt-in, and also bounded.

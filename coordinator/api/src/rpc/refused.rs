@@ -20,6 +20,9 @@ pub enum Refused {
     /// A worker's probe of an item's disks found something that the user must resolve first.
     #[error("{why}")]
     Disks { why: String, hint: String },
+    /// A worker has met damage while it read for this request.
+    #[error("{0}")]
+    Damaged(String),
     /// A key manager has failed.
     #[error("{0}")]
     Key(String),
@@ -95,6 +98,7 @@ impl Refused {
         match self {
             Self::Request(error) => error.kind(),
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
+            Self::Damaged(_) => failure::Kind::Corrupt,
             Self::ReusedKey => failure::Kind::Fenced,
             Self::NotOwn { .. } | Self::Key(_) => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),

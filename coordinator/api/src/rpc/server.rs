@@ -14,8 +14,11 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
+use tower::ServiceExt as _;
+use tower::limit::ConcurrencyLimit;
 use tresor_coordinator_node::node::Handle;
-use tresor_coordinator_security::ClusterKey;
+use tresor_coordinator_security::{ClusterKey, Permission};
+use tresor_coordinator_view::config::LARGE_FILE_BYTES_MAX;
 use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
 use tresor_proto::tls::verify::VerifyError;
@@ -29,6 +32,7 @@ use tresor_proto::v1::peer_server::{Peer, PeerServer};
 use super::admin::AdminService;
 use super::agent::{AgentService, LocalVaultKeys};
 use super::auth::RemovedNodes;
+use super::caller::Caller;
 use super::connection::Cuttable;
 use super::context::Services;
 use super::gate::{Gate, GateLayer};
@@ -36,6 +40,7 @@ use super::http::{self, Monitored};
 use super::join::JoinService;
 use super::metrics::{Metrics, MetricsCollector, MetricsContext};
 use super::peer::PeerService;
+use super::permissions::Access;
 use super::reflection;
 
 #[doc(hidden)]
@@ -51,6 +56,10 @@ const JOIN_BYTES_MAX: usize = 64 << 10;
 const PEER_BYTES_MAX: usize = 4 << 20;
 /// Maximum response: a page of a list, and one more row.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The file of `PreviewLargeConfig`, and its secrets.
+const LARGE_CONFIG_BYTES_MAX: usize = LARGE_FILE_BYTES_MAX + ADMIN_BYTES_MAX;
+/// The changes of the largest file repeat its entries as differences and as requests.
+const ADMIN_ANSWER_BYTES_MAX: usize = 4 * LARGE_FILE_BYTES_MAX;
 /// Grace period for responses in progress at shutdown.
 const GRACE: Duration = Duration::from_secs(3);
 /// How long shutdown waits for connections after closing them by force.
@@ -160,13 +169,22 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
     tokio::spawn(report_health(reporter, services.handle.clone(), stopping.clone()));
     let mut agent = AgentService::new(services.clone(), key.clone(), stopping.clone());
     agent.keys_here = keys_here;
+    let admin = AdminServer::new(AdminService::new(services.clone()).until(stopping.clone()))
+        .max_encoding_message_size(ADMIN_ANSWER_BYTES_MAX);
+    // The limit applies before the body is read, so waiting requests take no memory.
+    // Readers have a slot of their own, because a slow upload of theirs must not delay a change.
+    let slot = || ConcurrencyLimit::new(admin.clone().max_decoding_message_size(LARGE_CONFIG_BYTES_MAX), 1);
+    let (of_managers, of_readers) = (slot(), slot());
+    let large_config = tower::service_fn(move |request: tonic::codegen::http::Request<_>| {
+        let caller = request.extensions().get::<Caller>();
+        match caller.is_some_and(|caller| Access::With(Permission::ManageItems).is_given_to(&caller.role)) {
+            true => of_managers.clone().oneshot(request),
+            false => of_readers.clone().oneshot(request),
+        }
+    });
     let mut routes = Routes::builder();
     routes
-        .add_service(
-            AdminServer::new(AdminService::new(services.clone()).until(stopping.clone()))
-                .max_decoding_message_size(ADMIN_BYTES_MAX)
-                .max_encoding_message_size(ANSWER_BYTES_MAX),
-        )
+        .add_service(admin.max_decoding_message_size(ADMIN_BYTES_MAX))
         .add_service(
             AgentServer::new(agent)
                 .max_decoding_message_size(AGENT_BYTES_MAX)
@@ -186,7 +204,10 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
         .add_service(health.max_decoding_message_size(JOIN_BYTES_MAX))
         .add_service(reflection::today())
         .add_service(reflection::draft());
-    routes.routes()
+    let router = routes.routes().into_axum_router();
+    router
+        .route_service("/tresor.v1.Admin/PreviewLargeConfig", large_config)
+        .into()
 }
 
 /// Reports gRPC health as serving while this process knows a leader.

@@ -315,7 +315,7 @@ fn reported(name: String) -> ReportedVm {
 }
 
 /// Replicates VMs every five minutes, and a tenth as many every 30 s. Each table must stay below its share of the bound for 1,100 VMs.
-#[expect(clippy::print_stdout, reason = "docs/benchmarks.md has these figures")]
+#[expect(clippy::print_stdout, reason = "docs/reference/benchmarks.md has these figures")]
 fn replicate_for(days: i64, vms: usize) {
     let (mut lead, fast) = (Lead::new(), VaultId([2; 16]));
     lead.story.makes_vault(fast, "fast", lead.story.worker);

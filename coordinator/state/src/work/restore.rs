@@ -23,6 +23,7 @@ use crate::State;
 use crate::audit::point_name;
 use crate::key_slots::KEYS_FORM;
 use crate::machines::PROVIDERS_FORM;
+use crate::observations::OBSERVATIONS_FORM;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RestoreJob {
@@ -223,7 +224,10 @@ impl RestoreTarget {
 
     /// An older leader would take the suffix for a format.
     fn log_version(&self, otherwise: u16) -> u16 {
-        if RestoreFormat::of(&self.format).decrypts {
+        let format = RestoreFormat::of(&self.format);
+        if format.allows_damage {
+            OBSERVATIONS_FORM
+        } else if format.decrypts {
             KEYS_FORM
         } else if self.path.starts_with(TARGET) {
             PROVIDERS_FORM
@@ -242,6 +246,7 @@ impl RestoreTarget {
             path: self.path.clone(),
             format: format.name.to_owned(),
             decrypt: format.decrypts,
+            allow_damage: format.allows_damage,
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,

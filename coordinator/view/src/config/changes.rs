@@ -24,6 +24,7 @@ use super::file::{self, Entry, Settings, differences, located};
 use super::{export, parse};
 use crate::error::{RequestError, found};
 use crate::expiry::NewRetention;
+use crate::vm_names::VmNames;
 use crate::{backup_copies, exclusions};
 use crate::{convert, drills, field_mask, limits, machine, plan_file, policy, resolve, sites};
 
@@ -41,6 +42,7 @@ pub trait Channels {
 pub struct Planner<'s> {
     trial: Trial,
     presence: &'s Presence,
+    vm_names: VmNames<'s>,
     zone: &'s str,
     with_points: BTreeMap<ItemId, ItemWithPoints>,
     old_policies: BTreeMap<PolicyId, PolicySpec>,
@@ -70,6 +72,7 @@ impl<'s> Planner<'s> {
             by_disk,
             trial: Trial::of(state),
             presence,
+            vm_names: VmNames::new(presence),
             zone,
             with_points: items_with_points(state),
             old_policies: state
@@ -299,7 +302,7 @@ impl<'s> Planner<'s> {
         let machine = message
             .machine
             .as_ref()
-            .map(|of| machine::spec_for(self.state(), self.presence, of, &spec))
+            .map(|of| machine::parse_spec_for(self.state(), &self.vm_names, of, &spec))
             .transpose()?;
         let (item, also) = (known.unwrap_or(ItemId(self.new_id())), twice.contains(&*name));
         let version = self.state().items().get(&item).map_or(0, |row| row.version);

@@ -11,4 +11,4 @@ mod parse;
 pub use changes::{Channels, Planner};
 pub use export::export;
 #[doc(hidden)]
-pub use parse::{FILE_BYTES_MAX, SecretFile, secret_files};
+pub use parse::{FILE_BYTES_MAX, LARGE_FILE_BYTES_MAX, SecretFile, secret_files};

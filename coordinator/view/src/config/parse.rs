@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use toml::{Spanned, Table, Value};
 use tresor_proto::v1;
+use tresor_vocabulary::quantity::{parse_rate, parse_size};
 use tresor_vocabulary::values::ConfigKind as Kind;
 
 use super::file::{self, Entry, File, at, line_at, located, read};
@@ -12,8 +13,10 @@ use crate::error::RequestError;
 use crate::fields;
 use crate::toml_outline::{Piece, outline};
 
-/// A file travels in one request.
+/// A file that fits into an ordinary request.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
+/// The limit of `PreviewLargeConfig`. It gives 670 bytes to each of the 200,000 items that a cluster may have.
+pub const LARGE_FILE_BYTES_MAX: usize = 128 << 20;
 /// The state has the same two bounds. But pruning matches each pattern with each VM before the state sees the rules.
 const RULES_MAX: usize = 1000;
 const PATTERN_BYTES_MAX: usize = 255;
@@ -68,10 +71,10 @@ fn for_each_entry(
     is_wanted: impl Fn(&str) -> bool,
     mut visit: impl FnMut(Kind, Entry<Table>) -> Parsed,
 ) -> Parsed {
-    if text.len() > FILE_BYTES_MAX {
+    if text.len() > LARGE_FILE_BYTES_MAX {
         return Err(RequestError::invalid(
             "toml",
-            format!("must have at most {FILE_BYTES_MAX} bytes"),
+            format!("must have at most {LARGE_FILE_BYTES_MAX} bytes"),
         ));
     }
     let outline = outline(text).map_err(|(offset, error)| at(line_at(text, offset), &error.to_string()))?;
@@ -125,7 +128,7 @@ fn for_each_entry(
 
 fn add(file: &mut File, kind: Kind, Entry { start, value }: Entry<Table>) -> Parsed {
     match kind {
-        Kind::Vault => file.vault.push(Entry::new(start, read(value)?)),
+        Kind::Vault => file.vault.push(Entry::new(start, vault(value)?)),
         Kind::Policy => file.policy.push(Entry::new(start, read(value)?)),
         Kind::Item => file.item.push(Entry::new(start, item(value)?)),
 
@@ -135,6 +138,21 @@ fn add(file: &mut File, kind: Kind, Entry { start, value }: Entry<Table>) -> Par
         Kind::Plan => file.plan.push(Entry::new(start, read(value)?)),
     }
     Ok(())
+}
+
+/// Replaces a setting that has a unit with its number.
+fn resolve_unit(table: &mut Table, key: &str, parse: fn(&str) -> Result<u64, String>) -> Parsed {
+    if let Some(Value::String(text)) = table.get(key) {
+        let amount = parse(text).map_err(|why| RequestError::invalid(key, why))?;
+        let amount = i64::try_from(amount).map_err(|_| RequestError::invalid(key, "is too large"))?;
+        table.insert(key.to_owned(), amount.into());
+    }
+    Ok(())
+}
+
+fn vault(mut table: Table) -> Parsed<file::Vault> {
+    resolve_unit(&mut table, "quota", parse_size)?;
+    read(table)
 }
 
 fn item(mut table: Table) -> Parsed<file::Item> {
@@ -156,6 +174,8 @@ fn rule(table: Table) -> Parsed<v1::Rule> {
 }
 
 fn limit(mut table: Table) -> Parsed<file::Limit> {
+    resolve_unit(&mut table, "upload", parse_rate)?;
+    resolve_unit(&mut table, "download", parse_rate)?;
     let mut take = |key| {
         table
             .remove(key)

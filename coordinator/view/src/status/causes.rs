@@ -572,7 +572,10 @@ fn more(worst: ItemState, count: u64) -> v1::Cause {
     v1::Cause {
         kind: CauseKind::Item.into(),
         state: worst.into(),
-        what: format!("{count} more are not safe, each for its own reason"),
+        what: match count {
+            1 => String::from("1 more item is not safe, for another reason"),
+            _ => format!("{count} more are not safe, each for its own reason"),
+        },
         items: count,
         which: Some(with_state(ItemStateFilter::NOT_SAFE)),
         ..v1::Cause::default()

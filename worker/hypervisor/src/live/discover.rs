@@ -289,7 +289,13 @@ mod tests {
             polls.set(polls.get() + 1);
             Some(SystemTime::UNIX_EPOCH + Duration::from_secs(polls.get()))
         };
-        new_definition(last_change, || std::future::ready(polls.get() < 5), None, Duration::ZERO).await;
+        new_definition(
+            last_change,
+            || std::future::ready(polls.get() < 5),
+            None,
+            Duration::ZERO,
+        )
+        .await;
         assert_eq!(polls.get(), 5);
     }
 

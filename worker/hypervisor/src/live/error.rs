@@ -198,7 +198,7 @@ impl LiveError {
                 "choose another name without --same-identity; or replace that VM while it is off: its name, --same-identity and --overwrite",
             ),
             Self::Unstarted { .. } => Some(
-                "correct its definition with `virsh edit`; where AppArmor refuses the socket, docs/serve.md has the rule for it",
+                "correct its definition with `virsh edit`; where AppArmor refuses the socket, docs/guides/serve.md has the rule for it",
             ),
             Self::Halted(_) => Some(
                 "look whether its directory is full, and at the vault with `tresor vault verify`; then run `virsh resume`",
@@ -228,7 +228,7 @@ impl LiveError {
             }
             Self::OnlyRunning { .. } => Some("start the VM; `virsh start --paused` is enough"),
             Self::IoThread { .. } => Some(
-                "use QEMU 10.0 or later, or no I/O threads; QEMU 8 and 9 must pass a trial (docs/machines.md), whose result is in the job log",
+                "use QEMU 10.0 or later, or no I/O threads; QEMU 8 and 9 must pass a trial (docs/guides/machines.md), whose result is in the job log",
             ),
             Self::Export {
                 source: SourceError::InUse { .. },

@@ -11,7 +11,7 @@ use super::wire::ProtocolError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    #[error("files of recovery points are read by an image that is not installed")]
+    #[error("the image that reads guest files is not installed")]
     NoImage,
     #[error(transparent)]
     Qemu(#[from] QemuError),

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 use tresor_storage::bounds::{DISKS_AT_ONCE, SEGMENT};
@@ -209,7 +209,9 @@ fn segments(
                     counts,
                 })
             }
-            .map(move |read| (read, slot)).right_future() })
+            .map(move |read| (read, slot))
+            .right_future()
+        })
         .buffered(ahead + INHERITED_AHEAD)
         // A segment keeps its slot while it waits for its turn, because it holds its data.
         .map(|(read, _slot)| read)

@@ -120,11 +120,17 @@ impl DiskContext {
     }
 
     /// Whether an unchanged segment needs no read of the disk.
-    pub(super) async fn can_inherit(&self, segment: u64) -> bool {
-        match &self.parent {
-            Some(tree) if self.damage.is_empty() => tree.child(0, segment).await.is_ok(),
-            _ => false,
-        }
+    ///
+    /// The lookup has a task of its own. It holds a lock of the reader's cache, and the caller's stream may pause while its consumer reads there.
+    pub(super) async fn can_inherit(self: Arc<Self>, segment: u64) -> bool {
+        let lookup = async move {
+            match &self.parent {
+                Some(tree) if self.damage.is_empty() => tree.child(0, segment).await.is_ok(),
+                _ => false,
+            }
+        };
+        tresor_storage::tasks::finished(tokio_util::task::AbortOnDropHandle::new(tokio::spawn(lookup)).await)
+            .unwrap_or(false)
     }
 
     /// Executes the plan for one segment.

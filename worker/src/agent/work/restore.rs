@@ -29,12 +29,14 @@ use super::{AttemptSuccess, JobProfile, Mode, ProviderRestore};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
-use crate::agent::port::{Outcome, RestoreWork};
+use crate::agent::port::{Outcome, RestoreWork, Work};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 
 /// Damaged ranges that a failure names.
 const DAMAGE_NAMED: usize = 3;
+/// Damaged ranges of a disk that the job's log lists.
+const DAMAGE_LOGGED: usize = 200;
 
 /// Where the disks go, and in which format.
 pub(in crate::agent) fn place_of(work: &RestoreWork) -> Result<(PathBuf, Option<DiskFormat>), JobError> {
@@ -176,12 +178,13 @@ pub(super) async fn write(
 ) -> Result<WrittenDisks, JobError> {
     job.enter(Stage::Writing);
     let unfinished = job.vaults.unfinished();
+    let allow_damage = matches!(&job.lease.work, Work::Restore(work) if work.allow_damage);
     let request = DisksRequest {
         point: manifest,
         disks: placed,
         unfinished: &unfinished,
         existing,
-        allow_damage: false,
+        allow_damage,
         merge_gap: merge_gap(&vault.url),
         cores: job.effort.cores,
         pace: job.vaults.limits.disks(),
@@ -189,9 +192,14 @@ pub(super) async fn write(
         cancel: job.stop.token(),
     };
     let restored = restore::run_disks_into(reader, &request, sinks, |disk, restored| {
-        undamaged(manifest, disk, restored?)
+        let outcome = restored?;
+        match damage_text(disk, &outcome).filter(|_| !allow_damage) {
+            Some(what) => Err(damaged(manifest, format!("{what}; --allow-damage restores the rest"))),
+            None => Ok(outcome),
+        }
     });
     let outcomes = Box::pin(restored).await?;
+    report_allowed_damage(job, &request, &outcomes)?;
     let (mut counts, mut warnings) = (Counts::default(), Vec::new());
     let mut disks = Vec::with_capacity(placed.len());
     for (placed, outcome) in placed.iter().zip(outcomes) {
@@ -222,11 +230,50 @@ pub(super) async fn write(
     })
 }
 
-/// Returns the outcome, or an error if some ranges could not be restored.
-fn undamaged(manifest: &Manifest, disk: &str, outcome: RestoreOutcome) -> Result<RestoreOutcome, JobError> {
+/// ◆ A restore with damage fails, even if its disks are written. A job's report is lost with its leader, so only a failure reliably tells the user.
+fn report_allowed_damage(job: &Job, request: &DisksRequest<'_>, outcomes: &[RestoreOutcome]) -> Result<(), JobError> {
+    let mut texts = Vec::new();
+    for (placed, outcome) in request.disks.iter().zip(outcomes) {
+        let disk = &placed.disk.name;
+        for damage in outcome.damage.iter().take(DAMAGE_LOGGED) {
+            tracing::warn!(
+                disk,
+                offset = damage.offset,
+                length = damage.length,
+                "a range is damaged"
+            );
+        }
+        texts.extend(damage_text(disk, outcome));
+    }
+    if texts.is_empty() {
+        return Ok(());
+    }
+    let fate = if request.existing == Existing::InPlace {
+        "are as they were"
+    } else {
+        "are zeros"
+    };
+    let (id, texts) = (job.lease.id.job, texts.join("; "));
+    Err(damaged(
+        request.point,
+        format!(
+            "the intact data are restored; the damaged ranges {fate}, and `tresor job show {id} --log` lists them: {texts}"
+        ),
+    ))
+}
+
+fn damaged(manifest: &Manifest, what: String) -> JobError {
+    JobError::Damaged {
+        point: manifest.point.to_string(),
+        what,
+    }
+}
+
+/// Describes the ranges that could not be restored, if there are any.
+fn damage_text(disk: &str, outcome: &RestoreOutcome) -> Option<String> {
     let damage = &outcome.damage;
     if damage.is_empty() {
-        return Ok(outcome);
+        return None;
     }
     let named: Vec<String> = damage
         .iter()
@@ -238,11 +285,8 @@ fn undamaged(manifest: &Manifest, disk: &str, outcome: RestoreOutcome) -> Result
         0 => String::new(),
         more => format!("; and {more} more"),
     };
-    Err(JobError::Damaged {
-        point: manifest.point.to_string(),
-        what: format!(
-            "{bytes} bytes of disk {disk} cannot be restored ({}{more})",
-            named.join("; ")
-        ),
-    })
+    Some(format!(
+        "{bytes} bytes of disk {disk} cannot be restored ({}{more})",
+        named.join("; ")
+    ))
 }

@@ -35,7 +35,7 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::detached::PointRead;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::port::{Outcome, RestoreWork};
-use crate::agent::progress::StopCause;
+use crate::agent::progress::{Stage, StopCause};
 
 /// The QMP socket of a manually started QEMU, in the directory with its disks.
 const QMP: &str = "qmp";
@@ -341,6 +341,10 @@ impl<'a> InstantRecoveryJob<'a> {
             if self.libvirt.is_none() {
                 // The user needs the disks' paths to start QEMU.
                 self.job.activity.serve(moving.served());
+            }
+            match moving.is_vm_down() {
+                true => self.job.activity.advance(Stage::Serving, Stage::VmDown),
+                false => self.job.activity.advance(Stage::VmDown, Stage::Serving),
             }
             progress.add_done(moving.done() - done);
             done = moving.done();

@@ -270,7 +270,8 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         target: member.backend.as_ref(),
         hashes: &options.manifests,
     };
-    report.findings = job.unless_stopped(mender.mend(report.findings)).await?;
+    let repaired;
+    (report.findings, repaired) = job.unless_stopped(mender.mend(report.findings)).await?;
     report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());
     // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
     let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
@@ -285,7 +286,15 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
             Err(error) => return Err(error),
         }
     }
-    Ok(verifying::done(&vault, &report, level.is_some()))
+    let mut success = verifying::done(&vault, &report, level.is_some());
+    if let AttemptSuccess::Report {
+        report: Some(details), ..
+    } = &mut success
+        && let Some(verify) = &mut details.verify
+    {
+        verify.repaired = repaired;
+    }
+    Ok(success)
 }
 
 /// Picks the newest visible point of one item. The item varies with the session. An item's points are listed newest first.
@@ -306,28 +315,32 @@ struct StoreRepairer<'a> {
 }
 
 impl StoreRepairer<'_> {
-    /// Returns the findings that could not be repaired.
-    async fn mend(&self, findings: Vec<Finding>) -> Result<Vec<Finding>, JobError> {
+    /// Returns the findings that could not be repaired, and the number of objects that were replaced.
+    async fn mend(&self, findings: Vec<Finding>) -> Result<(Vec<Finding>, u64), JobError> {
         let (mut left, mut mended) = (Vec::new(), 0);
         for finding in findings {
-            if finding.kind.is_damage() && self.is_mended(&finding.object).await {
-                mended += 1;
-            } else {
+            if !finding.kind.is_damage() {
                 left.push(finding);
+                continue;
+            }
+            match self.replace(&finding.object).await {
+                Some(CopyOutcome::Put(_)) => mended += 1,
+                Some(CopyOutcome::There) => {}
+                _ => left.push(finding),
             }
         }
         if mended > 0 {
             tracing::warn!(objects = mended, "repaired damaged objects of a store from another one");
         }
-        Ok(left)
+        Ok((left, mended))
     }
 
-    async fn is_mended(&self, name: &str) -> bool {
+    async fn replace(&self, name: &str) -> Option<CopyOutcome> {
         // ◆ If a manifest or a pack's redirect is missing, the store may also lack the data behind it. Copying only that object would publish a
         // point that the store cannot restore. So the store gets a resync, which copies everything in the right order.
         let needs_more = names::parse_point(name).is_some() || names::parse_moved(name).is_some();
         if needs_more && !is_there(self.target, name).await.unwrap_or(false) {
-            return false;
+            return None;
         }
         let mended = match names::parse_pack(name) {
             Some(pack) => mend(&self.sources, self.target, pack).await,
@@ -338,14 +351,14 @@ impl StoreRepairer<'_> {
             }
         };
         match mended {
-            Ok(mended) => matches!(mended, CopyOutcome::Put(_) | CopyOutcome::There),
+            Ok(outcome) => Some(outcome),
             Err(error) => {
                 tracing::warn!(
                     object = name,
                     error = chain(&error),
                     "could not repair a damaged object"
                 );
-                false
+                None
             }
         }
     }

@@ -215,6 +215,7 @@ pub fn verify_report(report: &Report, findings_max: usize, harmed_max: usize) ->
         points_harmed: harmed.iter().take(harmed_max).map(id).collect(),
         points_known: report.harms_known,
         notes: report.notes.clone(),
+        repaired: 0,
     }
 }
 

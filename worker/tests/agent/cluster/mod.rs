@@ -159,6 +159,7 @@ impl Cluster {
         Work::Restore(RestoreWork {
             excluded_disks: Vec::new(),
             decrypt: false,
+            allow_damage: false,
             point,
             item: logged.item,
             manifest: logged.manifest,

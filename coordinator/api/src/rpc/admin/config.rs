@@ -6,14 +6,16 @@ use tresor_coordinator_security::Permission;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::channels::ChannelSpec;
 use tresor_coordinator_view::RequestError;
-use tresor_coordinator_view::config::{Channels, Planner, export};
+use tresor_coordinator_view::config::{Channels, FILE_BYTES_MAX, Planner, export};
 use tresor_coordinator_view::expiry::NewRetention;
 use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::permissions::Access;
-use crate::rpc::refused::{Answer, Refused};
+use crate::rpc::refused::{Answer, Refused, denied};
+
+const READER_BYTES_PER_ITEM: usize = 1 << 10;
 
 /// A preview copies the configuration, or reads all points of a policy. Any reader may ask for one, so the others wait.
 static PREVIEWS: Semaphore = Semaphore::const_new(2);
@@ -93,6 +95,23 @@ impl Services {
             Ok(changes)
         })
         .await?
+    }
+
+    pub(crate) async fn preview_large_config(
+        &self,
+        caller: &Caller,
+        message: v1::PreviewConfigRequest,
+    ) -> Answer<v1::ConfigChanges> {
+        // A preview takes far more memory than its file. So a reader may only check a file that fits the cluster's size.
+        let bytes_max = self
+            .look(|state| Ok(FILE_BYTES_MAX + READER_BYTES_PER_ITEM * state.items().len()))
+            .await?;
+        if message.toml.len() > bytes_max && !Access::With(Permission::ManageItems).is_given_to(&caller.role) {
+            return Err(denied(format!(
+                "your role may check at most {bytes_max} bytes of configuration in a cluster of this size"
+            )));
+        }
+        self.preview_config(caller, message).await
     }
 
     /// Frees the state after each item, because millions of points take seconds.

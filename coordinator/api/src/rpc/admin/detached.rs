@@ -147,9 +147,19 @@ fn idlest(
     vault: VaultId,
     now_ms: u64,
 ) -> Option<WorkerId> {
+    let readers = vault_readers(state, presence, able, vault, now_ms);
+    readers.into_iter().min_by_key(|id| (state.leases_of(*id).count(), *id))
+}
+
+/// The workers among `able` that can read a vault now.
+pub(super) fn vault_readers(
+    state: &State,
+    presence: &Presence,
+    able: &BTreeSet<WorkerId>,
+    vault: VaultId,
+    now_ms: u64,
+) -> BTreeSet<WorkerId> {
     let reaching = fit(state, presence, able, now_ms);
     let reaching = reaching.filter(|(_, row)| placement::unreached_store(state, row, vault).is_none());
-    reaching
-        .map(|(id, _)| id)
-        .min_by_key(|id| (state.leases_of(*id).count(), *id))
+    reaching.map(|(id, _)| id).collect()
 }

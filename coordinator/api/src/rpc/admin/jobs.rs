@@ -65,6 +65,12 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
     if message.start_now && (message.overwrite || message.in_place) {
         return Err(Refused::invalid("start_now", "makes new disks, and replaces none"));
     }
+    if message.allow_damage && (message.machine.is_some() || !message.provider.is_empty()) {
+        return Err(Refused::invalid(
+            "allow_damage",
+            "restores disks to a path, and defines no VM",
+        ));
+    }
     Ok(RestoreTarget {
         disk: message.disk.clone(),
         path: if message.provider.is_empty() {
@@ -75,6 +81,7 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
         format: RestoreFormat {
             name: &fields::format("format", &message.format)?,
             decrypts: message.decrypt,
+            allows_damage: message.allow_damage,
         }
         .to_string(),
         overwrite: message.overwrite,

@@ -24,6 +24,7 @@ mod nodes;
 mod overview;
 mod pairings;
 mod plans;
+mod point_diff;
 mod points;
 mod policies;
 mod removal_checks;

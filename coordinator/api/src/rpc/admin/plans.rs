@@ -1,7 +1,6 @@
 //! Previews a restore without starting it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 use tresor_coordinator_leader::presence::LastHeartbeat;
 use tresor_coordinator_view::convert;
@@ -15,10 +14,6 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::host_probe::PLAN_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
-
-/// How long to retry, because a new leader learns its workers' capabilities only when they poll for work.
-const NEW_LEADER: Duration = Duration::from_secs(4);
-const PAUSE: Duration = Duration::from_millis(100);
 
 impl Services {
     /// Asks the worker that would run the restore for its plan.
@@ -65,14 +60,10 @@ impl Services {
             vault.key = key;
             self.add_keys(vault);
         }
-        let (begun, worker) = (Instant::now(), BTreeSet::from([worker]));
-        let answer = loop {
-            let answer = self.looks.ask(&worker, look.clone(), PLAN_PATIENCE).await;
-            if answer.is_some() || begun.elapsed() > NEW_LEADER {
-                break answer;
-            }
-            tokio::time::sleep(PAUSE).await;
-        };
+        let answer = self
+            .looks
+            .ask_once_able(&BTreeSet::from([worker]), look, PLAN_PATIENCE)
+            .await;
         let answer = answer.ok_or_else(|| {
             let why = format!("worker {host} did not say in time what it would do");
             Refused::held(why, format!("tresor worker show {host}"))

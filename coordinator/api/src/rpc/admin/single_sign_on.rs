@@ -73,13 +73,20 @@ impl Discovered {
 
     /// None if the provider publishes no list of scopes.
     fn supports(&self, scope: &str) -> Option<bool> {
-        Some(self.1["scopes_supported"].as_array()?.iter().any(|known| known == scope))
+        Some(
+            self.1["scopes_supported"]
+                .as_array()?
+                .iter()
+                .any(|known| known == scope),
+        )
     }
 
     /// Most providers tell a person's name only for `profile` or `email`, and refuse a scope that they do not know.
     fn scopes(&self, provider: &Provider) -> String {
         let mut scopes = vec!["openid"];
-        let for_names = ["profile", "email"].into_iter().filter(|scope| self.supports(scope) == Some(true));
+        let for_names = ["profile", "email"]
+            .into_iter()
+            .filter(|scope| self.supports(scope) == Some(true));
         for scope in for_names.chain(provider.scopes.iter().map(String::as_str)) {
             if !scopes.contains(&scope) {
                 scopes.push(scope);
@@ -89,7 +96,10 @@ impl Discovered {
     }
 
     fn warnings(&self, provider: &Provider) -> Vec<String> {
-        let unknown = provider.scopes.iter().filter(|scope| self.supports(scope) == Some(false));
+        let unknown = provider
+            .scopes
+            .iter()
+            .filter(|scope| self.supports(scope) == Some(false));
         let warning = |scope| format!("the provider does not list the scope {scope:?}; if sign-ins fail, leave it out");
         unknown.map(warning).collect()
     }
@@ -154,7 +164,8 @@ impl Services {
             };
             Ok(v1::SignIn {
                 provider,
-                groups: state.grants().iter().map(group).collect(), warnings: Vec::new(),
+                groups: state.grants().iter().map(group).collect(),
+                warnings: Vec::new(),
             })
         })
         .await
@@ -181,11 +192,17 @@ impl Services {
                 ca_certificates: asked.ca_certificates,
                 secret: secret.map_err(Refused::secrets("wrap the client secret"))?,
             };
-            let found = Discovered::of(&read).await?; found.url("token_endpoint")?; warnings = found.warnings(&read);
+            let found = Discovered::of(&read).await?;
+            found.url("token_endpoint")?;
+            warnings = found.warnings(&read);
             provider = Some(read);
         }
         self.change(caller, Kind::Access, &message.idempotency_key, |_| {
-            Ok(Command::Access(AccessChange::Provider(provider))) }).await?; let settings = self.get_sign_in(caller, v1::GetSignInRequest {}).await?; Ok(v1::SignIn { warnings, ..settings })
+            Ok(Command::Access(AccessChange::Provider(provider)))
+        })
+        .await?;
+        let settings = self.get_sign_in(caller, v1::GetSignInRequest {}).await?;
+        Ok(v1::SignIn { warnings, ..settings })
     }
 
     pub(crate) async fn allow_group(&self, caller: &Caller, message: v1::AllowGroupRequest) -> Answer<v1::SignIn> {
@@ -219,7 +236,8 @@ impl Services {
                 url: String::new(),
             });
         }
-        let found = Discovered::of(&provider).await?; let mut url = found.url("authorization_endpoint")?;
+        let found = Discovered::of(&provider).await?;
+        let mut url = found.url("authorization_endpoint")?;
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", &provider.client_id),
@@ -247,10 +265,12 @@ impl Services {
             ("code", &message.code),
             ("redirect_uri", &message.redirect_uri),
             ("code_verifier", &message.code_verifier),
-            ];
-// With a secret, the header names the client. Okta refuses a request that names it twice.
-let client = secret.is_empty().then_some(("client_id", &provider.client_id)); let form = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(form).extend_pairs(client)
+        ];
+        // With a secret, the header names the client. Okta refuses a request that names it twice.
+        let client = secret.is_empty().then_some(("client_id", &provider.client_id));
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(form)
+            .extend_pairs(client)
             .finish();
         let mut request = found
             .0

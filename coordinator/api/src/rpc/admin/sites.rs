@@ -297,7 +297,7 @@ impl Services {
         if !message.at.is_empty() {
             let at = zone::find(&self.zone)
                 .ok()
-                .and_then(|zone| fields::parse_moment(&message.at, &zone));
+                .and_then(|zone| fields::parse_point_time(&message.at, &zone));
             options.at = Some(
                 at.ok_or_else(|| Refused::invalid("at", "must be a time such as 2026-11-20T14:30"))?
                     .into(),

@@ -119,6 +119,20 @@ impl Services {
         .await
     }
 
+    pub(crate) async fn get_vault_growth(&self, _: &Caller, message: v1::GetVaultRequest) -> Answer<v1::VaultGrowth> {
+        let zone = tresor_vocabulary::zone::find(&self.zone).unwrap_or(jiff::tz::TimeZone::UTC);
+        self.look_long(move |services, state| {
+            let vault = resolve::vault(state, &message.name)?;
+            Ok(tresor_coordinator_view::growth::of(
+                state,
+                vault,
+                &zone,
+                services.now(state),
+            ))
+        })
+        .await?
+    }
+
     pub(crate) async fn set_quota(&self, caller: &Caller, message: v1::SetQuotaRequest) -> Answer<v1::Vault> {
         let bytes = Some(message.bytes).filter(|bytes| *bytes > 0);
         let build = |state: &State| {

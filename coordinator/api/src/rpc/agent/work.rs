@@ -124,6 +124,7 @@ impl AgentService {
             let can = ProbeCapabilities {
                 look: request.looks,
                 plan: request.plans,
+                diff: request.diffs,
                 files: request.files && !is_ephemeral,
             };
             if let Some(look) = self.services.looks.take(worker, can) {

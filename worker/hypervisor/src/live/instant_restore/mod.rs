@@ -45,6 +45,8 @@ const LOOK: Duration = Duration::from_secs(5);
 const GLANCE: Duration = Duration::from_millis(300);
 /// How long a resumed VM must run without another I/O error to count as recovered.
 const RESUMED: Duration = Duration::from_secs(60);
+/// How long a VM may be off before it counts as down. An operator or libvirt may be restarting it.
+const RESTART: Duration = Duration::from_secs(20);
 /// Delay before streaming is requested again.
 const AGAIN: Duration = Duration::from_secs(10);
 /// Flush attempts before unwritten data count as lost.
@@ -105,6 +107,7 @@ pub struct InstantRestore {
     asked: Option<Instant>,
     /// Consecutive flushes after which an image stayed unwritten.
     flushes: u32,
+    down_since: Option<Instant>,
 }
 
 /// Checks that instant recovery is possible with this format and directory, also for a restore plan. Returns the socket that serves the point.
@@ -164,6 +167,7 @@ impl InstantRestore {
             resumed: None,
             asked: None,
             flushes: 0,
+            down_since: None,
         }
     }
 
@@ -408,7 +412,14 @@ impl InstantRestore {
             failing: self.resumed.map(|(first, _)| first.elapsed()),
             has_new_server: self.notes.has_new_server,
         };
+        self.down_since = plan::is_vm_down(&seen).then(|| self.down_since.unwrap_or_else(Instant::now));
         Ok(plan::next(&seen))
+    }
+
+    /// Whether the VM has crashed or was stopped, and nobody has restarted it. Its disks make no progress until somebody starts it.
+    #[doc(hidden)]
+    pub fn is_vm_down(&self) -> bool {
+        self.down_since.is_some_and(|since| since.elapsed() >= RESTART)
     }
 
     /// Waits for one poll interval, or until an image drops its backing file. A QEMU crash would then lose the tables that it has not flushed.

@@ -119,6 +119,10 @@ pub(super) fn next(seen: &RestoreObservation) -> Step {
     }
 }
 
+pub(super) fn is_vm_down(seen: &RestoreObservation) -> bool {
+    seen.has_started && matches!(seen.state, VmRunState::Off | VmRunState::Other(_)) && next(seen) == Step::Wait
+}
+
 /// Whether libvirt is still starting the VM. If that start fails, the VM is off again and Tresor still has to start it.
 pub(super) fn is_starting(state: &VmRunState) -> bool {
     matches!(state, VmRunState::Paused(PauseReason::Other(why)) if why == STARTING)
