@@ -5,12 +5,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use serde::Serialize;
 use tracing::{Instrument as _, Span};
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{Cli, Verb, WorkerVerb};
+use tresor_cli_base::args::{Cli, Verb, WorkerVerb, help};
 use tresor_cli_base::config::{self, FileConfig};
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::{Code, Failure};
@@ -50,6 +50,14 @@ pub fn run() -> ExitCode {
     });
     let (cli, word) = match parsed {
         Ok(parsed) => parsed,
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            ) =>
+        {
+            return refuse(help::command().try_get_matches().err().unwrap_or(error));
+        }
         Err(error) => return refuse(error),
     };
     let screen = Screen::new(cli.global.quiet, cli.global.json);

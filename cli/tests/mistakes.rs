@@ -142,7 +142,6 @@ fn an_item_that_is_protected_already_says_how_it_is_changed() {
     for args in [
         &["point", "show", "web"][..],
         &["point", "list"],
-        &["status"],
         &["job", "show", &job, "--log"],
         &["restore", "web", "--to", &target, "--dry-run"],
     ] {
@@ -217,6 +216,17 @@ fn a_time_before_the_first_point_is_named_as_it_was_typed() {
         4,
         &["web has no point from 2020-01-01 or earlier", "tresor point list web"],
     );
+}
+
+#[test]
+fn the_time_that_a_list_shows_selects_its_point() {
+    let site = Site::new();
+    let made = site.json(&["backup", &site.file("web.img", noise(1, 50_000))]);
+    let listed = site.run(&["point", "list"]).stdout;
+    let time = listed.lines().nth(1).unwrap().split(' ').next().unwrap();
+    let (point, target) = (format!("web@{time}"), site.text("back.img"));
+    assert_eq!(site.json(&["point", "show", &point])["point"], made["point"]);
+    assert_eq!(site.json(&["restore", &point, "--to", &target])["point"], made["point"]);
 }
 
 #[test]

@@ -61,14 +61,14 @@ fn commands_of_other_backup_tools_point_to_ours() {
 fn the_reference_is_the_one_in_the_documentation() {
     let site = Site::new();
     let page = site.run(&["reference"]).stdout;
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/cli.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/cli.md");
     if std::env::var_os("TRESOR_UPDATE_DOCS").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         written == page,
-        "docs/cli.md is out of step: run this test with TRESOR_UPDATE_DOCS=1"
+        "docs/reference/cli.md is out of step: run this test with TRESOR_UPDATE_DOCS=1"
     );
 }
 

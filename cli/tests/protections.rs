@@ -1,4 +1,4 @@
-//! The table of protections against moves. `docs/protections.md` shows it, and `tests/ransomware/moves.py` tests its cells with the real program.
+//! The table of protections against moves. `docs/reference/protections.md` shows it, and `tests/ransomware/moves.py` tests its cells with the real program.
 //!
 //! No match here has a default arm. So a new protection, a new move or a new verb does not compile before somebody has decided its cells.
 #![deny(clippy::wildcard_enum_match_arm)]
@@ -199,9 +199,9 @@ fn the_manual_shows_every_cell() {
         "---|".repeat(Protection::ALL.len() + 1),
         rows.join("\n")
     );
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/protections.md"));
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/protections.md"));
     assert!(
         page.unwrap().contains(&table),
-        "docs/protections.md needs this table:\n{table}"
+        "docs/reference/protections.md needs this table:\n{table}"
     );
 }

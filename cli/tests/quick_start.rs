@@ -1,11 +1,11 @@
-//! Every command of docs/quick-start.md and of the readme does what the page says.
+//! Every command of docs/getting-started/quick-start.md and of the readme does what the page says.
 
 use std::net::TcpListener;
 use std::path::Path;
 
 use crate::common::{Ran, Site};
 
-const QUICK_START: &str = "docs/quick-start.md";
+const QUICK_START: &str = "docs/getting-started/quick-start.md";
 const README: &str = "README.md";
 
 /// Blocks of code of a page: what stands behind their `sh`, and their lines.

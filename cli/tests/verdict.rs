@@ -48,7 +48,7 @@ fn a_loss_that_a_backup_meets_marks_the_points_without_any_verify_by_hand() {
     back_up(&site, 3);
     site.says(&CHECK, 3, &["1 recovery point is damaged"]);
     let listed = site.run(&["point", "list"]).stdout;
-    let harmed: Vec<&str> = listed.lines().filter(|line| line.contains("HARMED")).collect();
+    let harmed: Vec<&str> = listed.lines().filter(|line| line.contains("DAMAGED")).collect();
     assert!(matches!(harmed[..], [line] if line.contains(&first[..12])), "{listed}");
 }
 

@@ -67,6 +67,15 @@ impl From<ProviderError> for CliError {
 }
 
 impl CliError {
+    /// Whether the command leaves a job behind that cannot end without the user.
+    pub fn leaves_stalled_job(&self) -> bool {
+        match self {
+            Self::While(_, source) => source.leaves_stalled_job(),
+            Self::Cluster(error) => matches!(error, ClusterError::VmDown { .. }),
+            _ => false,
+        }
+    }
+
     /// Whether the log has refused a change under the two-person rule, and recorded a request.
     pub fn needs_approval(&self) -> bool {
         match self {

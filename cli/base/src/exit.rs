@@ -20,12 +20,14 @@ pub enum Code {
     /// The store or the cluster did not answer.
     Unreachable = 7,
     Full = 8,
+    /// The configuration differs from its files.
+    Drift = 9,
     Interrupted = 130,
 }
 
 impl Code {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Done,
         Self::Failed,
         Self::Usage,
@@ -35,6 +37,7 @@ impl Code {
         Self::Held,
         Self::Unreachable,
         Self::Full,
+        Self::Drift,
         Self::Interrupted,
     ];
 

@@ -65,7 +65,7 @@ pub fn listen(screen: &Screen, cancel: CancellationToken) -> Result<Signals, Cli
 }
 
 /// Printed when a job in this process stops.
-pub const STOPPING: &str = "stopping; the next backup reuses what was stored (press Ctrl-C again to stop at once)";
+pub const STOPPING: &str = "stopping (press Ctrl-C again to stop at once)";
 
 async fn wait(mut signals: Interrupts, screen: Screen, cancel: CancellationToken, terminated: CancellationToken) {
     if signals.next().await == ReceivedSignal::Terminate {

@@ -4,19 +4,23 @@ use std::fs::File;
 use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
 use serde_json::json;
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::ApplyArgs;
-use tresor_cli_base::cluster::Cluster;
+use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
+use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_coordinator::view::config::FILE_BYTES_MAX;
 use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{self, config_request::Request};
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::values::{ConfigAction, ConfigKind};
 use tresor_vocabulary::{durable, human};
 
+use crate::config_files::ConfigFiles;
 use crate::job::wait_done;
 use crate::secret_files::Secrets;
 
@@ -44,19 +48,68 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
     Ok(bytes.ok_or_else(|| too_large(path))?.to_vec())
 }
 
-fn read(path: &Path) -> Result<String, CliError> {
-    let bytes = read_bytes(path)?;
-    let wrong = |line| {
-        CliError::usage_hint(
-            format!("{}: line {line} is neither UTF-8 nor UTF-16", path.display()),
-            "save the file as UTF-8",
-        )
+/// Has the cluster compare the configuration. An error names its file and line.
+async fn preview(cluster: &Cluster, config: &mut ConfigFiles, prune: bool) -> Result<v1::ConfigChanges, CliError> {
+    let request = v1::PreviewConfigRequest {
+        toml: std::mem::take(&mut config.text),
+        prune,
+        secrets: config.secrets.contents.clone(),
     };
-    let text = tresor_storage::text::decode_whole(&bytes).map_err(|error| wrong(error.line))?;
-    if text.len() > FILE_BYTES_MAX {
-        return Err(too_large(path));
+    let mut planned = match request.encoded_len() > FILE_BYTES_MAX {
+        true => cluster.preview_large_config(request).await,
+        false => cluster.preview_config(request).await,
+    };
+    let mut subject = String::from("the configuration");
+    if let Err(ClusterError::Refused(refusal)) = &mut planned
+        && let Some(line) = refusal.field.strip_prefix("line ").and_then(|line| line.parse().ok())
+        && let Some((file, line)) = config.locate(line)
+    {
+        refusal.message = refusal.message.replacen(&refusal.field, &format!("line {line}"), 1);
+        refusal.field = format!("line {line}");
+        subject = file;
     }
-    Ok(text.to_string())
+    planned.doing(|| format!("could not apply {subject}, and nothing was changed"))
+}
+
+/// The API method that takes a request.
+fn method(request: &Request) -> &'static str {
+    match request {
+        Request::CreateVault(_) => "CreateVault",
+        Request::SetStorageClass(_) => "SetStorageClass",
+        Request::SetQuota(_) => "SetQuota",
+        Request::AddStore(_) => "AddStore",
+        Request::SetStore(_) => "SetStore",
+        Request::CreatePolicy(_) => "CreatePolicy",
+        Request::UpdatePolicy(_) => "UpdatePolicy",
+        Request::RemovePolicy(_) => "RemovePolicy",
+        Request::ProtectItem(_) => "ProtectItem",
+        Request::UpdateItem(_) => "UpdateItem",
+        Request::SetItemDrills(_) => "SetItemDrills",
+        Request::UnprotectItem(_) => "UnprotectItem",
+        Request::AddRule(_) => "AddRule",
+        Request::RemoveRule(_) => "RemoveRule",
+        Request::SetLimit(_) => "SetLimit",
+        Request::RemoveLimit(_) => "RemoveLimit",
+        Request::AddChannel(_) => "AddChannel",
+        Request::RemoveChannel(_) => "RemoveChannel",
+        Request::ApplyRecoveryPlan(_) => "ApplyRecoveryPlan",
+        Request::RemoveRecoveryPlan(_) => "RemoveRecoveryPlan",
+    }
+}
+
+/// Names the first change that the caller's role may not make.
+async fn forbidden(cluster: &Cluster, changes: &[v1::ConfigChange]) -> Result<Option<String>, CliError> {
+    let me = cluster.who_am_i(Default::default()).await?;
+    Ok(changes.iter().find_map(|change| {
+        let mut requests = change.requests.iter().flat_map(|request| &request.request);
+        let denied = requests.find_map(|request| me.denied.iter().find(|denied| denied.method == method(request)))?;
+        Some(format!(
+            "the role {} may not {}; that needs {}",
+            me.role,
+            title(change),
+            denied.holders
+        ))
+    }))
 }
 
 async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets) -> Result<(), CliError> {
@@ -107,20 +160,28 @@ fn title(change: &v1::ConfigChange) -> String {
 }
 
 pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
-    let (toml, cluster) = (read(&args.file)?, app.need_cluster("apply")?);
-    let secrets = Secrets::read(&toml, &args.file)?;
-    let planned = cluster
-        .preview_config(v1::PreviewConfigRequest {
-            toml,
-            prune: args.prune,
-            secrets: secrets.contents.clone(),
-        })
-        .await;
+    let (mut config, cluster) = (ConfigFiles::read(&args.file)?, app.need_cluster("apply")?);
+    if args.prune {
+        config.check_none_empty()?;
+    }
     let v1::ConfigChanges {
         changes,
         mut notes,
         points_expiring,
-    } = planned.doing(|| format!("could not apply {}, and nothing was changed", args.file.display()))?;
+    } = preview(&cluster, &mut config, args.prune).await?;
+    let (secrets, is_dry_run) = (config.secrets, args.dry_run || args.check);
+    match forbidden(&cluster, &changes).await? {
+        Some(why) if !is_dry_run => {
+            let info = v1::ErrorInfo {
+                kind: Kind::Denied.word().to_owned(),
+                ..Default::default()
+            };
+            let refusal = Refusal::from(&info.into_status(format!("nothing was changed, because {why}")));
+            return Err(ClusterError::Refused(Box::new(refusal)).into());
+        }
+        // A pipeline may check with a weaker token than the one that applies.
+        why => notes.extend(why),
+    }
     notes.iter().for_each(|note| app.screen.note(&human::plain(note)));
     let mut sends_outside_file = false;
     for source in &secrets.sources {
@@ -150,7 +211,7 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
         Vec::from_iter(changes.iter().map(lines)).join("\n") + &expiring,
         human::many(changes.len(), "change"),
     );
-    if !args.dry_run && !changes.is_empty() {
+    if !is_dry_run && !changes.is_empty() {
         // Scripts may keep their secrets elsewhere, so only a person is asked about that.
         let needs_review = changes.iter().any(|change| change.action() != Some(ConfigAction::Add))
             || points_expiring > Some(0)
@@ -190,12 +251,12 @@ pub async fn apply(app: &App, args: ApplyArgs) -> Result<Answer, CliError> {
     }
     let rows = changes.iter().map(|change| json!({"action": change.action, "kind": change.kind, "name": change.name, "differences": change.differences}));
     Ok(app.screen.answer(
-        &json!({"changes": Vec::from_iter(rows), "notes": notes, "points_expiring": points_expiring, "applied": !args.dry_run}),
+        &json!({"changes": Vec::from_iter(rows), "notes": notes, "points_expiring": points_expiring, "applied": !is_dry_run}),
         || match () {
             () if changes.is_empty() => String::from("the configuration matches the file"),
-            () if args.dry_run => format!("{differences}\n{count}; nothing was changed"),
+            () if is_dry_run => format!("{differences}\n{count}; nothing was changed"),
             () if points_expiring > Some(0) => format!("made {count}{expiring}"),
             () => format!("made {count}"),
         },
-    ))
+    ).with_code_if(args.check && !changes.is_empty(), Code::Drift))
 }

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod catalogue_summary;
 pub mod completion;
 mod conditions;
+mod config_files;
 pub mod disk_location;
 pub mod disks;
 pub mod explain;

@@ -1,8 +1,8 @@
-//! `tresor reference` prints the whole command line as Markdown. `docs/cli.md` is its output.
+//! `tresor reference` prints the whole command line as Markdown. `docs/reference/cli.md` is its output.
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory as _};
-use tresor_cli_base::args::Cli;
+use tresor_cli_base::args::{Cli, help};
 use tresor_cli_base::screen::Answer;
 
 const HEAD: &str = include_str!("reference_head.md");
@@ -24,6 +24,8 @@ fn commands(page: &mut String, command: &Command) {
             commands(page, command);
         } else {
             section(page, command);
+            let examples = help::examples(command).join("\n");
+            page.extend((!examples.is_empty()).then(|| format!("\n```sh\n{examples}\n```\n")));
         }
     }
 }

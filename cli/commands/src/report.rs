@@ -179,6 +179,8 @@ async fn each_item(
     let request = ListItemsRequest {
         vault: head.vault.clone().unwrap_or_default(),
         labels: args.labels.iter().cloned().collect(),
+        // The cluster refuses an unknown name. An older one ignores this filter.
+        policy: args.policy.clone().unwrap_or_default(),
         ..ListItemsRequest::default()
     };
     let items = cluster.each_item(request, |item| {

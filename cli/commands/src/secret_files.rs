@@ -12,6 +12,8 @@ pub(crate) struct Secrets {
     /// By the names that the configuration uses.
     pub contents: BTreeMap<String, String>,
     pub sources: Vec<SecretSource>,
+    /// The real file of each name; none if it is missing.
+    paths: BTreeMap<String, Option<PathBuf>>,
 }
 
 pub(crate) struct SecretSource {
@@ -24,26 +26,32 @@ pub(crate) struct SecretSource {
 
 impl Secrets {
     /// Names are relative to the configuration at `path`. The cluster says which missing files it needs.
-    pub(crate) fn read(text: &str, path: &Path) -> Result<Self, CliError> {
+    pub(crate) fn read(&mut self, text: &str, path: &Path) -> Result<(), CliError> {
         let resolved = |path: &Path| path.canonicalize().map_err(CliError::file("read", path));
         let directory = path.with_file_name(".");
-        let mut secrets = Self::default();
+
         for named in secret_files(text) {
             let path = directory.join(&named.name);
-            if path.is_file() {
-                let path = resolved(&path)?;
+            let path = path.is_file().then(|| resolved(&path)).transpose()?;
+            // The cluster knows a secret by its name, so one channel would get the other's.
+            if *self.paths.entry(named.name.clone()).or_insert_with(|| path.clone()) != path {
+                return Err(CliError::usage(format!(
+                    "files in two directories name the secret {:?}; rename one of them",
+                    named.name
+                )));
+            }
+            if let Some(path) = path {
                 let is_outside = !path.starts_with(resolved(&directory)?);
-                secrets
-                    .contents
+                self.contents
                     .insert(named.name.clone(), read_text(&path)?.trim().to_owned());
-                secrets.sources.push(SecretSource {
+                self.sources.push(SecretSource {
                     named,
                     path,
                     is_outside,
                 });
             }
         }
-        Ok(secrets)
+        Ok(())
     }
 }
 

@@ -58,8 +58,10 @@ pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {
         SignInVerb::Off => cluster.set_sign_in(Default::default()).await,
     };
     let all = all.doing(|| String::from("could not configure single sign-on"))?;
-    for warning in &all.warnings { app.screen.say(&format!("warning: {}", human::plain(warning))); }
-let (mut table, mut groups) = (Table::new(&["group", "role", "limited to"]), Vec::new());
+    for warning in &all.warnings {
+        app.screen.say(&format!("warning: {}", human::plain(warning)));
+    }
+    let (mut table, mut groups) = (Table::new(&["group", "role", "limited to"]), Vec::new());
     for v1::GroupGrant { group, role, scope } in all.groups {
         let scope = scope.unwrap_or_default();
         groups.push(json!({"group": group, "role": role, "scope": scope_json(&scope)}));

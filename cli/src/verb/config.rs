@@ -16,6 +16,7 @@ struct LoginOutput {
     cluster: String,
     cluster_id: Option<String>,
     addresses: Option<String>,
+    ca_fingerprint: Option<String>,
     /// Why this login cannot be used.
     problem: Option<String>,
 }
@@ -44,6 +45,7 @@ fn look_at(app: &App) -> Result<ConfigOutput<'_>, CliError> {
     let login = |name: String| match SavedLogin::load(home, &name) {
         Ok(kept) => LoginOutput {
             cluster_id: kept.as_ref().map(|kept| kept.cluster.clone()),
+            ca_fingerprint: kept.as_ref().and_then(SavedLogin::ca_fingerprint),
             addresses: kept.map(|kept| list(&kept.addresses)),
             cluster: name,
             problem: None,
@@ -52,6 +54,7 @@ fn look_at(app: &App) -> Result<ConfigOutput<'_>, CliError> {
             cluster: name,
             cluster_id: None,
             addresses: None,
+            ca_fingerprint: None,
             problem: Some(error.chain()),
         },
     };
@@ -75,12 +78,13 @@ fn text(shown: &ConfigOutput<'_>) -> String {
         text.push_str(toml::to_string(store).unwrap_or_default().trim_end());
     }
     if !shown.logins.is_empty() {
-        let mut table = Table::new(&["login", "cluster", "addresses", ""]);
+        let mut table = Table::new(&["login", "cluster", "addresses", "ca fingerprint", ""]);
         for login in &shown.logins {
             table.row([
                 login.cluster.clone(),
                 login.cluster_id.clone().unwrap_or_default(),
                 login.addresses.clone().unwrap_or_default(),
+                login.ca_fingerprint.clone().unwrap_or_default(),
                 login.problem.clone().unwrap_or_default(),
             ]);
         }

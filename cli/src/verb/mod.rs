@@ -16,7 +16,10 @@ mod vault;
 mod worker;
 
 use tresor_cli_base::app::App;
+use tresor_cli_base::args::needs::{NodeRequirement, VaultScope};
 use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, VaultVerb, Verb};
+use tresor_cli_base::cluster::SavedLogin;
+use tresor_cli_base::config::Origin;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
@@ -47,6 +50,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         ));
     }
     paths::guard(app, &verb)?;
+    note_logins(app, &verb);
     match (Box::pin(bootstrap::enter(app, &verb)).await, &verb) {
         // A failing node may be the reason for the support bundle.
         (Err(error), Verb::SupportBundle(_)) if !matches!(error, CliError::Interrupted) => {
@@ -71,6 +75,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     }
     let is_interrupted = match &result {
         Err(CliError::Interrupted) => true,
+        Err(error) if error.leaves_stalled_job() => true,
         // A full store is an exception: it is one more reason to run garbage collection.
         Err(error) if error.failure().code() != Code::Full => false,
         _ => is_backup && Box::pin(vault::do_due(app)).await,
@@ -87,6 +92,24 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         ));
     }
     Ok(answer)
+}
+
+/// Says that a command acts on the home, if the user has a login and has chosen neither.
+fn note_logins(app: &App, verb: &Verb) {
+    let needs = verb.needs();
+    let uses_home =
+        needs.wants != NodeRequirement::Nothing || matches!(verb, Verb::Point(_) | Verb::Vault(VaultVerb::Key(_)));
+    let reads_store = app.store().is_some() && needs.vaults != VaultScope::Given;
+    if !uses_home || reads_store || app.settings.cluster.origin != Origin::Default {
+        return;
+    }
+    let logins = SavedLogin::names(&app.settings.home.value).unwrap_or_default();
+    if let Some(first) = logins.first() {
+        app.screen.say(&format!(
+            "note: this command acts on the local home, not on cluster {}; choose with --cluster {first} or --cluster ''",
+            logins.join(" or ")
+        ));
+    }
 }
 
 /// Refuses what this home cannot do, before the command makes anything.

@@ -226,6 +226,9 @@ played! {
     preview_failover(PreviewFailoverRequest) -> FailoverPreview;
     forget_recovery_part(ForgetRecoveryPartRequest) -> RecoveryPlan;
     adopt_replica(AdoptReplicaRequest) -> Job;
+    diff_points(DiffPointsRequest) -> PointDiff;
+    preview_large_config(PreviewConfigRequest) -> ConfigChanges;
+    get_vault_growth(GetVaultRequest) -> VaultGrowth;
     plan_restore(StartRestoreRequest) -> RestorePlan;
     start_serve(StartServeRequest) -> Job;
     open_files(OpenFilesRequest) -> FilesOpened;

@@ -37,8 +37,6 @@ fn what_a_cluster_cannot_do_is_refused_and_not_left_out() {
         &["vault", "verify", "--pack", "x"],
         &["vault", "remove", "main", "--delete-data"],
         &["vault", "create", "v2", "--passphrase", "--store", "s3://b/x"],
-        &["point", "diff", "a", "b"],
-        &["restore", "web", "--to", "kvm-7:/x", "--allow-damage"],
         &["point", "list", "--store", "s3://b/x"],
     ] {
         let ran = here.run(args);

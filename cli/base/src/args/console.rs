@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-/// Opens the web console: protection status, problems that need attention, and restores
+/// Opens the web console: protection status, problems and restores
 ///
 /// The command prints a link for your browser, and serves it until you interrupt it. Nobody else can use the link's key.
 /// The console works with this home, or with a cluster after `tresor login`.

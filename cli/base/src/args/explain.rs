@@ -3,7 +3,7 @@
 use clap::Args;
 use tresor_vocabulary::values::Explainable;
 
-/// Explains why a job waits or failed, why an item is late, or why a point stays or expires
+/// Explains why a job waits or failed, an item is late, or a point stays or expires
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// What to explain

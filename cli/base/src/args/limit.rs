@@ -1,6 +1,7 @@
 //! `tresor limit …`.
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::quantity::parse_rate;
 
 use super::common::word_of;
 use super::needs::{Needs, NodeCreation};
@@ -96,57 +97,12 @@ pub struct LimitRemoveArgs {
     pub always: bool,
 }
 
-/// Rate units, in bytes per second, as `value / divisor`. Bits are written with a small b, as providers do.
-const UNITS: [(&str, u64, u64); 14] = [
-    ("KB", 1000, 1),
-    ("MB", 1_000_000, 1),
-    ("GB", 1_000_000_000, 1),
-    ("KiB", 1 << 10, 1),
-    ("MiB", 1 << 20, 1),
-    ("GiB", 1 << 30, 1),
-    ("TB", 1_000_000_000_000, 1),
-    ("TiB", 1 << 40, 1),
-    ("B", 1, 1),
-    ("kB", 1000, 1),
-    ("kbit", 1000, 8),
-    ("Mbit", 1_000_000, 8),
-    ("Gbit", 1_000_000_000, 8),
-    ("bit", 1, 8),
-];
-
-/// A rate such as `50MB/s`.
-fn parse_rate(text: &str) -> Result<u64, String> {
-    let amount = text.trim().strip_suffix("/s").and_then(parse_amount);
-    amount.ok_or_else(|| format!("{text:?} is not a rate; write for instance 50MB/s, 20MiB/s or 400Mbit/s"))
-}
-
 /// Parses a rate that is high enough for a transfer to finish. The coordinator requires the same minimum for its limits.
 fn parse_own_rate(text: &str) -> Result<u64, String> {
     match parse_rate(text)? {
         0..1000 => Err(String::from("the lowest rate is 1kB/s")),
         rate => Ok(rate),
     }
-}
-
-/// Parses a size such as `4GiB`.
-pub(super) fn parse_memory(text: &str) -> Result<u64, String> {
-    let amount = Some(text.trim()).filter(|text| !text.ends_with("bit"));
-    amount
-        .and_then(parse_amount)
-        .ok_or_else(|| format!("{text:?} is not a size; write for instance 4GiB"))
-}
-
-fn parse_amount(text: &str) -> Option<u64> {
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-    let (number, unit) = text.split_at(split);
-    let (_, factor, divisor) = UNITS.iter().find(|(name, ..)| *name == unit.trim())?;
-    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() || whole.len() > 12 || part.len() > 3 || part.contains('.') {
-        return None;
-    }
-    let thousandths: u64 = format!("{whole}{part:0<3}").parse().ok()?;
-    let bytes = u128::from(thousandths) * u128::from(*factor) / u128::from(*divisor) / 1000;
-    u64::try_from(bytes).ok()
 }
 
 /// `100/s`, or the number alone.
@@ -201,8 +157,11 @@ mod tests {
         }
         assert_eq!(parse_own_rate("1kB/s"), Ok(1000));
         assert!(parse_own_rate("999B/s").is_err() && parse_own_rate("fast").is_err());
-        assert_eq!(parse_memory("4GiB"), Ok(4 << 30));
-        assert!(parse_memory("4Gbit").is_err() && parse_memory("4GiB/s").is_err());
+        assert_eq!(tresor_vocabulary::quantity::parse_size("4GiB"), Ok(4 << 30));
+        assert!(
+            tresor_vocabulary::quantity::parse_size("4Gbit").is_err()
+                && tresor_vocabulary::quantity::parse_size("4GiB/s").is_err()
+        );
         assert_eq!(parse_requests("100/s"), Ok(100));
         assert_eq!(parse_requests("7"), Ok(7));
         assert!(parse_requests("0/s").is_err() && parse_requests("many").is_err());

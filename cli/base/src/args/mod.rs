@@ -12,6 +12,7 @@ mod coordinator;
 mod explain;
 mod files;
 mod formats;
+pub mod help;
 mod item;
 mod job;
 mod limit;
@@ -86,7 +87,7 @@ const EXIT_CODES: &str = "\
 Exit codes:
     0 done          1 failed            2 usage           3 damage found      4 not found
     5 denied or wrong key               6 held or changed by another          7 unreachable
-    8 full          130 interrupted";
+    8 full          9 drift             130 interrupted";
 
 /// Backs up disks of virtual machines into an encrypted, deduplicated vault on any object storage.
 #[derive(Debug, Parser)]
@@ -355,7 +356,7 @@ impl Verb {
             Self::Files(_) => Needs::WORKER.named("files").vaults(VaultScope::There(None)).or_reads(),
             Self::Job(verb) => verb.needs(),
             Self::Explain(_) | Self::Export => Needs::STATE,
-            Self::Apply(_) => Needs::WORKER.named("apply"),
+            Self::Apply(_) => Needs::WORKER.named("apply").founds(NodeCreation::ByTheWay),
             Self::Cluster(verb) => verb.needs(),
             Self::Coordinator(verb) => verb.needs(),
             Self::Worker(verb) => verb.needs(),

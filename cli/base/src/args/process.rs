@@ -136,7 +136,7 @@ pub struct WorkerStartArgs {
 
     /// Memory for jobs: the worker runs only as many as fit, with about 680 MB for each. Allow one more than --permits, or
     /// restores wait for maintenance
-    #[arg(long, value_name = "SIZE", value_parser = super::limit::parse_memory)]
+    #[arg(long, value_name = "SIZE", value_parser = tresor_vocabulary::quantity::parse_size)]
     pub memory: Option<u64>,
 
     /// The worker reaches only stores whose URL begins like this; may be repeated [default: all]

@@ -20,7 +20,7 @@ fn lines(release: Release) -> String {
 }
 
 /// Splits a line into arguments. Quoted text is one argument.
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     let pieces = line.split('"').enumerate();
     pieces
         .flat_map(|(number, piece)| match number % 2 {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::common::parse_label;
-use super::limit::parse_memory;
 use super::needs::{Needs, VaultScope};
 
 /// What can be reported.
@@ -123,7 +122,7 @@ pub struct CapacityArgs {
     pub items: ReportItemArgs,
 
     /// The size of a vault's store, such as 10TiB: adds the number of days until it is full
-    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    #[arg(long, value_name = "SIZE", value_parser = tresor_vocabulary::quantity::parse_size)]
     pub capacity: Option<u64>,
 }
 

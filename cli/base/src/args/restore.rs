@@ -56,8 +56,8 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// In a home: continue after damage. Damaged ranges become zeros (or stay as they are with --in-place), and the
-    /// command lists them and ends with exit code 3
+    /// Continue after damage. Damaged ranges become zeros, or stay as they are with --in-place. The command names them,
+    /// and ends with exit code 3
     #[arg(long)]
     pub allow_damage: bool,
 

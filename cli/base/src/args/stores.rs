@@ -1,6 +1,8 @@
 //! `tresor vault store …`, `tresor vault fail-over` and `tresor vault seed`: vaults with several stores.
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use tresor_vocabulary::values::StoreRole;
 
 use super::common::{DetachArgs, one_of, word_of};
 use super::vault::{LEVELS, LevelOrLocks};
@@ -54,7 +56,7 @@ pub struct StoreOfArgs {
 /// Adds a store to a vault as a replica, and replicates all recovery points to it
 ///
 /// Any store can restore every recovery point that it shows, even when all others are lost. Backups write to
-/// synchronous replicas (`direct`) themselves. Asynchronous replicas (`follows`) receive copies afterwards.
+/// synchronous replicas themselves. Asynchronous replicas receive copies afterwards.
 #[derive(Debug, Args)]
 pub struct StoreAddArgs {
     /// The vault
@@ -69,8 +71,8 @@ pub struct StoreAddArgs {
     #[arg(long, value_name = "LABEL", default_value = "")]
     pub region: String,
 
-    /// The replication mode [default: follows, if the store is in another region than the first store]
-    #[arg(long, value_parser = word_of(ROLES))]
+    /// The replication mode [default: asynchronous, if the store is in another region than the first store]
+    #[arg(long, value_parser = role())]
     pub role: Option<String>,
 
     /// Do not ask before the first copy
@@ -86,11 +88,18 @@ pub struct StoreAddArgs {
     pub at: Option<String>,
 }
 
-/// The replication modes, with their help.
-const ROLES: [(&str, &str); 2] = [
-    ("direct", "Synchronous replica: backups write to it"),
-    ("follows", "Asynchronous replica: it receives copies after the backup"),
-];
+/// Parses a replication mode into its word in the API, which is also accepted.
+fn role() -> impl TypedValueParser<Value = String> {
+    let roles = [
+        (StoreRole::Direct, "Backups write to it"),
+        (StoreRole::Follows, "It receives copies after the backup"),
+    ];
+    let possible = roles.map(|(role, help)| PossibleValue::new(role.label()).alias(role.word()).help(help));
+    PossibleValuesParser::new(possible).map(move |typed| {
+        let named = roles.iter().find(|(role, _)| role.label() == typed);
+        named.map_or(typed, |(role, _)| role.word().to_owned())
+    })
+}
 
 /// Removes a store from a vault
 ///
@@ -167,7 +176,7 @@ pub struct StoreSetArgs {
     pub store: Option<String>,
 
     /// The replication mode
-    #[arg(long, value_parser = word_of(ROLES), conflicts_with = "least")]
+    #[arg(long, value_parser = role(), conflicts_with = "least")]
     pub role: Option<String>,
 
     /// Read and verify every byte within this time, such as 30d; 0d turns this off
@@ -195,7 +204,7 @@ pub struct StoreSetArgs {
     pub yes: bool,
 }
 
-/// Fails a vault over to other stores, which become its synchronous replicas (`direct`)
+/// Fails a vault over to other stores, which become its synchronous replicas
 ///
 /// Backups first wait until these stores are in sync. With --now they do not wait, and the command lists the recovery
 /// points that only the other stores have. Those points return when their stores do.

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-/// Writes a support bundle: settings, versions, logs, metrics and the cluster's state in one file, without secrets
+/// Writes one file for a bug report, without secrets
 ///
+/// The file has settings, versions, logs, metrics and the cluster's state.
 /// If something is missing, the file says so. It is a tar archive, compressed with zstd. Look into it before you send
 /// it: tar --zstd -tvf FILE.
 #[derive(Debug, Args)]

@@ -89,9 +89,13 @@ pub enum SignInVerb {
 /// A second run changes nothing.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The configuration, as TOML
-    #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub file: PathBuf,
+    /// The configuration, as TOML: a file, a directory with *.toml files, or - for standard input. Repeat it for more
+    #[arg(long, short, required = true, value_name = "PATH", value_hint = ValueHint::AnyPath)]
+    pub file: Vec<PathBuf>,
+
+    /// As --dry-run, but end with exit code 9 if there are differences
+    #[arg(long)]
+    pub check: bool,
 
     /// Only show the differences
     #[arg(long)]

@@ -31,7 +31,7 @@ pub enum VaultVerb {
         #[arg(value_name = "NAME")]
         name: String,
         /// The bytes in its main store, such as 500GiB; 0B removes the quota
-        #[arg(value_name = "SIZE", value_parser = super::limit::parse_memory)]
+        #[arg(value_name = "SIZE", value_parser = tresor_vocabulary::quantity::parse_size)]
         bytes: u64,
     },
     /// Rebuilds the chunk index of a vault from its store
@@ -91,7 +91,7 @@ pub enum VaultVerb {
 /// Gives a vault format 2, in which small writes take less space
 ///
 /// Databases and frequent replication gain most. Existing recovery points stay as they are.
-/// Earlier versions of Tresor cannot open the vault afterwards, so update all hosts and standby sites first.
+/// Tresor 0.1 may not open the vault afterwards, so update all hosts and standby sites first.
 #[derive(Debug, Args)]
 pub struct VaultUpgradeArgs {
     /// The vault
@@ -118,8 +118,8 @@ pub struct VaultCreateArgs {
     #[arg(long, value_parser = one_of(&PROFILES), default_value = "grain-32k")]
     pub profile: Profile,
 
-    /// The vault's format. Format 2 stores small writes, such as those of databases, in less space, but early versions
-    /// of Tresor cannot open it. `tresor vault upgrade` changes 1 to 2 later
+    /// The vault's format. Format 2 stores small writes, such as those of databases, in less space, but Tresor 0.1
+    /// may not open it. `tresor vault upgrade` changes 1 to 2 later
     #[arg(long, value_name = "1|2", value_parser = clap::value_parser!(u32).range(1..=2), default_value_t = 1)]
     pub format: u32,
 
@@ -413,7 +413,8 @@ impl VaultVerb {
             Self::RecoveryKit(args) => writes(VaultScope::There(args.name.as_deref())),
             // Most facts come from the vault; the garbage collection state comes from the node.
             Self::Show { name } => Needs::STATE.vaults(VaultScope::There(name.as_deref())).or_reads(),
-            Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
+            Self::List => Needs::STATE.or_reads(),
+            Self::Key(KeyVerb::List) => Needs::NOTHING,
             // These must work while the vault is locked.
             Self::Key(KeyVerb::Check | KeyVerb::Import | KeyVerb::ConfirmSingle) => writes(VaultScope::Given),
             Self::Key(_) => writes(VaultScope::There(None)),

@@ -37,8 +37,8 @@ pub use saved_login::{SavedLogin, parse_token};
 
 /// The timeout of the optional refresh of coordinator addresses.
 const LOOK_TIME: Duration = Duration::from_secs(3);
-/// The maximum response size. A page of a thousand rows has about one megabyte, and a status with all notes a little more.
-const ANSWER_MAX: usize = 64 << 20;
+/// The largest response has the changes of the largest configuration.
+const ANSWER_MAX: usize = 512 << 20;
 
 pub(crate) type Client = AdminClient<InterceptedService<Channel, Bearer>>;
 

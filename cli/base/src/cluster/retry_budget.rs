@@ -22,8 +22,8 @@ const PAUSES: BackoffBounds = BackoffBounds {
 pub(super) struct RetryBudget<'a> {
     whole: Duration,
     of_one: Duration,
-/// When the last attempt must end, counted from `began`.
-deadline: Duration,
+    /// When the last attempt must end, counted from `began`.
+    deadline: Duration,
     cluster: &'a str,
     screen: &'a Screen,
     began: Instant,
@@ -35,7 +35,8 @@ impl<'a> RetryBudget<'a> {
     pub(super) fn new(whole: Duration, cluster: &'a str, screen: &'a Screen) -> Self {
         Self {
             whole,
-            of_one: TRY_TIME, deadline: whole,
+            of_one: TRY_TIME,
+            deadline: whole,
             cluster,
             screen,
             began: Instant::now(),
@@ -47,7 +48,8 @@ impl<'a> RetryBudget<'a> {
     /// Uses the longer timeout, for a call whose response needs a worker or an outside service.
     pub(super) fn of_long_tries(self) -> Self {
         Self {
-            of_one: LONG_TRY_TIME, deadline: self.whole.saturating_mul(2),
+            of_one: LONG_TRY_TIME,
+            deadline: self.whole.saturating_mul(2),
             ..self
         }
     }

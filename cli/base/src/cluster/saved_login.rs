@@ -80,6 +80,16 @@ fn damaged(path: &Path, why: impl Into<String>) -> CliError {
 }
 
 impl SavedLogin {
+    /// What a colleague needs for `--ca-fingerprint`.
+    pub fn ca_fingerprint(&self) -> Option<String> {
+        Some(
+            tresor_proto::tls::CaCertificate::from_pem(&self.ca)
+                .ok()?
+                .fingerprint()
+                .to_string(),
+        )
+    }
+
     /// The names of all logins of a home, sorted.
     pub fn names(home: &Path) -> Result<Vec<String>, CliError> {
         let path = home.join(FOLDER);

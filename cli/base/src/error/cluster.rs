@@ -46,6 +46,8 @@ pub enum ClusterError {
     },
     #[error("job {job} was cancelled{}", because(why))]
     JobCancelled { job: u64, why: String },
+    #[error("the VM has crashed or was stopped before its disks were complete; job {job} still serves its point")]
+    VmDown { job: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -144,6 +146,7 @@ impl ClusterError {
                 kind, of_machine: true, ..
             } => Failure::Machine(*kind),
             Self::JobFailed { kind, .. } => Failure::Vault(*kind),
+            Self::VmDown { .. } => Failure::Machine(Kind::Retry),
             Self::JobCancelled { .. } => Failure::Vault(Kind::Invalid),
         }
     }
@@ -183,6 +186,11 @@ impl ClusterError {
                 ));
             }
             Self::JobFailed { hint, .. } => hint,
+            Self::VmDown { job } => {
+                return Some(format!(
+                    "start the VM again, and run `tresor job watch {job}`; or remove the VM with its disks"
+                ));
+            }
             Self::JobCancelled { job, .. } => return Some(format!("start it again with `tresor job retry {job}`")),
         };
         Some(text.to_owned())

@@ -9,11 +9,12 @@ mod wait;
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::{JobListArgs, JobVerb};
-use tresor_cli_base::cluster::{Cluster, ListedRows};
+use tresor_cli_base::cluster::{Cluster, ClusterError, ListedRows};
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{Job, ListJobsRequest};
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::values::JobState;
 
 use self::log::LogOutput;
@@ -23,8 +24,8 @@ pub use output::{JobOutput, table};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::running_job;
 pub use wait::{
-    UNBEGUN, done, ends_with_command, give_up, has_ended, is_put_off, put_off_text, unbegun_text, wait, wait_done,
-    wait_new, wait_until,
+    UNBEGUN, done, ends_with_command, give_up, has_ended, has_ended_or_stalls, is_put_off, put_off_text, unbegun_text,
+    wait, wait_done, wait_new, wait_until,
 };
 
 #[derive(Serialize)]
@@ -58,7 +59,18 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
             Ok(app.screen.answer(&job, || cancelled(&job)))
         }
         JobVerb::Retry(args) => {
-            let job = app.need_cluster("job retry")?.retry_job(args.job).await;
+            let (cluster, id) = (app.need_cluster("job retry")?, args.job);
+            let mut job = cluster.retry_job(id).await;
+            if let Err(ClusterError::Refused(refusal)) = &mut job
+                && refusal.kind == Kind::Fenced
+                && cluster
+                    .get_job(id)
+                    .await
+                    .is_ok_and(|job| job.state() == Some(JobState::Queued))
+            {
+                refusal.hint =
+                    format!("the job waits for its next attempt; to start it now, first run `tresor job cancel {id}`");
+            }
             let job = JobOutput::from(job.doing(|| format!("could not retry job {}", args.job))?);
             Ok(queued(app, &job))
         }
@@ -142,7 +154,7 @@ pub async fn finish(app: &App, cluster: &Cluster, job: Job, detach: bool) -> Res
     if detach {
         return Ok(Finished::Detached(queued(app, &JobOutput::from(job))));
     }
-    let job = wait::wait_done(app, cluster, job).await?;
+    let job = wait::done(Box::pin(wait_until(app, cluster, job, has_ended_or_stalls)).await?)?;
     Ok(Finished::Done(Box::new(job)))
 }
 

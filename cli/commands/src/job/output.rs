@@ -7,7 +7,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::values::{JobKind, JobState};
 
-use super::wait::SERVING;
+use super::wait::is_serving;
 use crate::output::{ServedOutput, how_read, some};
 
 #[derive(Debug, Serialize)]
@@ -199,7 +199,7 @@ impl JobOutput {
 
     /// Whether this is an instant recovery whose VM runs on disks that are still being restored.
     pub(super) fn runs_machine(&self) -> bool {
-        JobKind::of(&self.kind) == Some(JobKind::Restore) && self.stage.as_deref() == Some(SERVING)
+        JobKind::of(&self.kind) == Some(JobKind::Restore) && self.stage.as_deref().is_some_and(is_serving)
     }
 
     /// When the job may start, if that is later than its creation.

@@ -10,6 +10,7 @@ use tresor_cli_base::confirm::ask;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Watch;
 use tresor_cli_base::signals::{Interrupts, ReceivedSignal, STOPPING, end_at_next};
+use tresor_proto::stored_texts::VM_DOWN;
 use tresor_proto::v1::{Attempt, Job};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -25,8 +26,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a job may wait for a worker before the command prints a notice.
 pub const UNBEGUN: Duration = Duration::from_secs(10);
 
-/// The stage of a job whose process outlives this one. A VM may be running on its export.
-pub(super) const SERVING: &str = "serving";
+/// Whether a job in this stage has a process that outlives this one. A VM may be running on its export.
+pub(super) fn is_serving(stage: &str) -> bool {
+    ["serving", VM_DOWN].contains(&stage)
+}
+
+/// Whether waiting for a restore is of no more use: it has ended, or its VM must be started first.
+pub fn has_ended_or_stalls(job: &Job) -> bool {
+    job.has_ended() || job.stage == VM_DOWN
+}
 
 /// What happens to a job if the command stops waiting for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,10 +120,12 @@ pub async fn wait_until(
             }
             InterruptChoice::Cancel => {
                 if app.is_node() {
-                    app.screen.note(if job.kind() == Some(JobKind::Drill) {
-                        "stopping the drill"
-                    } else {
-                        STOPPING
+                    app.screen.note(match job.kind() {
+                        Some(JobKind::Drill) => "stopping the drill",
+                        Some(JobKind::Backup) => {
+                            "stopping; the next backup reuses what was stored (press Ctrl-C again to stop at once)"
+                        }
+                        _ => STOPPING,
                     });
                     tokio::spawn(end_at_next(signals));
                 }
@@ -214,7 +224,7 @@ pub async fn give_up(app: &App, cluster: &Cluster, mut job: Job, known: usize) -
 
 /// Whether a job ends with this process, because the in-process worker runs it.
 pub fn ends_with_command(app: &App, job: &Job) -> bool {
-    app.is_node() && job.stage != SERVING
+    app.is_node() && !is_serving(&job.stage)
 }
 
 /// Reads one stream of a job to its end.
@@ -318,6 +328,7 @@ pub fn done(job: Job) -> Result<Job, ClusterError> {
     let last = job.attempts.last();
     match job.state() {
         Some(JobState::Done) => Ok(job),
+        Some(JobState::Running) if job.stage == VM_DOWN => Err(ClusterError::VmDown { job: job.id }),
         Some(JobState::Cancelled) => Err(ClusterError::JobCancelled {
             job: job.id,
             why: job.why,

@@ -25,7 +25,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: PointVerb) -> Result
             let shown = PointOutput::from(point.doing(doing)?);
             Ok(app.screen.answer(&shown, || shown.text()))
         }
-        PointVerb::Diff(_) => Err(app.not_in_cluster("point diff")),
+        PointVerb::Diff(args) => Box::pin(super::diff::in_cluster(app, cluster, args)).await,
         PointVerb::Copy(args) => Box::pin(copy(app, cluster, args)).await,
         PointVerb::Hold { points, reason } => {
             let hold = async |name: String| {

@@ -1,17 +1,16 @@
 //! `tresor point diff`.
 
-use std::sync::Arc;
-
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::PointDiffArgs;
+use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_storage::manifest::{Manifest, ManifestDisk};
-use tresor_storage::recipe::{NodeSource, Tree, diff};
-use tresor_storage::vault::VaultError;
+use tresor_proto::v1;
 use tresor_vocabulary::human;
-use tresor_worker::home::OpenVault;
+use tresor_worker::point_diff;
+
+use super::named_point;
 
 /// Maximum number of ranges in text output. `--json` has all.
 const RANGES_SHOWN: usize = 20;
@@ -31,6 +30,9 @@ struct DiskDiff {
     equal: bool,
     bytes_differing: u64,
     ranges: Vec<Range>,
+    /// Later ranges that the cluster's answer had no room for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ranges_more: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -46,71 +48,45 @@ pub(super) async fn run(app: &App, args: &PointDiffArgs) -> Result<Answer, CliEr
     let points = app.points(&vault).await?;
     let from = &app.resolve(&points, &args.from)?.manifest;
     let to = &app.resolve(&points, &args.to)?.manifest;
-    let mut pairs = pair(from, to);
-    if let Some(name) = &args.disk {
-        pairs.retain(|(a, b)| [a, b].into_iter().flatten().any(|disk| disk.name == *name));
-        if pairs.is_empty() {
-            return Err(VaultError::NotThere("disk", name.clone()).into());
+    let compared = Box::pin(point_diff::compare(&vault.reader, from, to, args.disk.as_deref())).await;
+    Ok(answer(
+        app,
+        compared.doing(|| String::from("could not compare the points"))?,
+    ))
+}
+
+pub(super) async fn in_cluster(app: &App, cluster: &Cluster, args: PointDiffArgs) -> Result<Answer, CliError> {
+    let request = v1::DiffPointsRequest {
+        from: named_point(app, cluster, &args.from).await?,
+        to: named_point(app, cluster, &args.to).await?,
+        disk: args.disk.unwrap_or_default(),
+    };
+    let compared = cluster.diff_points(request).await;
+    Ok(answer(
+        app,
+        compared.doing(|| String::from("could not compare the points"))?,
+    ))
+}
+
+fn answer(app: &App, v1::PointDiff { from, to, disks }: v1::PointDiff) -> Answer {
+    let disks = Vec::from_iter(disks.into_iter().map(|disk| {
+        DiskDiff {
+            name: disk.name,
+            from_size: disk.from_size,
+            to_size: disk.to_size,
+            equal: disk.ranges.is_empty() && disk.ranges_more == 0,
+            bytes_differing: disk.bytes_differing,
+            ranges: disk
+                .ranges
+                .into_iter()
+                .map(|v1::ByteRange { offset, length }| Range { offset, length })
+                .collect(),
+            ranges_more: Some(disk.ranges_more).filter(|more| *more > 0),
         }
-    }
-    let mut disks = Vec::with_capacity(pairs.len());
-    for pair in pairs {
-        disks.push(Box::pin(compare(&vault, pair)).await?);
-    }
+    }));
     let equal = disks.iter().all(|disk| disk.equal);
-    let shown = PointDiff {
-        from: from.point.to_string(),
-        to: to.point.to_string(),
-        equal,
-        disks,
-    };
-    Ok(app.screen.answer(&shown, || text(&shown)))
-}
-
-type Pair<'a> = (Option<&'a ManifestDisk>, Option<&'a ManifestDisk>);
-
-/// Pairs the disks of two points by name. If both points have only one disk, those two are a pair.
-fn pair<'a>(from: &'a Manifest, to: &'a Manifest) -> Vec<Pair<'a>> {
-    if let ([a], [b]) = (from.disks.as_slice(), to.disks.as_slice()) {
-        return vec![(Some(a), Some(b))];
-    }
-    let in_to = |name: &str| to.disks.iter().find(|disk| disk.name == name);
-    let only_to = to
-        .disks
-        .iter()
-        .filter(|disk| !from.disks.iter().any(|other| other.name == disk.name));
-    let pairs = from.disks.iter().map(|disk| (Some(disk), in_to(&disk.name)));
-    pairs.chain(only_to.map(|disk| (None, Some(disk)))).collect()
-}
-
-async fn compare(vault: &OpenVault, (from, to): Pair<'_>) -> Result<DiskDiff, CliError> {
-    let name = to.or(from).map(|disk| disk.name.clone()).unwrap_or_default();
-    let (from_size, to_size) = (from.map(|disk| disk.root.size), to.map(|disk| disk.root.size));
-    let ranges = match (from, to) {
-        (Some(from), Some(to)) => {
-            let source: Arc<dyn NodeSource> = Arc::clone(&vault.reader) as _;
-            let tree = |disk: &ManifestDisk| Tree::new(disk.root, vault.vault.ids.clone(), Arc::clone(&source));
-            diff(&tree(from), &tree(to))
-                .await
-                .doing(|| format!("could not compare disk {name}"))?
-        }
-        (Some(only), None) | (None, Some(only)) => vec![(0, only.root.size)],
-        (None, None) => Vec::new(),
-    };
-    let bytes_differing = ranges.iter().map(|(_, length)| length).sum();
-    let equal = ranges.is_empty();
-    let ranges = ranges
-        .into_iter()
-        .map(|(offset, length)| Range { offset, length })
-        .collect();
-    Ok(DiskDiff {
-        name,
-        from_size,
-        to_size,
-        equal,
-        bytes_differing,
-        ranges,
-    })
+    let shown = PointDiff { from, to, equal, disks };
+    app.screen.answer(&shown, || text(&shown))
 }
 
 fn text(shown: &PointDiff) -> String {
@@ -122,11 +98,11 @@ fn text(shown: &PointDiff) -> String {
             (None, Some(_)) => lines.push(format!("{name}: only in {}", shown.to)),
             _ if disk.equal => lines.push(format!("{name}: equal")),
             _ => {
-                let count = disk.ranges.len() as u64;
+                let count = disk.ranges.len() + disk.ranges_more.unwrap_or(0) as usize;
                 lines.push(format!(
-                    "{name}: {} differ in {} ranges",
+                    "{name}: {} differ in {}",
                     human::size(disk.bytes_differing),
-                    human::count(count)
+                    human::many(count, "range")
                 ));
                 lines.extend(
                     disk.ranges
@@ -135,10 +111,7 @@ fn text(shown: &PointDiff) -> String {
                         .map(|range| format!("  {}+{}", range.offset, range.length)),
                 );
                 if disk.ranges.len() > RANGES_SHOWN {
-                    lines.push(format!(
-                        "  and {} more; --json names all",
-                        disk.ranges.len() - RANGES_SHOWN
-                    ));
+                    lines.push(format!("  and {} more; --json lists more", count - RANGES_SHOWN));
                 }
             }
         }

@@ -165,7 +165,7 @@ impl PointOutput {
             .as_ref()
             .map_or(String::from("branch"), |site| format!("branch of site {site}"));
         let words = [
-            (matches!(self.known, PointDetails::Log { harmed: true, .. }), "HARMED"),
+            (matches!(self.known, PointDetails::Log { harmed: true, .. }), "DAMAGED"),
             (self.removed_at.is_some(), "removed"),
             (
                 self.site.is_some() || self.held.as_deref().map(Hold::of) == Some(Hold::Branch),
@@ -333,7 +333,7 @@ mod tests {
         point        abababababababababababababababab
         item         web-03 (cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd)
         vault        main
-        time         2026-03-10T12:00:00.25Z
+        time         2026-03-10T12:00:00Z
         consistency  crash
         keep until   2027-01-01T00:00:00Z
         held         audit of 2026
@@ -391,7 +391,7 @@ mod tests {
         point        abababababababababababababababab
         item         web-03 (cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd)
         vault        main
-        time         2026-03-10T12:00:00.25Z
+        time         2026-03-10T12:00:00Z
         consistency  crash
         keep until   2027-01-01T00:00:00Z
         held         audit of 2026
@@ -428,7 +428,7 @@ mod tests {
     fn the_table_of_points() {
         insta::assert_snapshot!(table(&[point()]), @"
         TIME                  ITEM    POINT         VAULT  CONSISTENCY  KEEP UNTIL
-        2026-03-10T12:00:00Z  web-03  abababababab  main   crash        2027-01-01T00:00:00Z  HARMED, removed, held
+        2026-03-10T12:00:00Z  web-03  abababababab  main   crash        2027-01-01T00:00:00Z  DAMAGED, removed, held
         ");
     }
 }

@@ -137,7 +137,7 @@ async fn request(
     };
     // A machine without a name is the provider's own.
     let machine = machine.or((args.machine.start || !args.machine.networks.is_empty()).then_some((None, "")));
-    let common = common(app, args)?;
+    let common = common(args);
     Ok(StartRestoreRequest {
         point: named_point(app, cluster, point).await?,
         disk,
@@ -150,12 +150,9 @@ async fn request(
 }
 
 /// The request fields that do not depend on the point.
-pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreRequest, CliError> {
-    if args.allow_damage {
-        // The request has no field for it.
-        return Err(app.not_in_cluster("--allow-damage"));
-    }
-    Ok(StartRestoreRequest {
+pub(super) fn common(args: &RestoreArgs) -> StartRestoreRequest {
+    StartRestoreRequest {
+        allow_damage: args.allow_damage,
         format: args.format.map(DiskFormat::name).unwrap_or_default().to_owned(),
         overwrite: args.overwrite,
         in_place: args.in_place,
@@ -163,7 +160,7 @@ pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreReques
         limit: own_rule(args.limit),
         start_now: args.machine.start_now,
         ..Default::default()
-    })
+    }
 }
 
 /// The default libvirt directory for a VM's disks.

@@ -280,12 +280,13 @@ fn tell_damage(app: &App, args: &RestoreArgs, shown: &RestoreOutput) -> bool {
         let bytes: u64 = disk.damage.iter().map(|damage| damage.length).sum();
         let what = match (args.allow_damage, args.in_place) {
             (false, _) => "and it is not complete",
-            (true, false) => "which are zeros now",
-            (true, true) => "which are as they were",
+            (true, false) => "where it has zeros now",
+            (true, true) => "where it is unchanged",
         };
-        let (name, count) = (human::plain(&disk.name), disk.damage.len());
+        let count = disk.damage.len();
+        let (name, ranges) = (human::plain(&disk.name), human::many(count, "damaged range"));
         app.screen.say(&format!(
-            "error: disk {name} has {count} damaged ranges ({}), {what}:",
+            "error: disk {name} has {ranges} ({}), {what}:",
             human::size(bytes)
         ));
         for damage in disk.damage.iter().take(DAMAGE_SHOWN) {

@@ -17,8 +17,9 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
     let [point] = args.points.as_slice() else {
         return several::run(app, args).await;
     };
-    // A job has no fields for these options. Adding them needs a log version, and this path must exist anyway for restores without a node.
-    let is_read_here = args.machine.machine.is_none()
+    // This process can restore several named disks, and list all damage. But only the node knows an item's own disks.
+    let is_read_here = args.to.is_some()
+        && args.machine.machine.is_none()
         && args.machine.provider.is_none()
         && (args.dry_run || args.allow_damage || args.disks.len() > 1);
     if app.node_of_home().is_some() && is_read_here {

@@ -117,16 +117,22 @@ impl PreviewOutput {
             let is_in_place = way.is_some_and(RestoreWay::writes_differences);
             let writes = disk.bytes_written.filter(|_| is_in_place);
             let writes = writes.map(|bytes| format!("; about {} to write", human::size(bytes)));
+            let fetches = match disk.requests {
+                0 => String::from("to fetch at most"),
+                requests => format!(
+                    "in {} from {}",
+                    human::many(requests as usize, "request"),
+                    human::many(disk.packs as usize, "pack")
+                ),
+            };
             text.push_str(&format!(
-                "\n{} ({}, {} of data) as {} to {}{there}: {} in {} from {}{}",
+                "\n{} ({}, {} of data) as {} to {}{there}: {} {fetches}{}",
                 human::plain(&disk.name),
                 human::size(disk.size),
                 human::size(disk.bytes_data),
                 disk.format,
                 human::plain(&disk.path),
                 human::size(disk.bytes_fetched),
-                human::many(disk.requests as usize, "request"),
-                human::many(disk.packs as usize, "pack"),
                 writes.unwrap_or_default(),
             ));
         }

@@ -19,7 +19,7 @@ use super::all_of::{self, RestoreOmissions};
 use super::cluster::{common, machine_target, place, planned};
 use super::plan::{self, PreviewOutput};
 use super::qemu_options::options;
-use crate::job::{JobOutput, done, ends_with_command, give_up, has_ended, put_off_text, table};
+use crate::job::{JobOutput, done, ends_with_command, give_up, has_ended, has_ended_or_stalls, put_off_text, table};
 use crate::point::named_point;
 
 /// Poll intervals for jobs: this one if the node runs for a single command, otherwise `LOOK`.
@@ -71,13 +71,11 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     if !args.disks.is_empty() {
         return Err(CliError::usage("--disk goes with one point"));
     }
-    if args.allow_damage && cluster.is_of_home() {
-        return Err(CliError::usage("--allow-damage goes with one point"));
-    }
+
     let of_machine = args.machine.machine.clone().filter(|_| !cluster.is_of_home());
     let otherwise = args.machine.machine.as_ref().map(|_| IMAGES.to_owned());
     let (host, folder) = place(&cluster, args, of_machine, otherwise).await?;
-    let common = common(app, args)?;
+    let common = common(args);
     let RestoreSelection {
         wanted,
         refused,
@@ -127,7 +125,11 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     if !args.detach.detach {
         jobs = wait(app, &cluster, jobs).await?;
     }
-    let failed = jobs.iter().filter(|job| has_ended(job));
+    for stalled in jobs.iter().filter(|job| !args.detach.detach && !has_ended(job)) {
+        app.screen
+            .say(&format!("error: {}", ClusterError::VmDown { job: stalled.id }));
+    }
+    let failed = jobs.iter().filter(|job| has_ended(job) || !args.detach.detach);
     let codes = failed.filter_map(|job| done(job.clone()).err().map(|error| error.failure().code()));
     let code = codes.max_by_key(|code| code.number());
     let code = code.or((!shown.refused.is_empty()).then_some(Code::Failed));
@@ -239,7 +241,7 @@ async fn wait(app: &App, cluster: &Cluster, mut jobs: Vec<Job>) -> Result<Vec<Jo
     let bar = app.screen.follow(&human::many(jobs.len(), "restore"));
     let mut heard = BTreeMap::new();
     loop {
-        let open = jobs.iter().filter(|job| !has_ended(job)).count();
+        let open = jobs.iter().filter(|job| !has_ended_or_stalls(job)).count();
         if open == 0 {
             return Ok(jobs);
         }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use tresor_cli_base::app::App;
+use tresor_cli_base::cluster::SavedLogin;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{GetStatusRequest, StatusReport, WhoAmIRequest, WhoAmIResponse};
@@ -22,6 +23,9 @@ struct MeOutput {
 struct ClusterOutput {
     cluster: String,
     cluster_id: String,
+    /// None without a login, as in a home.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ca_fingerprint: Option<String>,
     time: String,
     me: MeOutput,
     coordinators: Vec<CoordinatorOutput>,
@@ -35,7 +39,15 @@ pub(super) async fn run(app: &App) -> Result<Answer, CliError> {
     let me = cluster.who_am_i(WhoAmIRequest {}).await.doing(doing)?;
     let report = cluster.get_status(GetStatusRequest::default()).await.doing(doing)?;
     cluster.hear_of(me.coordinators.iter().map(String::as_str));
-    let shown = shown(me, report);
+    let home = &app.settings.home.value;
+    let names = SavedLogin::names(home).unwrap_or_default();
+    let mut logins = names.iter().filter_map(|name| SavedLogin::load(home, name).ok()?);
+    let shown = ClusterOutput {
+        ca_fingerprint: logins
+            .find(|login| login.cluster == me.cluster)
+            .and_then(|login| login.ca_fingerprint()),
+        ..shown(me, report)
+    };
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
@@ -43,6 +55,7 @@ fn shown(me: WhoAmIResponse, report: StatusReport) -> ClusterOutput {
     ClusterOutput {
         cluster: me.cluster_name,
         cluster_id: me.cluster,
+        ca_fingerprint: None,
         time: report.time,
         me: MeOutput {
             name: me.name,
@@ -62,6 +75,7 @@ fn text(shown: &ClusterOutput) -> String {
     };
     let mut parts = vec![human::pairs(&[
         ("cluster", format!("{} ({})", shown.cluster, shown.cluster_id)),
+        ("CA fingerprint", shown.ca_fingerprint.clone().unwrap_or_default()),
         ("time", shown.time.clone()),
         ("you are", format!("{}, {}{expires}", shown.me.name, shown.me.role)),
     ])];

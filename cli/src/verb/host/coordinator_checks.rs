@@ -46,7 +46,7 @@ async fn examine(handle: Handle, own: MemberId) -> Vec<Finding> {
         )),
         false => Check::Coordinators.failed(
             "it follows no leader",
-            "most coordinators must run and reach each other; if this one was removed, see \"Joining again\" in docs/setup.md",
+            "most coordinators must run and reach each other; if this one was removed, see \"Joining again\" in docs/operations/setup.md",
         ),
     };
     [leader].into_iter().chain(silent).collect()

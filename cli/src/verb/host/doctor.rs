@@ -128,7 +128,7 @@ async fn of_unit(unit: Unit, choices: &Choices, system: &System) -> Vec<Finding>
         Unit::Console => return vec![console(choices).await],
         Unit::Coordinator | Unit::Serve | Unit::Worker | Unit::Node => {}
     }
-    let upgrade = "restart it when its turn comes (docs/operations.md, \"Upgrade\")";
+    let upgrade = "restart it when its turn comes (docs/operations/operations.md, \"Upgrade\")";
     match (
         doctor::ask(&unit.check_socket(), &expected).await,
         system.unit(unit).has_old_program,

@@ -81,7 +81,7 @@ pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> 
     let token = join_token(app, &args, &choices, &system, &steps)?;
     let joins = steps.iter().any(|step| matches!(step, Step::Join(_) | Step::Bootstrap));
     if !joins && (token.is_some() || args.name.is_some() || args.address.is_some()) {
-        app.screen.note("note: nothing joins now, so token, name and address are unused; for a removed host, see \"Joining again\" in docs/setup.md");
+        app.screen.note("note: nothing joins now, so token, name and address are unused; for a removed host, see \"Joining again\" in docs/operations/setup.md");
     }
     match args.yes {
         true => app.screen.note(&plan_text(&output)),
@@ -188,7 +188,7 @@ fn join_token(
     if plan::fingerprint(&Choices::default(), system).is_some_and(|joined| joined != token.ca.to_string()) {
         return Err(CliError::usage_hint(
             "the token is of another cluster than the one that this host has joined",
-            "to move a worker, start its service with that token (docs/setup.md, \"Without setup\")",
+            "to move a worker, start its service with that token (docs/operations/setup.md, \"Without setup\")",
         ));
     }
     Ok(Some(token.reveal()))

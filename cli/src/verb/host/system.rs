@@ -25,7 +25,7 @@ impl System {
         if !Path::new("/run/systemd/system").exists() {
             return Err(CliError::usage_hint(
                 "systemd does not run on this host",
-                "start the processes yourself (docs/cluster.md); `tresor status` names the faults of workers",
+                "start the processes yourself (docs/operations/cluster.md); `tresor status` names the faults of workers",
             ));
         }
         if !rustix::process::geteuid().is_root() {
@@ -36,7 +36,7 @@ impl System {
             (Some(uid), Some(gid), Ok(_)) => Ok(Self { uid, gid }),
             _ => Err(CliError::usage_hint(
                 "this host lacks Tresor's units or its user",
-                "install the package or the tarball (docs/install.md)",
+                "install the package or the tarball (docs/getting-started/install.md)",
             )),
         }
     }

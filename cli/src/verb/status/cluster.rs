@@ -10,6 +10,7 @@ use tresor_proto::v1::{self, GetStatusRequest};
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::values::Verdict;
 
+use super::layout::StatusText;
 use crate::verb::coordinator::CoordinatorOutput;
 use crate::verb::job::{self, JobOutput};
 use crate::verb::output::some;
@@ -17,9 +18,8 @@ use crate::verb::vault::VaultOutput;
 use crate::verb::worker::WorkerOutput;
 
 /// Maximum rows in text output, per kind of problem and for running jobs. `--json` has all.
-const ROWS_SHOWN: usize = 30;
-const NO_FILES: &str =
-    "file-level restore: not available yet: install the package tresor-files-image on a worker that others reach\n";
+pub(super) const ROWS_SHOWN: usize = 30;
+const NO_FILES: &str = "not installed; install the package tresor-files-image on a worker that others reach";
 
 #[derive(Debug, Serialize)]
 pub(super) struct NoteOutput {
@@ -153,32 +153,19 @@ pub(super) async fn ask(cluster: &Cluster) -> Result<StatusOutput, CliError> {
 }
 
 fn text(shown: &StatusOutput, now: jiff::Timestamp) -> String {
-    let mut text = format!("cluster {}: {}\n", human::plain(&shown.cluster), protection(shown));
-    text.push_str(&format!("{}\n", nodes(shown)));
-    match shown.file_workers.as_slice() {
-        [] if shown.workers.is_empty() => {}
-        [] => text.push_str(NO_FILES),
-        workers => text.push_str(&format!(
-            "file-level restore: {} can do it\n",
-            human::many(workers.len(), "worker")
-        )),
-    }
-    for vault in &shown.vaults {
-        text.extend(
-            vault
-                .locks
-                .iter()
-                .map(|store| format!("vault {}: {}\n", human::plain(vault.name()), store.summary)),
-        );
-        if let Some(next) = vault.space_next(now) {
-            text.push_str(&format!("vault {}: {next}\n", human::plain(vault.name())));
-        }
-    }
-    text.push_str(&attention(shown, &shown.no_schedule, now));
-    for warning in &shown.warnings {
-        text.push_str(&format!("warning: {}\n", human::plain(warning)));
-    }
-    text.trim_end().to_owned()
+    let text = StatusText {
+        headline: format!("cluster {}: {}", shown.cluster, protection(shown)),
+        members: nodes(shown),
+        files: match shown.file_workers.as_slice() {
+            [] if shown.workers.is_empty() => None,
+            [] => Some(NO_FILES.to_owned()),
+            workers => Some(format!("available on {}", human::many(workers.len(), "worker"))),
+        },
+        vaults: shown.vaults.iter().map(VaultOutput::row).collect(),
+        report: Some(shown),
+        warnings: &shown.warnings,
+    };
+    text.render(now)
 }
 
 /// An item with all its problems. Each problem has its own list, but the text names the item only once.
@@ -198,8 +185,8 @@ impl<'n> ItemProblems<'n> {
     }
 }
 
-/// The items with problems, and the running and waiting jobs. `no_schedule` has the items without a schedule to show.
-pub(super) fn attention(shown: &StatusOutput, no_schedule: &[NoteOutput], now: jiff::Timestamp) -> String {
+/// The items with problems, and the running and waiting jobs.
+pub(super) fn attention(shown: &StatusOutput, now: jiff::Timestamp) -> String {
     let mut text = String::new();
     let mut troubles: Vec<ItemProblems<'_>> = Vec::new();
     let mut more = String::new();
@@ -209,7 +196,7 @@ pub(super) fn attention(shown: &StatusOutput, no_schedule: &[NoteOutput], now: j
         ("never", &shown.never),
         ("needs-drill", &shown.needs_drill),
         ("at-risk", &shown.at_risk),
-        ("no-schedule", no_schedule),
+        ("no-schedule", &shown.no_schedule),
     ] {
         for note in notes.iter().take(ROWS_SHOWN) {
             let known = troubles.iter().position(|trouble| trouble.note.is_of_same(note));
@@ -378,7 +365,10 @@ mod tests {
         insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: 3 of 812 items are not safe; 18 more only keep their points: tresor item list --state unprotected
         2 coordinators, 1 of them not answering, c1 leads; 3 workers: 2 ready, 1 silent; 1 vault
-        file-level restore: 1 worker can do it
+        file-level restore: available on 1 worker
+
+        VAULT  STATE  STORE  ITEMS  POINTS  STORED  TO FREE
+                                 0
 
         ITEM    VAULT  IS                  NEWEST
         web-03  main   failing               10 h  disk /vm/web.img is missing
@@ -390,6 +380,7 @@ mod tests {
         JOB  WHAT              STATE    AGE  WORKER
         812  backup of web-03  running  1 h  kvm-2   3.0 GiB of 20.0 GiB
         4 jobs wait
+
         warning: coordinator c2 does not answer: start it, or remove it
         ");
     }
@@ -436,6 +427,10 @@ mod tests {
         insta::assert_snapshot!(text(&StatusOutput::from(report), now()), @"
         cluster prod: all 2 items are safe
         0 workers; 2 vaults
+
+        VAULT  STATE  STORE  ITEMS  POINTS  STORED  TO FREE
+        main                     0
+                                 0
         vault main: 12.0 GiB will be freed in 24 h
         ");
     }

@@ -17,7 +17,7 @@ use tresor_storage::keys::{KeyError, KeySlotKind, names_slot_kind};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::read_revisions;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::human::Table;
+
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::values::{Verdict, WorkerState};
 use tresor_vocabulary::{human, shell};
@@ -26,7 +26,9 @@ use tresor_worker::home::{self, Home, HomeError, KnownPoint, Points, Stores as _
 use tresor_worker::unfinished::Entry;
 
 use super::cluster::{self, VerdictOutput};
+use super::layout::StatusText;
 use crate::verb::vault::kit_advice;
+use crate::verb::vault::output::{VaultOutput, VaultRow};
 
 #[derive(Serialize)]
 struct ItemOutput {
@@ -40,9 +42,6 @@ struct ItemOutput {
     live: bool,
     /// The item's policy. Without one, its points stay until somebody removes them.
     schedule: Option<String>,
-    /// The time zone of that policy, for text output.
-    #[serde(skip)]
-    zone: String,
 }
 
 #[derive(Serialize)]
@@ -130,11 +129,11 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
             .doing(|| String::from("could not list the items of the node"))?
             .rows;
     }
-    let policies: BTreeMap<String, (String, String)> = known_items
+    let policies: BTreeMap<String, String> = known_items
         .iter()
         .filter_map(|item| {
             let policy = item.spec.as_ref()?.policy.clone();
-            (!policy.is_empty()).then(|| (item.id.clone(), (policy, item.zone.clone())))
+            (!policy.is_empty()).then(|| (item.id.clone(), policy))
         })
         .collect();
     let mut unusable = 0;
@@ -146,11 +145,9 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
             vault.store = Some(first.clone());
             warnings.extend(lost.iter().map(|why| format!("vault {}: {why}", vault.vault)));
         }
-        unusable += usize::from(vault.store.as_deref() != Some(OK) || vault.unreadable > 0 || vault.is_key_refused);
+        unusable += usize::from(vault.is_unusable());
         for item in &mut vault.items {
-            if let Some((policy, zone)) = policies.get(&item.item_id).cloned() {
-                (item.schedule, item.zone) = (Some(policy), zone);
-            }
+            item.schedule = policies.get(&item.item_id).cloned();
         }
         shown.vaults.push(vault);
         shown.warnings.extend(warnings);
@@ -354,7 +351,6 @@ fn items(points: &Points, now: Timestamp) -> Vec<ItemOutput> {
             size: newest.manifest.disks.iter().map(|disk| disk.root.size).sum(),
             live: newest.manifest.live,
             schedule: None,
-            zone: String::new(),
         })
         .collect();
     shown.sort_by(|a, b| (&a.item, &a.item_id).cmp(&(&b.item, &b.item_id)));
@@ -362,82 +358,53 @@ fn items(points: &Points, now: Timestamp) -> Vec<ItemOutput> {
 }
 
 fn text(shown: &StatusOutput, now: Timestamp) -> String {
-    let mut text = match shown.vaults.is_empty() {
-        true => String::from("nothing is protected, because this home has no vault; `tresor backup DISK` makes one\n"),
-        false => vaults_text(shown, now),
+    let summary = match &shown.verdict {
+        _ if shown.vaults.is_empty() => {
+            "nothing is protected, because this home has no vault; `tresor backup DISK` makes one"
+        }
+        Some(verdict) => &verdict.summary,
+        None => "there is no verdict without the home's node; `tresor point list` shows the points",
     };
-    for warning in &shown.warnings {
-        text.push_str(&format!("warning: {}\n", human::plain(warning)));
-    }
-    text.trim_end().to_owned()
+    let known = |vault: &VaultStatus| shown.node.as_ref()?.vaults.iter().find(|known| known.has_id(&vault.id));
+    let text = StatusText {
+        headline: format!("home: {summary}"),
+        members: format!(
+            "standalone in {}; {}",
+            shown.home,
+            human::many(shown.vaults.len(), "vault")
+        ),
+        files: match shown.files.as_str() {
+            _ if shown.vaults.is_empty() => None,
+            OK => Some(String::from("available")),
+            why => Some(format!("not available; {why}")),
+        },
+        vaults: shown.vaults.iter().map(|vault| vault.row(known(vault))).collect(),
+        report: shown.node.as_ref(),
+        warnings: &shown.warnings,
+    };
+    text.render(now)
 }
 
-fn vaults_text(shown: &StatusOutput, now: Timestamp) -> String {
-    let verdict = shown.verdict.as_ref();
-    let mut text = verdict.map_or_else(String::new, |verdict| format!("{}\n", human::plain(&verdict.summary)));
-    for vault in &shown.vaults {
-        let state = |state: &Option<String>| {
-            state
-                .as_deref()
-                .map_or("unknown", |s| if s == OK { "OK" } else { "WARNING" })
-        };
-        let known = shown.node.iter().flat_map(|node| &node.vaults);
-        let kit = match vault.recovery_kit {
-            Some(true) => "taken",
-            Some(false) => "MISSING",
-            None => "unknown",
-        };
-        text.push_str(&format!(
-            "vault {} at {}: store {}, key {}, recovery kit {kit}\n",
-            vault.vault,
-            vault.url,
-            match known.clone().any(|known| known.has_id(&vault.id) && !known.is_safe()) {
-                true => "WARNING",
-                false => state(&vault.store),
-            },
-            state(&vault.key)
-        ));
-        for known in known.filter(|known| known.has_id(&vault.id)) {
-            let lines = known
-                .space_next(now)
-                .into_iter()
-                .chain(known.locks.iter().map(|store| store.summary.clone()));
-            text.extend(lines.map(|line| format!("  {line}\n")));
-        }
-        if vault.items.is_empty() {
-            text.push_str(if vault.recovery_kit.is_some() {
-                "  no items\n"
-            } else {
-                "  its items cannot be listed\n"
-            });
-            continue;
-        }
-        let mut table = Table::new(&["item", ">points", "newest", ">age", ">size", "schedule"]);
-        for item in &vault.items {
-            let age = human::age(item.newest_age_seconds);
-            let schedule = item.schedule.clone().unwrap_or_else(|| String::from("no schedule"));
-            let points = human::count(item.points as u64);
-            table.row([
-                item.item.clone(),
-                points,
-                human::in_zone(&item.newest_time, &item.zone),
-                age,
-                human::size(item.size),
-                schedule,
-            ]);
-        }
-        for line in table.render().lines() {
-            text.push_str(&format!("  {line}\n"));
-        }
+impl VaultStatus {
+    fn is_unusable(&self) -> bool {
+        self.store.as_deref() != Some(OK) || self.unreadable > 0 || self.is_key_refused
     }
-    text.push_str(&match shown.files.as_str() {
-        OK => String::from("file-level restore: available\n"),
-        why => format!("file-level restore: not available yet: {why}\n"),
-    });
-    if let Some(node) = &shown.node {
-        text.push_str(&cluster::attention(node, &[], now));
+
+    /// What this command has seen in the store outranks what the node knows.
+    fn row(&self, known: Option<&VaultOutput>) -> VaultRow {
+        let mut row = known.map(VaultOutput::row).unwrap_or_default();
+        (row.name, row.url) = (self.vault.clone(), self.url.clone());
+        if self.is_unusable() && Verdict::of(&row.state) != Some(Verdict::Damaged) {
+            row.state = Verdict::NotSafe.into();
+        }
+        if self.key.as_deref() == Some(OK) {
+            row.items = row.items.or(Some(self.items.len() as u64));
+            row.points = row
+                .points
+                .or(Some(self.items.iter().map(|item| item.points as u64).sum()));
+        }
+        row
     }
-    text
 }
 
 #[cfg(test)]
@@ -456,7 +423,6 @@ mod tests {
             size: 20 << 30,
             live: false,
             schedule: Some(String::from("nightly")),
-            zone: String::from("Europe/Berlin"),
         };
         let vault = |name: &str, store: &str, key: Option<&str>, items| VaultStatus {
             vault: name.to_owned(),
@@ -482,12 +448,14 @@ mod tests {
         };
         let now = "2026-03-10T14:01:40Z".parse().expect("a time");
         insta::assert_snapshot!(text(&shown, now), @"
-        vault main at file:///backup/main: store OK, key OK, recovery kit taken
-          ITEM    POINTS  NEWEST                     AGE      SIZE  SCHEDULE
-          web-03      12  2026-03-10T13:00:00+01:00  2 h  20.0 GiB  nightly
-        vault away at file:///backup/away: store WARNING, key unknown, recovery kit unknown
-          its items cannot be listed
-        file-level restore: not available yet: there is no image; install it
+        home: there is no verdict without the home's node; `tresor point list` shows the points
+        standalone in /h; 2 vaults
+        file-level restore: not available; there is no image; install it
+
+        VAULT  STATE     STORE                ITEMS  POINTS  STORED  TO FREE
+        main             file:///backup/main      1      12
+        away   not safe  file:///backup/away
+
         warning: vault away: it did not answer
         ");
     }

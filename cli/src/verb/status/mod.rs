@@ -3,6 +3,7 @@
 mod cluster;
 mod copy_targets;
 mod home;
+mod layout;
 
 use tresor_cli_base::app::App;
 use tresor_cli_base::cluster::Cluster;

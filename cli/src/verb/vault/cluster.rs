@@ -1,8 +1,5 @@
 //! `tresor vault …` in a cluster. The cluster has the keys, and its workers use the stores.
 
-use std::collections::BTreeMap;
-
-use jiff::Timestamp;
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::{VaultCreateArgs, VaultRemoveArgs, VaultVerb, VaultVerifyArgs};
@@ -10,107 +7,22 @@ use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateVaultRequest, ListVaultsRequest, StartVerifyRequest};
-use tresor_vocabulary::human::{self, Table};
-use tresor_vocabulary::values::Verdict;
+use tresor_vocabulary::human;
+
 use tresor_worker::home::MAIN;
 
-use super::locks::LocksOutput;
-use super::space::SpaceOutput;
-use super::store_shown::{self, StoreOutput};
+use super::output::{self, VaultOutput};
 use super::stores::{self, StoreAddition, further, join_all};
 use super::verify_output::{Verified, verify_all};
 use super::{key_slots, sweep};
 use crate::verb::job::{Finished, finish, wait_done};
-use crate::verb::output::some;
+
 use crate::verb::point::named_point;
-use crate::verb::status::VerdictOutput;
-
-#[derive(Debug, Serialize)]
-pub(crate) struct VaultOutput {
-    vault: String,
-    id: String,
-    url: String,
-    region: Option<String>,
-    profile: String,
-    /// `vault show` names each format that the cluster knows. Other commands name only format 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    format: Option<u32>,
-    state: String,
-    claim: u64,
-    items: u64,
-    points: u64,
-    bytes_stored: u64,
-    catalogue_at: Option<String>,
-    /// None before the first garbage collection run.
-    space: Option<SpaceOutput>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    backlogs: Vec<v1::Backlog>,
-    /// All stores, if the vault has several.
-    stores: Vec<StoreOutput>,
-    /// The write quorum: how many stores must hold a complete backup.
-    least: u32,
-    /// None if the coordinators have an earlier version.
-    verdict: Option<VerdictOutput>,
-    /// When the whole vault was last verified, at any level.
-    verified_at: Option<String>,
-    /// URLs of the stores that have object versioning enabled.
-    versioned: Vec<String>,
-    /// Absent until a key manager or a key command is used. Empty: key access is OK.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_warnings: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) locks: Vec<LocksOutput>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    quota: Option<QuotaOutput>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    storage_classes: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Serialize)]
-struct QuotaOutput {
-    bytes: u64,
-    used: u64,
-}
 
 #[derive(Serialize)]
 struct Removed {
     vault: String,
     data_deleted: bool,
-}
-
-impl From<v1::Vault> for VaultOutput {
-    fn from(vault: v1::Vault) -> Self {
-        Self {
-            format: key_slots::listing(&vault).upgraded.then_some(2),
-            vault: vault.name,
-            id: vault.id,
-            url: human::url(&vault.url),
-            region: some(vault.region),
-            profile: vault.profile,
-            state: vault.state,
-            claim: vault.claim,
-            items: vault.items,
-            points: vault.points,
-            bytes_stored: vault.bytes_stored,
-            catalogue_at: some(vault.catalogue_at),
-            backlogs: vault.backlogs,
-            space: vault
-                .sweep
-                .map(|sweep| SpaceOutput::from(sweep).in_stores(&vault.versioned)),
-            verdict: vault.verdict.map(VerdictOutput::from),
-            verified_at: some(vault.verified_at),
-            versioned: vault.versioned,
-            stores: StoreOutput::all(vault.stores),
-            least: vault.least,
-            storage_classes: vault.storage_classes,
-            quota: (vault.quota > 0).then_some(QuotaOutput {
-                bytes: vault.quota,
-                used: vault.quota_used,
-            }),
-            locks: LocksOutput::all(vault.locks),
-            key_warnings: vault.keys.map(|keys| keys.warnings),
-        }
-    }
 }
 
 pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result<Answer, CliError> {
@@ -128,10 +40,13 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
             let vault = get(app, cluster, name.as_deref()).await?;
             let format = super::upgrade::known_format(&vault);
             if format.is_none() && vault.claim > 1 {
-                app.screen
-                    .note("the cluster has not read this vault's format yet; `tresor vault key list` reads it");
+                app.screen.note(&format!(
+                    "the cluster has not read this vault's format yet; `tresor vault key list --vault {}` reads it",
+                    vault.name
+                ));
             }
-            let shown = VaultOutput { format, ..vault.into() };
+            let mut shown = VaultOutput::from(vault);
+            shown.format = format;
             Ok(app.screen.answer(&shown, || shown.text(app.now)))
         }
         VaultVerb::Quota { name, bytes } => {
@@ -164,7 +79,7 @@ pub(super) async fn get(app: &App, cluster: &Cluster, name: Option<&str>) -> Res
         name => name,
     };
     let vault = cluster.get_vault(&name).await;
-    vault.doing(|| format!("could not show vault {name}"))
+    vault.doing(|| format!("could not read vault {name}"))
 }
 
 /// As [`get`], but also in standalone mode, where the home resolves vault names.
@@ -286,10 +201,7 @@ async fn list(app: &App, cluster: &Cluster) -> Result<Answer, CliError> {
         .await
         .doing(|| String::from("could not list vaults"))?;
     let vaults = listed.rows.into_iter().map(VaultOutput::from);
-    Ok(app.screen.rows("vaults", vaults, |vaults| match vaults {
-        [] => String::from("no vaults; `tresor vault create NAME --store URL` makes one"),
-        vaults => table(vaults),
-    }))
+    Ok(app.screen.rows("vaults", vaults, output::list))
 }
 
 async fn remove(app: &App, cluster: &Cluster, args: VaultRemoveArgs) -> Result<Answer, CliError> {
@@ -355,166 +267,4 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
         Finished::Done(job) => job,
     };
     Ok(Verified::new(app, cluster, *job).answer(app))
-}
-
-impl VaultOutput {
-    /// Describes the vault's next garbage collection step. None if there is none.
-    pub(crate) fn space_next(&self, now: Timestamp) -> Option<String> {
-        let next = self.space.as_ref()?.next_text(&self.vault, now);
-        (!next.is_empty()).then_some(next)
-    }
-
-    /// Whether no problem with the vault's stores or data is known.
-    pub(crate) fn is_safe(&self) -> bool {
-        self.verdict
-            .as_ref()
-            .is_none_or(|verdict| verdict.state() == Some(Verdict::Safe))
-    }
-
-    pub(crate) fn key_access(&self) -> Option<String> {
-        self.key_warnings.as_deref().map(tresor_vocabulary::human::key_access)
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.vault
-    }
-
-    pub(crate) fn has_id(&self, id: &str) -> bool {
-        self.id == id
-    }
-
-    fn text(&self, now: Timestamp) -> String {
-        let mut pairs = vec![
-            ("vault", format!("{} ({})", self.vault, self.id)),
-            ("state", self.state.clone()),
-            ("store", self.url.clone()),
-            ("region", self.region.clone().unwrap_or_default()),
-            ("profile", super::show::profile_text(&self.profile, self.format)),
-            ("claim", self.claim.to_string()),
-            (
-                "holds",
-                format!(
-                    "{} of {}, {} stored",
-                    human::many(self.points as usize, "point"),
-                    human::many(self.items as usize, "item"),
-                    human::size(self.bytes_stored)
-                ),
-            ),
-            (
-                "catalogue",
-                self.catalogue_at.clone().unwrap_or_else(|| String::from("none yet")),
-            ),
-        ];
-        // A limited role sees only the name and state of a vault that it shares.
-        if self.url.is_empty() {
-            pairs.truncate(2);
-        }
-        pairs.extend(
-            self.verdict
-                .as_ref()
-                .map(|verdict| ("data", human::plain(&verdict.summary))),
-        );
-        pairs.extend(self.key_access().map(|access| ("key access", access)));
-        pairs.push(("storage class", super::storage_class::text(&self.storage_classes)));
-        pairs.extend(self.quota.iter().map(|quota| {
-            (
-                "quota",
-                format!("{} of {} used", human::size(quota.used), human::size(quota.bytes)),
-            )
-        }));
-        pairs.extend(self.locks.iter().map(|store| ("locks", store.summary.clone())));
-        pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
-        pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
-        pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));
-        pairs.extend(
-            self.backlogs
-                .iter()
-                .map(|left| ("backlog", human::backlog(&left.task, left.bytes, left.seconds_left))),
-        );
-        let text = human::pairs(&pairs);
-        match self.stores.as_slice() {
-            [] => text,
-            stores => format!("{text}\n\n{}", store_shown::table(stores, now)),
-        }
-    }
-}
-
-fn table(vaults: &[VaultOutput]) -> String {
-    let mut table = Table::new(&[
-        "vault",
-        "state",
-        "store",
-        ">items",
-        ">points",
-        ">stored",
-        ">to free",
-        "catalogue",
-    ]);
-    for vault in vaults {
-        // A limited caller gets neither the store nor the figures of a shared vault.
-        let known = |text: String| if vault.url.is_empty() { String::new() } else { text };
-        table.row([
-            vault.vault.clone(),
-            vault.state.clone(),
-            vault.url.clone(),
-            human::count(vault.items),
-            known(human::count(vault.points)),
-            known(human::size(vault.bytes_stored)),
-            known(human::size(vault.space.as_ref().map_or(0, SpaceOutput::bytes_to_free))),
-            vault.catalogue_at.clone().unwrap_or_default(),
-        ]);
-    }
-    table.render()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_text_of_a_vault_of_a_cluster() {
-        let shown = VaultOutput::from(v1::Vault {
-            id: "ab".repeat(16),
-            name: String::from("main"),
-            url: String::from("s3://user:hunter2@backups/main"),
-            region: String::from("eu"),
-            profile: String::from("grain-32k"),
-            state: String::from("ready"),
-            claim: 3,
-            items: 812,
-            points: 40_213,
-            catalogue_at: String::new(),
-            bytes_stored: 7 << 40,
-            sweep: Some(v1::Sweep {
-                listed_at: String::from("2026-03-10T02:00:00Z"),
-                stored: 6 << 40,
-                needed: 5 << 40,
-                freed: 1 << 40,
-                waits: vec![v1::SweepWait {
-                    bytes: 12 << 30,
-                    goes_at: String::from("2026-03-11T02:00:00Z"),
-                    ..Default::default()
-                }],
-                ..Default::default()
-            }),
-            ..Default::default()
-        });
-        let now = "2026-03-10T12:00:00Z".parse().expect("a time");
-        insta::assert_snapshot!(shown.text(now), @"
-        vault      main (abababababababababababababababab)
-        state      ready
-        store      s3://backups/main
-        region     eu
-        profile    grain-32k
-        claim      3
-        holds      40 213 points of 812 items, 7.0 TiB stored
-        catalogue  none yet
-        space      recovery points need 5.0 TiB of 6.0 TiB; 1.0 TiB freed so far
-        next       12.0 GiB will be freed in 14 h
-        ");
-        insta::assert_snapshot!(table(&[shown]), @"
-        VAULT  STATE  STORE              ITEMS  POINTS   STORED   TO FREE  CATALOGUE
-        main   ready  s3://backups/main    812  40 213  7.0 TiB  12.0 GiB
-        ");
-    }
 }

@@ -1,10 +1,11 @@
-//! `tresor vault list` reads only the home, and contacts no store.
+//! `tresor vault list` of a home. Its node knows the states and the figures.
 
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::screen::Answer;
-use tresor_vocabulary::human::Table;
+
+use super::output::{VaultOutput, VaultRow, table};
 
 #[derive(Serialize)]
 struct VaultListed {
@@ -15,7 +16,7 @@ struct VaultListed {
     key_file: bool,
 }
 
-pub(super) fn run(app: &App) -> Result<Answer, CliError> {
+pub(super) async fn run(app: &App) -> Result<Answer, CliError> {
     let home = app.home("vault list")?;
     let vaults = home.vaults()?.into_iter().map(|entry| VaultListed {
         key_file: home.has_key(entry.id),
@@ -24,22 +25,19 @@ pub(super) fn run(app: &App) -> Result<Answer, CliError> {
         url: entry.url,
         added_at: entry.added_at,
     });
-    Ok(app.screen.rows("vaults", vaults, text))
-}
-
-fn text(vaults: &[VaultListed]) -> String {
-    if vaults.is_empty() {
-        return String::from("no vaults in this home; the first backup makes one");
-    }
-    let mut table = Table::new(&["vault", "store", "key", "since"]);
-    for vault in vaults {
-        let key = if vault.key_file { "in this home" } else { "elsewhere" };
-        table.row([
-            vault.vault.clone(),
-            vault.url.clone(),
-            key.to_owned(),
-            vault.added_at.clone(),
-        ]);
-    }
-    table.render()
+    let known = match app.node_of_home() {
+        Some(node) => node.vaults(Default::default(), None).await?.rows,
+        None => Vec::new(),
+    };
+    let row = |vault: &VaultListed| {
+        let known = known.iter().find(|known| known.id == vault.id).cloned();
+        VaultRow {
+            name: vault.vault.clone(),
+            url: vault.url.clone(),
+            ..known.map(|known| VaultOutput::from(known).row()).unwrap_or_default()
+        }
+    };
+    Ok(app.screen.rows("vaults", vaults, |vaults| {
+        table(&Vec::from_iter(vaults.iter().map(row)))
+    }))
 }

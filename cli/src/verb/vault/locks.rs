@@ -157,7 +157,7 @@ pub(super) async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Res
         .await
         .doing(doing)?;
         cost(wanted, &found).lines().for_each(|line| app.screen.say(line));
-        if wanted.mode == "governance" && ["az", "abfs", "adl"].iter().any(|scheme| wanted.url.starts_with(scheme)) {
+        if wanted.mode() == Some(LockMode::Governance) && wanted.url.starts_with("az://") {
             app.screen.say("warning: on Azure, a worker's credentials can remove governance locks; only --lock-mode compliance stops a thief");
         }
         confirm(&app.screen, args.yes, "Lock the store?")?;

@@ -15,6 +15,7 @@ mod kit;
 mod lifecycle;
 mod list;
 mod locks;
+pub(crate) mod output;
 mod rebuild;
 mod remove;
 mod replication_wait;
@@ -33,8 +34,8 @@ mod verify;
 mod verify_output;
 
 pub(crate) use backup_readiness::{has_other_main, make_ready};
-pub(crate) use cluster::VaultOutput;
 pub(crate) use create::first_vault;
+pub(crate) use output::VaultOutput;
 pub(crate) use remove::check as check_removal;
 pub(crate) use sweep::do_due;
 
@@ -63,6 +64,10 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
             "a new vault has either a passphrase or a key manager",
             "`tresor vault key add` adds the other one",
         ));
+    }
+    if matches!(&verb, VaultVerb::Create(args) if !args.passphrase) && app.secrets.passphrase_file().is_some() {
+        app.screen
+            .note("the passphrase file does not apply to the new vault, because --passphrase is missing");
     }
     let cluster = match verb {
         // Seeding needs only the two stores.
@@ -97,7 +102,7 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
             "only a cluster exports its key",
             "in a home, `tresor vault key add` makes a key file",
         )),
-        VaultVerb::List => list::run(app),
+        VaultVerb::List => Box::pin(list::run(app)).await,
         VaultVerb::Show { name } => Box::pin(show::run(app, name.as_deref())).await,
         VaultVerb::Verify(args) => Box::pin(verify::run(app, &args)).await,
         // Only a node knows which jobs are running, and so which data can be deleted.

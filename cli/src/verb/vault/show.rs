@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::error::{CliError, ResultContext as _};
@@ -98,6 +97,16 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         deletes: store.abilities.deletes,
     });
     let managed = managed(app, vault.vault.id).await.unwrap_or_default();
+    let mut page = super::output::VaultOutput::from(v1::Vault {
+        name: vault.name.clone(),
+        id: vault.vault.id.to_string(),
+        url: vault.url.clone(),
+        profile: header.profile.clone(),
+        claim: held.as_ref().map_or(0, |holder| holder.number),
+        items: items.len() as u64,
+        points: visible.len() as u64,
+        ..managed.clone()
+    });
     let shown = VaultOutput {
         vault: vault.name.clone(),
         id: vault.vault.id.to_string(),
@@ -132,7 +141,14 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         backlogs: managed.backlogs,
         copies: store_shown::StoreOutput::all(managed.stores),
     };
-    Ok(app.screen.answer(&shown, || text(&shown, app.now)))
+    page.format = Some(shown.format);
+    Ok(app.screen.answer(&shown, || {
+        format!(
+            "{}\n\n{}",
+            page.text_with(store_facts(&shown), app.now),
+            key::table(&shown.keys.slots)
+        )
+    }))
 }
 
 async fn managed(app: &App, vault: VaultId) -> Option<v1::Vault> {
@@ -145,7 +161,7 @@ async fn managed(app: &App, vault: VaultId) -> Option<v1::Vault> {
     }
 }
 
-fn text(shown: &VaultOutput, now: Timestamp) -> String {
+fn store_facts(shown: &VaultOutput) -> Vec<(&'static str, String)> {
     let held = match &shown.holder {
         None => String::from("nobody"),
         Some(HolderOutput {
@@ -155,56 +171,23 @@ fn text(shown: &VaultOutput, now: Timestamp) -> String {
         }) => format!("{} since {since}", human::plain(host)),
         Some(holder) => format!("claim {} of {}", holder.number, holder.cluster),
     };
-    let removed = if shown.points_removed > 0 {
-        format!(" ({} removed)", shown.points_removed)
-    } else {
-        String::new()
-    };
-    let lines = [
-        ("vault", format!("{} ({})", shown.vault, shown.id)),
-        ("store", shown.url.clone()),
-        (
-            "made",
-            format!("{} by {}", shown.created_at, human::plain(&shown.created_by)),
-        ),
-        ("profile", profile_text(&shown.profile, Some(shown.format))),
+    let KeysOutput {
+        revision,
+        created_at,
+        opened_with,
+        ignored,
+        ..
+    } = &shown.keys;
+    let mut facts = vec![
+        ("made", format!("{} by {}", shown.created_at, shown.created_by)),
         ("redundancy", shown.redundancy.to_owned()),
         ("written by", held),
         (
-            "holds",
-            format!(
-                "{} of {}{removed}",
-                human::many(shown.points, "point"),
-                human::many(shown.items, "item")
-            ),
-        ),
-        (
             "keys",
-            format!(
-                "revision {} of {}, opened with slot {:?}",
-                shown.keys.revision, shown.keys.created_at, shown.keys.opened_with
-            ),
+            format!("revision {revision} of {created_at}, opened with slot {opened_with:?}"),
         ),
     ];
-    let space = shown.space.iter().flat_map(|space| space.pairs(&shown.vault, now));
-    let space = space.filter(|(_, value)| !value.is_empty());
-    let backlogs = shown
-        .backlogs
-        .iter()
-        .map(|left| ("backlog", human::backlog(&left.task, left.bytes, left.seconds_left)));
-    let mut text = String::new();
-    for (name, value) in lines.into_iter().chain(space).chain(backlogs) {
-        text.push_str(&format!("{name:<12}{value}\n"));
-    }
-    for ignored in &shown.keys.ignored {
-        text.push_str(&format!("{:<12}{}\n", "ignored", human::plain(ignored)));
-    }
-    if !shown.copies.is_empty() {
-        text.push_str(&format!("\n{}\n", store_shown::table(&shown.copies, now)));
-    }
-    format!("{text}\n{}", key::table(&shown.keys.slots))
-}
-
-pub(super) fn profile_text(profile: &str, format: Option<u32>) -> String {
-    format.map_or_else(|| profile.to_owned(), |format| format!("{profile}, format {format}"))
+    facts.extend((shown.points_removed > 0).then(|| ("removed", human::many(shown.points_removed, "point"))));
+    facts.extend(ignored.iter().map(|object| ("ignored", object.clone())));
+    facts
 }

@@ -184,9 +184,9 @@ impl SpaceOutput {
         }
     }
 
-    /// How much of the store the points need, and how much was freed. Empty until the first run has ended.
+    /// How much of the store the points need, and how much was freed. Empty until a run has found data.
     pub(super) fn use_text(&self) -> String {
-        if self.listed_at.is_none() {
+        if self.listed_at.is_none() || (self.bytes_stored, self.bytes_freed) == (0, 0) {
             return String::new();
         }
         let freed = match self.bytes_freed {

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::{StoreRole, StoreState};
 
 use crate::verb::output::some;
 
@@ -92,11 +93,17 @@ impl StoreOutput {
     }
 
     fn state(&self, now: Timestamp) -> String {
-        let mut parts = vec![self.state.clone()];
+        let state = match (StoreState::of(&self.state), &self.away_since) {
+            (Some(StoreState::Whole | StoreState::Away), Some(_)) => None,
+            (Some(StoreState::Whole), None) if self.behind_points > 0 => Some("behind"),
+            (Some(state), _) => Some(state.label()),
+            (None, _) => Some(self.state.as_str()),
+        };
+        let mut parts = Vec::from_iter(state.map(str::to_owned));
         parts.extend(
             self.away_since
                 .iter()
-                .map(|at| format!("away: {}", human::ago(at, now))),
+                .map(|at| format!("unreachable: {}", human::ago(at, now))),
         );
         parts.extend(self.read_at.iter().map(|at| format!("read: {}", human::ago(at, now))));
         let old_keys = self.old_keys_since.iter();
@@ -115,7 +122,7 @@ pub(super) fn table(stores: &[StoreOutput], now: Timestamp) -> String {
             store.store.to_string(),
             store.url.clone(),
             store.region.clone().unwrap_or_default(),
-            store.role.clone(),
+            StoreRole::of(&store.role).map_or_else(|| store.role.clone(), |role| role.label().to_owned()),
             human::count(store.points),
             store.behind(now),
             store.state(now),
@@ -163,10 +170,10 @@ mod tests {
         ];
         let now = "2026-03-10T12:00:00Z".parse().expect("a time");
         insta::assert_snapshot!(table(&StoreOutput::all(stores.into()), now), @"
-        STORE  URL               REGION  ROLE     POINTS  BEHIND                    STATE
-        0      s3://eu1/main     eu-1    direct   10 412  -                         whole, read: 6 d
-        1      s3://eu2/main     eu-2    follows  10 409  3 points, 4.0 GiB, 6 min  whole, opens with old keys: 2 h
-        2      file:///mnt/disk          direct        0  -                         doubted, away: 3 h, it lacks a pack
+        STORE  URL               REGION  ROLE          POINTS  BEHIND                    STATE
+        0      s3://eu1/main     eu-1    synchronous   10 412  -                         in sync, read: 6 d
+        1      s3://eu2/main     eu-2    asynchronous  10 409  3 points, 4.0 GiB, 6 min  behind, opens with old keys: 2 h
+        2      file:///mnt/disk          synchronous        0  -                         needs a resync, unreachable: 3 h, it lacks a pack
         ");
     }
 }

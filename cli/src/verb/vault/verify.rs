@@ -216,7 +216,21 @@ fn advise(app: &App, name: &str) {
     }
 }
 
-pub(super) fn text(shown: &VerifyShown) -> String {
+/// Joins the texts of the remaining damage and of the repairs.
+pub(super) fn result(remaining: Option<String>, repaired: Option<&str>) -> String {
+    match (repaired, remaining) {
+        (None, None) => String::from("no damage found"),
+        (None, Some(remaining)) => remaining,
+        (Some(repaired), None) => format!("{repaired}, and no damage remains"),
+        (Some(repaired), Some(remaining)) => format!("{repaired}; still {remaining}"),
+    }
+}
+
+fn text(shown: &VerifyShown) -> String {
+    text_after(shown, None)
+}
+
+pub(super) fn text_after(shown: &VerifyShown, repaired: Option<&str>) -> String {
     let mut text = String::new();
     for finding in shown.findings.iter().take(FINDINGS_SHOWN) {
         text.push_str(&format!(
@@ -239,14 +253,10 @@ pub(super) fn text(shown: &VerifyShown) -> String {
     for note in &shown.notes {
         text.push_str(&format!("note: {}\n", human::plain(note)));
     }
-    let result = match shown.findings.len() as u64 + shown.findings_more {
-        0 => String::from("no damage found"),
-        count => format!(
-            "{}, {} damaged",
-            human::many(count as usize, "finding"),
-            human::many(shown.points_harmed.len(), "recovery point")
-        ),
-    };
+    let count = shown.findings.len() + shown.findings_more as usize;
+    let harmed = human::many(shown.points_harmed.len(), "recovery point");
+    let remaining = (count > 0).then(|| format!("{}, {harmed} damaged", human::many(count, "finding")));
+    let result = result(remaining, repaired);
     let read = match (shown.objects, shown.bytes) {
         (0, 0) => String::from("no pack read"),
         (objects, bytes) => format!(

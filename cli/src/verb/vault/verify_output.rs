@@ -19,6 +19,9 @@ use crate::verb::job::{JobOutput, wait_done};
 pub(super) struct Verified {
     #[serde(skip)]
     findings: u64,
+    /// Objects that the verify has repaired from other stores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repaired: Option<u64>,
     #[serde(flatten)]
     shown: VerifyOutput,
 }
@@ -54,6 +57,10 @@ impl Verified {
                 .note("the next backup stores lost data again, where the disks still have it");
         }
         let in_detail = job.report.clone().and_then(|report| report.verify);
+        let repaired = in_detail
+            .as_ref()
+            .map(|report| report.repaired)
+            .filter(|count| *count > 0);
         let shown = match in_detail.filter(|_| cluster.is_of_home()) {
             Some(report) => {
                 let took = Duration::from_millis(job.counts.map_or(0, |counts| counts.took_ms));
@@ -62,18 +69,28 @@ impl Verified {
             }
             None => VerifyOutput::Job(Box::new(JobOutput::from(job))),
         };
-        Self { findings, shown }
+        Self {
+            findings,
+            repaired,
+            shown,
+        }
     }
 
     fn text(&self) -> String {
+        let repaired = self.repaired.map(|count| {
+            format!(
+                "repaired {} from another store",
+                human::many(count as usize, "damaged object")
+            )
+        });
         match &self.shown {
-            VerifyOutput::Details(shown) => verify::text(shown),
+            VerifyOutput::Details(shown) => verify::text_after(shown, repaired.as_deref()),
             VerifyOutput::Job(job) => match self.findings {
-                0 => format!("{}: no damage found", job.about()),
+                0 => format!("{}: {}", job.about(), verify::result(None, repaired.as_deref())),
                 count => format!(
                     "{}: {}; `tresor point list` shows the damaged points",
                     job.about(),
-                    human::many(count as usize, "finding")
+                    verify::result(Some(human::many(count as usize, "finding")), repaired.as_deref())
                 ),
             },
         }
