@@ -178,7 +178,7 @@ impl Frame {
 }
 
 pub(crate) fn not_safe(counts: &v1::ItemCounts) -> u64 {
-    counts.damaged + counts.late + counts.failing + counts.never + counts.needs_drill
+    counts.damaged + counts.late + counts.failing + counts.never + counts.needs_drill + counts.at_risk
 }
 
 #[cfg(test)]

@@ -32,7 +32,10 @@ impl Appearance for ItemState {
         match self {
             Self::Ok => "good",
             Self::Late | Self::NeedsDrill | Self::NoSchedule => "warn",
-            Self::Damaged | Self::Failing | Self::Never | Self::AtRisk => "bad",
+            Self::Failing => "bad",
+            Self::Damaged => "lost",
+            Self::AtRisk => "risk",
+            Self::Never => "unsaved",
             Self::Unprotected => "soft",
         }
     }

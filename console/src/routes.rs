@@ -48,6 +48,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/channels" ListChannels settings::channels),
     route!(POST "/channels" AddChannel settings::add_channel),
     route!(POST "/channels/remove" RemoveChannel settings::remove_channel),
+    route!(POST "/channels/test" TestChannel settings::test_channel),
     route!(GET "/cluster" ListWorkers cluster::show),
     route!(POST "/cluster/join" CreateJoinToken cluster::join),
     route!(POST "/cluster/limit" SetLimit settings::limit_store),

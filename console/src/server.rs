@@ -45,7 +45,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 const HTML: &str = "text/html; charset=utf-8";
 
 /// Static assets: path, media type and contents.
-const ASSETS: [(&str, &str, &str); 5] = [
+const ASSETS: [(&str, &str, &str); 6] = [
+    ("/report.css", "text/css", include_str!("report/style.css")),
     (
         "/style.css",
         "text/css; charset=utf-8",

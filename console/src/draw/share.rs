@@ -52,7 +52,10 @@ mod tests {
         let svg = share(&[(ItemState::Ok, 99_999), (ItemState::Never, 1)]);
         assert!(svg.contains("99,999 ok, 1 never"), "{svg}");
         assert!(svg.contains("class=\"f-good\" x=\"0.00%\" width=\"98.90%\""), "{svg}");
-        assert!(svg.contains("class=\"f-bad\" x=\"99.10%\" width=\"0.90%\""), "{svg}");
+        assert!(
+            svg.contains("class=\"f-unsaved\" x=\"99.10%\" width=\"0.90%\""),
+            "{svg}"
+        );
         assert_eq!(share(&[]), "");
     }
 }

@@ -15,6 +15,7 @@ pub(crate) struct Dot {
     pub(crate) label: String,
     pub(crate) url: String,
     pub(crate) is_held: bool,
+    pub(crate) is_damaged: bool,
     pub(crate) is_chosen: bool,
 }
 
@@ -138,16 +139,17 @@ fn write_dot(text: &mut String, dot: &Dot, x: f64) {
     if dot.is_chosen {
         let _ = write!(text, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{Y}\" r=\"11.5\"/>");
     }
+    let state = if dot.is_damaged { " damaged" } else { "" };
     let _ = match dot.is_held {
         true => write!(
             text,
-            "<rect class=\"dot held\" x=\"{:.1}\" y=\"{}\" width=\"14\" height=\"14\"><title>{label}</title></rect>",
+            "<rect class=\"dot held{state}\" x=\"{:.1}\" y=\"{}\" width=\"14\" height=\"14\"><title>{label}</title></rect>",
             x - 7.0,
             Y - 7.0
         ),
         false => write!(
             text,
-            "<circle class=\"dot\" cx=\"{x:.1}\" cy=\"{Y}\" r=\"7.5\"><title>{label}</title></circle>"
+            "<circle class=\"dot{state}\" cx=\"{x:.1}\" cy=\"{Y}\" r=\"7.5\"><title>{label}</title></circle>"
         ),
     };
     text.push_str("</a>");
@@ -168,6 +170,7 @@ mod tests {
             label: format!("{hours} h"),
             url: format!("/item?point={hours}"),
             is_held: false,
+            is_damaged: false,
             is_chosen: false,
         }
     }

@@ -16,6 +16,8 @@ struct Entry {
     number: String,
     time: String,
     actor: String,
+    /// The actor with its whole id.
+    identity: String,
     action: String,
     object: String,
     outcome: String,
@@ -39,6 +41,16 @@ struct Page {
     csv_url: String,
 }
 
+/// The name in `token ID (NAME)`, or the whole actor if it has none.
+fn display_name(actor: &str) -> &str {
+    let name = actor.split_once(" (").and_then(|(_, rest)| rest.strip_suffix(')'));
+    name.unwrap_or(actor)
+}
+
+fn entries_of(actor: &str) -> String {
+    url("/audit", &[("q", actor)])
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let text = ask.fields.get("q").trim().to_owned();
     let request = v1::ListAuditRequest {
@@ -56,7 +68,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         number: count(entry.seq),
         time: clock.short(&entry.time),
         is_done: AuditFacts::from(&entry).is_done,
-        actor: entry.actor,
+        actor: display_name(&entry.actor).to_owned(),
+        identity: entry.actor,
         action: entry.action,
         object: entry.object,
         outcome: entry.outcome,
@@ -99,6 +112,7 @@ mod tests {
                 number: text(),
                 time: text(),
                 actor: text(),
+                identity: text(),
                 action: text(),
                 object: text(),
                 outcome: text(),
@@ -119,6 +133,14 @@ mod tests {
             };
             page.render().unwrap()
         });
+    }
+
+    #[test]
+    fn an_actor_is_shown_by_its_name() {
+        assert_eq!(
+            ["token 9f (ann (ops))", "cluster"].map(display_name),
+            ["ann (ops)", "cluster"]
+        );
     }
 
     #[tokio::test]

@@ -228,7 +228,12 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
         };
         Some(Dot {
             time: point.time.parse().ok()?,
-            label,
+            label: if point.harmed {
+                format!("{label}, damaged")
+            } else {
+                label
+            },
+            is_damaged: point.harmed,
             url: url_on_page(point, ask),
             is_held: !point.held.is_empty(),
             is_chosen: point.id == chosen,

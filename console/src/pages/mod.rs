@@ -27,5 +27,6 @@ pub(crate) mod restore_many;
 pub(crate) mod settings;
 pub(crate) mod sign_in;
 pub(crate) mod vault;
+mod vault_usage;
 pub(crate) mod vaults;
 pub(crate) mod worker;

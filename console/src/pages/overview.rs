@@ -178,7 +178,10 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
             add(format!("Open {name}"), url("/item", &[("name", name)]), None);
         }
         Some(which) if cause.items > 0 => {
-            let items = many(cause.items, "item");
+            let items = match cause.items {
+                1 => String::from("item"),
+                count => many(count, "item"),
+            };
             add(format!("Show the {items}"), url_of(which), None);
         }
         _ => {}
@@ -196,9 +199,23 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
         Some(CauseKind::Host | CauseKind::Cluster) => {
             add(String::from("See the cluster"), String::from("/cluster"), None);
         }
-        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Quota | CauseKind::Item) | None => {}
+        Some(CauseKind::Store | CauseKind::Vault | CauseKind::Damage | CauseKind::Quota) => {
+            add(String::from("See the vaults"), String::from("/vaults"), None);
+        }
+        Some(CauseKind::Item) | None => {}
     }
     actions
+}
+
+/// A warning is one text with its advice. Only its first clause makes a heading.
+fn heading_and_details(cause: &v1::Cause) -> (&str, &str) {
+    let clauses = [". ", "; ", ": "]
+        .into_iter()
+        .filter_map(|end| cause.what.split_once(end));
+    let first = clauses.min_by_key(|(heading, _)| heading.len());
+    first
+        .filter(|_| cause.why.is_empty())
+        .unwrap_or((&cause.what, &cause.why))
 }
 
 fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
@@ -206,11 +223,12 @@ fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
         "warning" => ("late", "warn"),
         state => (item_state(state).icon(), item_state(state).tone()),
     };
+    let (what, why) = heading_and_details(cause);
     CauseRow {
         icon,
         tone,
-        what: frame.clock.sentence(&cause.what),
-        why: frame.clock.sentence(&cause.why),
+        what: frame.clock.sentence(what),
+        why: frame.clock.sentence(why),
         actions: actions(cause, &frame.who),
         back_up_in: match cause.kind() == Some(CauseKind::Damage)
             && cause.items > 0

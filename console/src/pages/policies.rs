@@ -14,7 +14,9 @@ struct Row {
     url: String,
     items: String,
     items_url: String,
+    /// The whole policy in sentences.
     words: String,
+    spec: v1::PolicySpec,
 }
 
 #[derive(Template)]
@@ -36,12 +38,14 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let list = ask.api.list_policies(request).await?;
     let (back, next) = links(&ask.fields, "/policies", &[], &list.next_page_token);
     let rows = list.policies.into_iter().map(|policy| {
-        let name = policy.spec.unwrap_or_default().name;
+        let spec = policy.spec.unwrap_or_default();
+        let name = spec.name.clone();
         Row {
             url: url("/policy", &[("name", &name)]),
             items: many(policy.items, "item"),
             items_url: url("/items", &[("policy", &name)]),
             words: policy.words.join(" "),
+            spec,
             name,
         }
     });
@@ -70,6 +74,11 @@ mod tests {
                 items: String::from("2 items"),
                 items_url: url("/items", &[("policy", name)]),
                 words: name.to_owned(),
+                spec: v1::PolicySpec {
+                    schedule: name.to_owned(),
+                    retention: name.to_owned(),
+                    ..Default::default()
+                },
             };
             let page = Page {
                 frame: frame(),

@@ -1,4 +1,4 @@
-//! Downloads of the protection, recovery, capacity and audit reports.
+//! Shows and downloads the protection, recovery, capacity and audit reports.
 
 use askama::Template;
 use axum::body::Body;
@@ -106,6 +106,7 @@ pub(crate) async fn save(ask: RequestContext) -> Result<Reply, PageError> {
         _ => of_audit(&ask, &mut head).await?,
     };
     let (kind, ending, text) = match fields.get("format") {
+        "page" => return Ok(Reply::Page(html::draw_for_console(&report))),
         // The main table is the last one.
         "csv" => (
             "text/csv; charset=utf-8",

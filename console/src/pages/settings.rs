@@ -25,6 +25,8 @@ struct Tokens {
 struct Channels {
     frame: Frame,
     channels: Vec<v1::ChannelRow>,
+    /// The answer to the test message that the user has just sent.
+    tested: Option<v1::TestChannelResponse>,
 }
 
 #[derive(Template)]
@@ -124,10 +126,23 @@ pub(crate) async fn revoke_token(ask: RequestContext) -> Result<Reply, PageError
 }
 
 pub(crate) async fn channels(ask: RequestContext) -> Result<Reply, PageError> {
+    channels_page(ask, None).await
+}
+
+pub(crate) async fn test_channel(ask: RequestContext) -> Result<Reply, PageError> {
+    let tested = ask
+        .api
+        .test_channel(v1::TestChannelRequest { name: ask.text("name") })
+        .await?;
+    channels_page(ask, Some(tested)).await
+}
+
+async fn channels_page(ask: RequestContext, tested: Option<v1::TestChannelResponse>) -> Result<Reply, PageError> {
     let channels = ask.api.list_channels(Default::default()).await?.channels;
     page(&Channels {
         frame: ask.frame.titled("Channels", Section::Cluster),
         channels,
+        tested,
     })
 }
 

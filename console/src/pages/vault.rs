@@ -7,6 +7,7 @@ use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{StoreRole, SweepAction, SweepStep};
 use tresor_vocabulary::{human, shell};
 
+use super::vault_usage::Usage;
 use super::vaults::{StatusBadge, sign_of, to_free};
 use crate::ask::RequestContext;
 use crate::clock::Clock;
@@ -71,6 +72,7 @@ struct Page {
     turn_command: String,
     turn_why: Option<String>,
     space: Space,
+    usage: Usage,
     backlogs: Vec<String>,
     /// A note on the cost of adding a replica.
     copy: String,
@@ -96,10 +98,7 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     Store {
         sign: sign_of(&store),
         url: human::url(&store.url),
-        role: match store.role() {
-            Some(StoreRole::Follows) => "asynchronous",
-            Some(StoreRole::Direct) | None => "synchronous",
-        },
+        role: store.role().unwrap_or(StoreRole::Direct).label(),
         points: count(store.points),
         read: match store.read_at.as_str() {
             "" => String::from("not yet"),
@@ -157,6 +156,9 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
         },
         is_paused: sweep.paused,
         needed: has_looked.then(|| {
+            if sweep.stored == 0 {
+                return String::from("The vault was empty at the last run");
+            }
             format!(
                 "Points need {} of {}",
                 human::size(sweep.needed),
@@ -188,6 +190,14 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     if ask.frame.who.is_limited && vault.url.is_empty() {
         return Ok(Reply::Go(url("/items", &[("vault", &vault.name)])));
     }
+    // An older cluster does not know this call.
+    let growth = ask
+        .api
+        .get_vault_growth(v1::GetVaultRequest {
+            name: vault.name.clone(),
+        })
+        .await;
+    let usage = Usage::of(&vault, &growth.unwrap_or_default().days);
     let clock = &ask.frame.clock;
     let (copy, sign) = (copy(&vault), super::vaults::sign_of_vault(&vault));
     let has_several = vault.stores.len() > 1;
@@ -204,12 +214,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         ("Points", count(vault.points)),
         ("Total written", human::size(vault.bytes_stored)),
     ];
-    if vault.quota > 0 {
-        facts.push((
-            "Quota",
-            format!("{} of {}", human::size(vault.quota_used), human::size(vault.quota)),
-        ));
-    }
+
     if !vault.catalogue_at.is_empty() {
         facts.push(("Catalogue", clock.ago(&vault.catalogue_at)));
     }
@@ -251,6 +256,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         },
         turn_why: ask.frame.who.may("FailOver"),
         space: space(clock, sweep),
+        usage,
         backlogs: vault
             .backlogs
             .iter()
@@ -400,6 +406,7 @@ mod tests {
                 turn_command: name.to_owned(),
                 turn_why: Some(name.to_owned()),
                 space: space(&clock, vault.sweep.unwrap()),
+                usage: Usage::default(),
                 backlogs: Vec::new(),
                 copy: name.to_owned(),
                 copy_command: name.to_owned(),

@@ -60,7 +60,7 @@ pub(super) fn sign_of(store: &v1::Store) -> StatusBadge {
         }
         Some(StoreState::Whole) => StatusBadge::good("in sync"),
         Some(StoreState::Copying | StoreState::Doubted | StoreState::Drained | StoreState::BeingDeleted) | None => {
-            StatusBadge::warn(&store.state)
+            StatusBadge::warn(store.state().map_or(store.state.as_str(), |state| state.label()))
         }
     }
 }

@@ -24,6 +24,15 @@ fn class(tone: Tone) -> &'static str {
 
 /// Renders the whole HTML document.
 pub fn draw(page: &Page) -> String {
+    document(page, "'unsafe-inline'", &format!("<style>\n{STYLE}</style>"))
+}
+
+/// The console's Content Security Policy forbids inline styles, so it serves the style sheet.
+pub(crate) fn draw_for_console(page: &Page) -> String {
+    document(page, "'self'", "<link rel=\"stylesheet\" href=\"/report.css\">")
+}
+
+fn document(page: &Page, style_source: &str, style: &str) -> String {
     let mut text = String::with_capacity(64 << 10);
     let title = escape::html(page.title);
     let _ = write!(
@@ -31,8 +40,8 @@ pub fn draw(page: &Page) -> String {
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n<main>\n<header>\n<h1>{title}</h1>\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src {style_source}\">\n\
+         <title>{title}</title>\n{style}\n</head>\n<body>\n<main>\n<header>\n<h1>{title}</h1>\n\
          <p class=\"about\">{}</p>\n<p class=\"answer\"><strong{}>{}</strong></p>\n</header>\n",
         escape::html(&page.about),
         class(page.answer.1),
