@@ -132,6 +132,9 @@ long() {
     command_from fio
     # Rules and dashboards are tested with a Prometheus of the tests' own.
     command_from promtool prometheus
+    command_from npm
+    # A guide recomputes the hash of a drill.
+    command_from b3sum
     # The hook dns-update is tested with a BIND of the test's own.
     command_from named bind9
     command_from nsupdate bind9-dnsutils

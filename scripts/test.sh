@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a tier of tests, and stops at the first step that fails. The Makefile calls this; docs/testing.md describes the tiers.
+# Runs a tier of tests, and stops at the first step that fails. The Makefile calls this; docs/internals/testing.md describes the tiers.
 #
 #   scripts/test.sh                   the gate
 #   scripts/test.sh long [PATTERN]    the long tier, or its tests and checks whose names match a regular expression
@@ -90,6 +90,7 @@ long() {
     check docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
     check libraries scripts/library_api.py check
     check licences cargo deny --offline --log-level error check bans licenses sources
+    check dashboards scripts/check-dashboards.sh
     check deployment scripts/check-deploy.sh "${CARGO_TARGET_DIR:-target}/debug/tresor"
     local pattern=${only//\//\\/}
     local filter="test(/${pattern:-.}/)"

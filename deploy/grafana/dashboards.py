@@ -30,7 +30,7 @@ NEUTRAL = [{"color": "blue", "value": None}]
 # Without this, a tile without data has the colour of its first threshold.
 NO_DATA = {"type": "special", "options": {"match": "null+nan", "result": {"text": "No data", "color": "#808080"}}}
 # The timestamp of an event that never happened is 0, so its age is above 40 years.
-NEVER = {"type": "range", "options": {"from": 40 * 365 * 86400, "to": None, "result": {"text": "never", "color": RED}}}
+NEVER = {"type": "range", "options": {"from": 40 * 365 * 86400, "to": 1000 * 365 * 86400, "result": {"text": "never", "color": RED}}}
 
 
 def of_cluster(expr: str) -> str:
@@ -125,7 +125,6 @@ def variable(name, label, query, many=True):
         "type": "query",
         "datasource": SOURCE,
         "query": {"query": query, "refId": name},
-        "definition": query,
         "refresh": 2,
         "sort": 1,
         "multi": many,
@@ -171,7 +170,7 @@ def dashboard(uid, title, description, rows, variables=()):
         "time": {"from": "now-24h", "to": "now"},
         "timezone": "",
         "templating": {"list": [source, variable("cluster", "Cluster", "label_values(tresor_build_info, cluster)", many=False), *variables]},
-        "links": [{"type": "dashboards", "title": "Tresor", "tags": ["tresor"], "asDropdown": True, "includeVars": True, "keepTime": True}],
+        "links": [{"type": "dashboards", "title": "Tresor", "tags": ["tresor"], "asDropdown": True, "includeVars": True, "keepTime": True, "icon": "", "tooltip": "", "targetBlank": False}],
         "annotations": {"list": []},
         "panels": panels,
     }
