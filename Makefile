@@ -28,7 +28,7 @@ PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
-	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or scripts, benches, docs, libraries, licences, deployment."
+	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or scripts, benches, docs, libraries, licences, dashboards, deployment."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
 	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."

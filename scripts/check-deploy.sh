@@ -144,7 +144,7 @@ helm() {
     version=$(sed -n 's/^appVersion: "\(.*\)"/\1/p' deploy/helm/tresor/Chart.yaml)
     # What the chart pulls: this version, as a page says how to build it.
     grep -q "^version = \"$version\"" Cargo.toml || { echo "the chart is of version $version, the program is not"; return 1; }
-    grep -q "^docker push [^ ]*/tresor:$version\$" docs/install.md || { echo "docs/install.md pushes another image than tresor:$version"; return 1; }
+    grep -q "^docker push [^ ]*/tresor:$version\$" docs/getting-started/install.md || { echo "docs/getting-started/install.md pushes another image than tresor:$version"; return 1; }
     python3 deploy/helm/check.py "$archive"
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/install.md as typed, on two hosts with systemd and the default libvirt. Needs root.
+# Follows docs/getting-started/install.md as typed, on two hosts with systemd and the default libvirt. Needs root.
 #
 #   scripts/test-install.sh BINARY cluster|upgrade|packages
 set -euo pipefail
@@ -25,7 +25,7 @@ commands() {
     awk -v section="$1" '
         /^```/ { host = $2; next }
         /^#+ / && !host { sub(/^#+ /, ""); is_inside = $0 == section }
-        is_inside && host { print host, $0 }' docs/install.md
+        is_inside && host { print host, $0 }' docs/getting-started/install.md
 }
 
 # follow SECTION COUNT: types them at a terminal, pastes the last join token where the page says so, and answers yes.

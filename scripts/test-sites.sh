@@ -21,22 +21,6 @@ fails() {
     if "${@:2}" >failed.log 2>&1; then cat failed.log && false; else cat failed.log && grep -q -- "$1" failed.log; fi
 }
 
-# define SITE NAME [DEVICES]: starts a VM whose only program, in its boot sector, powers it off at the ACPI power button.
-define() {
-    local image=$1/lib/libvirt/images/$2
-    # mov dx, 0x602; mov ax, 0x100; out dx, ax      enable the button
-    # mov dl, 0; sti; 1: hlt; in ax, dx; test ah, 1; jz 1b
-    # mov dl, 4; mov ax, 0x2000; out dx, ax; hlt    power off
-    printf '\xba\x02\x06\xb8\x00\x01\xef\xb2\x00\xfb\xf4\xed\xf6\xc4\x01\x74\xf9\xb2\x04\xb8\x00\x20\xef\xf4' >"$image.raw"
-    truncate -s 510 "$image.raw" && printf '\x55\xaa' >>"$image.raw" && truncate -s 64M "$image.raw"
-    qemu-img convert -f raw -O qcow2 "$image.raw" "$image.qcow2"
-    cat >"$1/lib/vm.xml" <<XML
-<domain type='qemu'><name>$2</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>
-<disk type='file'><driver type='qcow2'/><source file='$images/$2.qcow2'/><target dev='vda' bus='virtio'/><boot order='1'/></disk>${3:-}</devices></domain>
-XML
-    inside "$1" virsh -q "define /var/lib/vm.xml; start $2"
-}
-
 # io SITE VM COMMAND [DISK]: QEMU accesses a disk as its guest would.
 io() { inside "$1" virsh -q qemu-monitor-command --hmp "$2" "qemu-io -d /machine/peripheral/virtio-disk${4:-0}/virtio-backend \"$3\""; }
 

@@ -14,7 +14,7 @@ ln -s "$(realpath "$1")" "$work/bin/tresor"
 export PATH=$work/bin:$PATH HOME=$work TRESOR_MACHINES_OFFERS=$work/offers
 head -c 1024000 /dev/urandom >"$work/disk"
 qemu-nbd --fork --pid-file "$work/nbd.pid" --persistent --shared 0 --read-only -f raw -x drive-scsi0 --socket "$work/nbd" "$work/disk"
-# Two nodes, set up as in docs/proxmox.md.
+# Two nodes, set up as in docs/guides/proxmox.md.
 for node in pve1 pve2; do
     tresor -q --home "$work/$node" vault create main --store "file://$work/store/$node"
     tresor -q --home "$work/$node" vault recovery-kit main --out "$work/$node.kit"

@@ -32,7 +32,7 @@ coordinators:
   # With true, the metrics have series for each item. The dashboard "one item" needs them.
   itemMetrics: false
   storage:
-    # Kubernetes refuses an upgrade that changes this. docs/install.md says how to enlarge the volumes.
+    # Kubernetes refuses an upgrade that changes this. docs/getting-started/install.md says how to enlarge the volumes.
     size: 10Gi
     # An empty name means the default class of Kubernetes. Choose a class with a fast fsync: every change waits for it.
     className: ""
@@ -111,7 +111,7 @@ workers:
   terminationGracePeriodSeconds: 60
 
 console:
-  # The web console for people, with docs/console.md. 0 means none, and 2 that one may fail.
+  # The web console for people, with docs/operations/console.md. 0 means none, and 2 that one may fail.
   replicas: 0
   # The name of an existing Secret of the type kubernetes.io/tls. Without it the console speaks HTTP, so something in front of it must speak
   # HTTPS to browsers, such as the Ingress below.

@@ -89,7 +89,7 @@ inputs! {
     choice_s = 0.000_02, "s", "2026-11-22-coordinator.md: 96,000 jobs wait, 4,000 run";
     host_cores = 0.000_06, "cores of the leader", "2026-11-22-coordinator.md: 10,000 idle hosts";
     job_s = 0.001, "s of the leader", "2026-11-22-coordinator.md: 10,000 busy hosts";
-    pass_every_s = 0.5, "s", "docs/coordinator.md: the leader plans jobs twice a second";
+    pass_every_s = 0.5, "s", "docs/internals/coordinator.md: the leader plans jobs twice a second";
     connections_max = 32768.0, "a process", "proto/src/tls/accept.rs";
     coordinators = 3.0, "", "assumption";
     connections_per_worker = 2.0, "", "one for calls, one to follow the map of slots";

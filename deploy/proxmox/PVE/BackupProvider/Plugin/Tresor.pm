@@ -149,7 +149,7 @@ sub limit_reading {
     return;
 }
 
-# Writes an offer, as docs/providers.md describes it, and returns its name.
+# Writes an offer, as docs/reference/providers.md describes it, and returns its name.
 sub offer {
     my ($self, $vmid, $volumes, %files) = @_;
 

@@ -1,7 +1,7 @@
 package PVE::Storage::Custom::TresorPlugin;
 
 # Shows the recovery points of a Tresor cluster or home as backups in Proxmox VE. PVE::BackupProvider::Plugin::Tresor makes and restores them.
-# docs/proxmox.md tells how to install both.
+# docs/guides/proxmox.md tells how to install both.
 
 use strict;
 use warnings;
