@@ -216,4 +216,31 @@ def long_libvirt():
     assert restored(back_up("copy")["point"]) == images("copy") != images("web")
 
 
+def long_guide():
+    sys.path.append(str(ROOT / "tests/manual"))
+    import world
+    from guide import Guide
+
+    set_up()
+    world.start_libvirt()
+    sh("sh", "-ec", "ceph osd pool rename rbd vms; ceph auth del client.tresor; mkdir -p /etc/ceph")
+    create("db", 8 * MIB)
+    port, secret = re.search(r"127.0.0.1:(\d+)", Path("ceph/ceph.conf").read_text())[1], "11111111-1111-1111-1111-111111111111"
+    Path("/etc/ceph/ceph.conf").write_text(f"[global]\nmon host = [v2:127.0.0.1:{port}]\n")
+    Path("key").write_text(sh("ceph", "auth", "get-or-create-key", "client.libvirt", "mon", "profile rbd", "osd", "profile rbd").strip())
+    Path("secret.xml").write_text(f"<secret><uuid>{secret}</uuid><usage type='ceph'><name>libvirt</name></usage></secret>")
+    sh("virsh", f"secret-define secret.xml; secret-set-value {secret} --file key")
+    world.on_this_host("define a web")
+    with Guide("ceph") as guide:
+        guide.follow("Set up")
+        configure("ceph", "rbd", user="tresor", pools=["vms"], tail=f'[libvirt]\nmonitors = ["127.0.0.1:{port}"]\nuser = "libvirt"\nsecret = "{secret}"')
+        world.new_cluster()
+        world.protect_vm("web")
+        until("the image is listed", lambda: "vms/db" in sh("tresor", "item", "discover"))
+        guide.step("Back up and restore images")
+        back_up("db", "first")
+        guide.follow()
+    assert read("db-new") == read("db") and "running" in sh("virsh", "domstate", "web2")
+
+
 main(globals())

@@ -1,4 +1,4 @@
-# A stand-in for one node of a Hyper-V cluster. Its names follow Microsoft's reference; docs/hyper-v.md lists the assumptions.
+# A stand-in for one node of a Hyper-V cluster. Its names follow Microsoft's reference; docs/guides/hyper-v.md lists the assumptions.
 #
 # cluster.json has the WMI instances, each VM's node, and the faults. An instance belongs to the VM `_vm`, and is associated with `_of`.
 # A checkpoint copies the disks. RCT (virtdisk.c) compares them with the raw copies of an earlier checkpoint.

@@ -306,4 +306,19 @@ def long_rules():
     assert_marks(0)
 
 
+def long_guide():
+    sys.path.append(str(ROOT / "tests/manual"))
+    import world
+    from guide import Guide
+
+    set_up()
+    os.rename("providers/hv.toml", "providers/hv1.toml")
+    world.new_cluster()
+    until("the VM is listed", lambda: "hv1" in sh("tresor", "item", "discover"))
+    with Guide("hyper-v") as guide:
+        guide.step(guide.left[0][0])
+        back_up("web", "first")
+        guide.follow()
+
+
 main(globals())

@@ -99,7 +99,7 @@ def main(cases):
     """A case whose name begins with `long_` gets its own network, mounts and processes."""
     program, case = Path(sys.argv[1]).resolve(), sys.argv[2]
     if case.startswith("long_") and not os.environ.get("ISOLATED"):
-        unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        unshare = ["unshare", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
         # The shell stays, because it reaps orphans.
         os.execvp("unshare", [*unshare, "bash", "-ec", 'ip link set lo up; ISOLATED=1 "$@"; exit', "-", sys.executable, "-B", *sys.argv])
     os.umask(0o022)

@@ -1,4 +1,4 @@
-"""Runs the commands of "The day after" in docs/ransomware.md on a real MinIO, with other buckets and another time."""
+"""Runs "The day after" in docs/guides/ransomware.md on a real MinIO, with other buckets and another time."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from locks import URL, back_up, destroy, in_seconds, start_minio
 
 def steps():
     """The commands of each numbered step."""
-    section = (ROOT / "docs/ransomware.md").read_text().split("## The day after")[1]
+    section = (ROOT / "docs/guides/ransomware.md").read_text().split("## The day after")[1]
     return [
         re.findall(r"^ +(tresor .*)$", step, re.MULTILINE) for step in re.split(r"^\d\. ", section, flags=re.MULTILINE)
     ]

@@ -1,4 +1,4 @@
-"""Sets up every protection, makes each move with the real program, and checks the table in docs/protections.md."""
+"""Sets up every protection, makes each move with the real program, and checks docs/reference/protections.md."""
 
 import json
 import os
@@ -20,7 +20,7 @@ def table():
     """The cells, by move and protection."""
     rows = [
         [cell.strip() for cell in line.strip("|").split("|")]
-        for line in (ROOT / "docs/protections.md").read_text().splitlines()
+        for line in (ROOT / "docs/reference/protections.md").read_text().splitlines()
         if line.startswith("|")
     ]
     head = next(row for row in rows if row[0] == "move")
@@ -294,7 +294,7 @@ def long_cluster():
 
 
 def long_lost_manager():
-    """The procedures of docs/keys.md, from a cluster backup and from the store alone."""
+    """The procedures of docs/guides/keys.md, from a cluster backup and from the store alone."""
     url = "s3://vaults/main"
     processes = managed_cluster(url)
     data = bytes(4096) + text(MIB)

@@ -80,8 +80,59 @@ def previews() -> None:
         assert f'url_file = "{name}"' in shown["changes"][0]["differences"], shown
         assert shown["notes"] == [f"channel ops reads its url_file from {real}, outside the configuration's directory"], shown
 
-    os.truncate("all.toml", 64 << 20)
+    os.truncate("all.toml", 8 << 30)
     fails("all.toml is too large", "apply", "-f", "all.toml")
+
+
+def pipeline():
+    tresor("vault", "create", "main", "--store", f"file://{Path.cwd()}/store")
+    policy, item, limit, channel = FILE.split("\n\n")
+    vault = f'[[vault]]\nname = "main"\nstore = "file://{Path.cwd()}/store"\nquota = "2TiB"'
+    files = {"a.toml": policy, "shop/b.toml": item, "shop/c.toml": channel, "shop/secrets/ops.url": URL, ".git/x.toml": "?", "z.toml": "# later"}
+    for name, text in files.items():
+        Path("repo", name).parent.mkdir(parents=True, exist_ok=True)
+        Path("repo", name).write_text(text)
+    words, rest = ["tresor", "apply", "-f", "repo", "-f", "-", "--prune", "--yes"], vault + "\n" + limit.replace("50000000", '"400Mbit/s"')
+    fails("repo/z.toml has no entries", *words[1:], input=rest)
+    tresor("apply", "-f", "repo/z.toml")
+    Path("repo/z.toml").unlink()
+    assert "5 changes; nothing was changed" in sh(*words, "--check", input=rest, code=9)
+    sh(*words, input=rest)
+    sh(*words, "--check", input=rest)
+    exported = sh("tresor", "export")
+    assert f"quota = {2 << 40}" in exported and "upload = 50000000" in exported
+    for text, why in [
+        ("", "standard input has no entries"),
+        (vault.replace("2TiB", "2 boxes"), "standard input, and nothing was changed: line 4: quota"),
+        ('zone = "UTC"', "must begin with a header"),
+        (channel.replace('"ops"', '"other"'), "two directories"),
+    ]:
+        fails(why, *words[1:], input=text)
+    assert sh("tresor", "export") == exported
+
+
+def long_large(count="25000"):
+    start_cluster(one={})
+    item = '[[item]]\nname = "vm-{0:06}"\nhost = "one"\nvault = "main"\nlabels = {{ team = "shop" }}\n'
+    item += 'disks = [{{ format = "qcow2", name = "vda", path = "/var/lib/libvirt/images/production/vm-{0:06}.qcow2" }}]\n'
+    Path("all.toml").write_text("".join(map(item.format, range(int(count)))))
+    assert Path("all.toml").stat().st_size > 4 << 20
+    fingerprint = tresor("cluster", "status")["ca_fingerprint"]
+    for role in "read-only", "operator":
+        Path("token").write_text(tresor("cluster", "api-token", "create", "--name", role, "--role", role)["token"])
+        tresor("login", "127.0.0.1:7700", "--name", role, "--token-file", "token", "--ca-fingerprint", fingerprint)
+    fails("your role may check at most", "--cluster", "read-only", "apply", "-f", "all.toml", "--check")
+    with_limit = FILE.split("[[channel]]")[0]
+    assert "may not add limit" in str(tresor("--cluster", "operator", "apply", "-f", "-", "--dry-run", input=with_limit)["notes"])
+    sh("tresor", "--cluster", "operator", "apply", "-f", "-", input=with_limit, code=5)
+    assert "nightly" not in sh("tresor", "export")
+
+    begun = time.monotonic()
+    assert len(tresor("-q", "apply", "-f", "all.toml")["changes"]) == int(count)
+    applied = time.monotonic()
+    sh("tresor", "--cluster", "read-only", "apply", "-f", "-", "--prune", "--check", input=sh("tresor", "export"))
+    peak = sh("grep", "VmHWM", f"/proc/{children[0].pid}/status")
+    print(f"apply: {applied - begun:.0f} s; export and check: {time.monotonic() - applied:.0f} s; {peak}", flush=True)
 
 
 def long_round_trip():

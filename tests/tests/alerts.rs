@@ -20,7 +20,7 @@ fn read(path: &str) -> String {
 /// Names of metrics in the documentation; of a histogram those that a scrape gives, too.
 fn documented() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for line in read("docs/metrics.md").lines() {
+    for line in read("docs/reference/metrics.md").lines() {
         let Some((name, rest)) = line.strip_prefix("| `").and_then(|rest| rest.split_once("` | ")) else {
             continue;
         };
@@ -29,7 +29,11 @@ fn documented() -> BTreeSet<String> {
             names.extend(["_bucket", "_sum", "_count"].map(|end| format!("{name}{end}")));
         }
     }
-    assert!(names.len() > 80, "docs/metrics.md has {} metrics", names.len());
+    assert!(
+        names.len() > 80,
+        "docs/reference/metrics.md has {} metrics",
+        names.len()
+    );
     names
 }
 
@@ -108,7 +112,7 @@ fn every_metric_of_an_alert_or_a_dashboard_exists() {
             // Groups of rules are named so, too.
             assert!(
                 known.contains(&metric),
-                "{of} uses {metric}, which docs/metrics.md does not have"
+                "{of} uses {metric}, which docs/reference/metrics.md does not have"
             );
         }
     }

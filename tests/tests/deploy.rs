@@ -1,4 +1,4 @@
-//! What deploy/, its pages and those of alerts say to the program exists: every command, option and variable is held against docs/cli.md, which the program makes itself.
+//! What deploy/, its pages and those of alerts say to the program exists: every command, option and variable is held against docs/reference/cli.md, which the program makes itself.
 //!
 //! Three rules. Where a command line stands (`tresor worker start --permits 2`, an argv list in YAML), its command and each of its options must be of the
 //! reference. Every other option of deploy/, as in `TRESOR_WORKER_OPTIONS` or split over lines, must at least be known to some command, or be another tool's.
@@ -158,7 +158,7 @@ fn root() -> &'static Path {
 }
 
 fn reference() -> Reference {
-    Reference::parse(&std::fs::read_to_string(root().join("docs/cli.md")).unwrap())
+    Reference::parse(&std::fs::read_to_string(root().join("docs/reference/cli.md")).unwrap())
 }
 
 /// All files below deploy/ that are text for people or programs, and the pages about them.
@@ -181,7 +181,10 @@ fn sources() -> Vec<(PathBuf, String)> {
             }
         }
     }
-    let pages = std::fs::read_dir(root().join("docs")).unwrap();
+    let sections = ["getting-started", "guides", "operations", "reference", "internals"];
+    let pages = sections
+        .iter()
+        .flat_map(|section| std::fs::read_dir(root().join("docs").join(section)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
     // The reference is what the others are held against, and the format has names of keys that begin like commands. The page about tests has variables of its own.
     let others = ["cli.md", "format.md", "testing.md"];

@@ -1,5 +1,5 @@
 //! What a backup copy reads and stores, counted.
-#![expect(clippy::print_stdout, reason = "docs/benchmarks.md has these ratios")]
+#![expect(clippy::print_stdout, reason = "docs/reference/benchmarks.md has these ratios")]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -78,7 +78,7 @@ fn metrics(page: &str) -> BTreeSet<String> {
 #[test]
 fn every_released_metric_is_there_with_its_type_and_labels() {
     // A test on running processes keeps this page in step with what they show.
-    let now = metrics(&read("docs/metrics.md"));
+    let now = metrics(&read("docs/reference/metrics.md"));
     for release in RELEASES {
         let released = metrics(&release.read("metrics.txt"));
         assert!(released.len() > 100, "{released:?}");

@@ -210,5 +210,7 @@ async fn changes_that_lie_far_apart_are_read_at_the_same_time() {
         gate.add_permits(1000);
     };
     let (second, ()) = tokio::join!(stage.back_up_sources(vec![gated], Some(&first)), opening);
-    stage.expect_restores(&second.unwrap().manifest, &[("vda", &disk.bytes)], "scattered changes").await;
+    stage
+        .expect_restores(&second.unwrap().manifest, &[("vda", &disk.bytes)], "scattered changes")
+        .await;
 }

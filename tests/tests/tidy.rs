@@ -492,6 +492,29 @@ fn links_between_documents_lead_somewhere() {
 }
 
 #[test]
+fn the_index_names_every_page_and_source_files_name_only_pages_that_exist() {
+    let index = links(&read(Path::new("docs/README.md")));
+    let mut found = Vec::new();
+    for path in files(&[".md"]) {
+        let Ok(page) = path.strip_prefix("docs") else { continue };
+        if page != Path::new("README.md") && !index.iter().any(|link| page.starts_with(link)) {
+            found.push(format!("{} is not in the index", path.display()));
+        }
+    }
+    for path in files(&[".rs", ".py", ".sh", ".service", ".socket", ".toml", ".pm"]) {
+        let text = read(&path);
+        let words = text
+            .split(|c: char| !c.is_alphanumeric() && !"/-.".contains(c))
+            .map(|word| word.trim_end_matches('.'));
+        let pages = words
+            .filter(|word| word.starts_with("docs/") && Path::new(word).extension().is_some_and(|kind| kind == "md"));
+        let missing = pages.filter(|page| !path.ends_with("tidy.rs") && !root().join(page).exists());
+        found.extend(missing.map(|page| format!("{} names {page}", path.display())));
+    }
+    assert_none(&found, "pages of the manual");
+}
+
+#[test]
 fn documented_make_commands_exist_and_are_listed_by_help() {
     let makefile = read(Path::new("Makefile"));
     let targets: BTreeSet<&str> = makefile

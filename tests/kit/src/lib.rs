@@ -1,4 +1,4 @@
-//! Tiers, seeds and waiting, for the tests of all crates. `docs/testing.md` has the rules.
+//! Tiers, seeds and waiting, for the tests of all crates. `docs/internals/testing.md` has the rules.
 
 pub mod key_manager;
 pub mod random;

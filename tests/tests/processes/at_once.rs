@@ -69,12 +69,6 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
     host.virsh(&["start", "web-2"]);
     host.until_it_answers("web-2");
 
-    // The command waits forever for a VM that is off.
-    while restoring.try_wait().unwrap().is_none() {
-        let state = host.virsh(&["domstate", "web-2", "--reason"]);
-        assert!(!state.contains("crashed"), "{state}");
-        std::thread::sleep(std::time::Duration::from_secs(1));
-    }
     assert!(
         restoring.wait().unwrap().success(),
         "the command ends when the disks are complete"
@@ -104,4 +98,33 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
         "the guest has other data"
     );
     assert!(counted(&after) > counted(&before), "the guest has gone on");
+
+    // The limit keeps these disks incomplete.
+    let words = [
+        "restore",
+        &point,
+        "--machine",
+        "web-3",
+        "--start-now",
+        "--limit-download",
+        "200kB/s",
+    ];
+    let mut restoring = host.tresor(RESTORING, &words);
+    let restoring = restoring.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    until_the_host("its disks are being filled", || {
+        let runs = host.virsh(&["list", "--name", "--state-running"]).contains("web-3");
+        (runs
+            && host
+                .virsh(&["qemu-monitor-command", "web-3", "query-block-jobs"])
+                .contains("stream"))
+        .then_some(())
+    });
+    host.virsh(&["destroy", "web-3"]);
+    let ended = restoring.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&ended.stderr);
+    assert!(
+        ended.status.code() == Some(1) && text.contains("has crashed or was stopped"),
+        "{ended:?}"
+    );
+    assert_eq!(host.running(&server).len(), 1, "the VM can still be started");
 }

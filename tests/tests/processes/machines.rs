@@ -100,7 +100,7 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
 
     // Whoever reverts the machine to an internal snapshot does it as the manual says.
     host.virsh(&["snapshot-create-as", "web", "before"]);
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/machines.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/machines.md");
     let manual = std::fs::read_to_string(manual).unwrap();
     for order in ["tresor worker clean --machine MACHINE", "virsh snapshot-revert MACHINE"] {
         let order = manual.lines().find(|line| line.starts_with(order)).unwrap();

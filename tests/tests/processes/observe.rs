@@ -114,7 +114,7 @@ fn table(families: &Families, part: &Part) -> String {
 
 /// The documentation with the tables that it should have.
 fn documented(families: &Families) -> (PathBuf, String, String) {
-    let path = root().join("docs/metrics.md");
+    let path = root().join("docs/reference/metrics.md");
     let written = std::fs::read_to_string(&path).unwrap();
     let mut text = written.clone();
     for part in &PARTS {
@@ -124,11 +124,11 @@ fn documented(families: &Families) -> (PathBuf, String, String) {
         );
         let from = text
             .find(&begin)
-            .unwrap_or_else(|| panic!("docs/metrics.md has no {begin}"))
+            .unwrap_or_else(|| panic!("docs/reference/metrics.md has no {begin}"))
             + begin.len();
         let to = text
             .find(&end)
-            .unwrap_or_else(|| panic!("docs/metrics.md has no {end}"));
+            .unwrap_or_else(|| panic!("docs/reference/metrics.md has no {end}"));
         text.replace_range(from..to, &table(families, part));
     }
     (path, written, text)
@@ -224,7 +224,7 @@ fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
     } else {
         assert!(
             written == text,
-            "docs/metrics.md is out of step: run this test with TRESOR_UPDATE_DOCS=1, and look at what changed"
+            "docs/reference/metrics.md is out of step: run this test with TRESOR_UPDATE_DOCS=1, and look at what changed"
         );
     }
     // Both processes say that they are well.
@@ -470,7 +470,7 @@ fn questions(worker: &str) -> Vec<(String, String)> {
 /// An expression without the zero behind it that is shown where it gives nothing: with that it would give something whatever it asks for.
 fn without_fallback(expression: &str) -> &str {
     match expression.rsplit_once(" or ") {
-        Some((asked, zero)) if zero == "vector(0)" || zero.ends_with("* 0") => asked,
+        Some((asked, zero)) if zero.starts_with("0 * ") || zero.ends_with("* 0") => asked,
         _ => expression,
     }
 }

@@ -46,3 +46,13 @@ fn long_the_chart_installs_upgrades_and_rolls_back() {
 fn long_the_consoles_forms_change_the_settings() {
     run_case("teams/tenants.py", "long_forms");
 }
+
+#[test]
+fn a_pipeline_applies_directories_and_standard_input_and_sees_drift() {
+    run_case("teams/config.py", "pipeline");
+}
+
+#[test]
+fn long_a_configuration_may_exceed_an_ordinary_request() {
+    run_case("teams/config.py", "long_large");
+}

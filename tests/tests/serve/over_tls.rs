@@ -15,7 +15,7 @@ const SILENT: usize = 40;
 /// Between two looks whether the renewed certificate is served.
 const LOOK: Duration = Duration::from_millis(300);
 
-/// What NBD clients of others show, made of a worker's identity as `docs/serve.md` says it.
+/// What NBD clients of others show, made of a worker's identity as `docs/guides/serve.md` says it.
 fn credentials(identity: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for (file, name) in [

@@ -3,7 +3,7 @@
 //! `site` is one site with its failures, and `world` judges both. `rules` has a schedule for each rule, and `random` draws schedules from a seed.
 //! `host` tests the rules of one host, and the leader's `sites` module tests the others. `large` times a failover.
 //! `planned` has the promise of the preflight, and `reversal` takes halted moves back. `pairing` tests what the sites tell each other.
-//! `protections` tests the row "site failover" of `docs/protections.md`, and `excluded` its cell for excluded disks.
+//! `protections` tests the row "site failover" of `docs/reference/protections.md`, and `excluded` its cell for excluded disks.
 
 #![expect(clippy::print_stdout, reason = "a failed test shows its events")]
 

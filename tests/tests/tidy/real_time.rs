@@ -133,7 +133,7 @@ fn no_test_of_the_gate_uses_real_time() {
     }
     assert_none(
         &found,
-        "pause time, use tresor_testkit::wait, or name the test long_… (docs/testing.md)",
+        "pause time, use tresor_testkit::wait, or name the test long_… (docs/internals/testing.md)",
     );
 }
 

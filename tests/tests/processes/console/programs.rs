@@ -8,7 +8,7 @@ use tresor_proto::v1;
 use super::team::{console, token};
 use crate::processes::cluster::Cluster;
 
-const PAGE: &str = include_str!("../../../../docs/api.md");
+const PAGE: &str = include_str!("../../../../docs/reference/api.md");
 
 /// The commands of the page, each on one line.
 fn commands() -> Vec<String> {
@@ -35,7 +35,7 @@ fn every_method_is_on_the_page() {
     let missing: Vec<&str> = methods
         .filter(|method| !PAGE.contains(&format!("`{method}`")))
         .collect();
-    assert!(missing.is_empty(), "docs/api.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/api.md lacks {missing:?}");
 }
 
 #[test]
