@@ -59,7 +59,7 @@ def long_both():
     start_cluster(one={})
     assert story("store", "one:") == in_home
     failed = tresor("job", "list", "--kind", "restore")["jobs"][0]
-    assert failed["state"] == "failed" and "a range is damaged" in sh("tresor", "job", "log", failed["job"])
+    assert failed["state"] == "failed" and "a range is damaged" in sh("tresor", "job", "show", failed["job"], "--log")
 
     del os.environ["TRESOR_CLUSTER"]
     assert "acts on the local home, not on cluster prod" in type_command("tresor vault create second")

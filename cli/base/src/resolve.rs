@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use jiff::tz::TimeZone;
-use tresor_coordinator::view::fields::parse_point_time;
+use tresor_coordinator::view::fields::parse_moment;
 use tresor_storage::vault::VaultError;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker::home::KnownPoint;
@@ -69,7 +69,7 @@ pub(crate) fn resolve_point<'a>(
     }
     // Split at the last @, because names may contain one.
     if let Some((name, time)) = text.rsplit_once('@') {
-        let Some(latest) = parse_point_time(time, zone) else {
+        let Some(latest) = parse_moment(time, zone) else {
             return Err(VaultError::Name(
                 "time",
                 time.chars().take(80).collect(),

@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId
 use tresor_vocabulary::shell;
 
 use super::error::{RequestError, found, shown};
-use super::fields::{MOMENT_RULE, parse_point_time};
+use super::fields::{MOMENT_RULE, parse_moment, parse_point_time};
 
 /// Shortest id prefix, digits.
 const PREFIX_MIN: usize = 4;
@@ -221,8 +221,16 @@ pub fn point_within(state: &State, scope: &Scope, text: &str, zone: &TimeZone) -
         let latest = parse_point_time(time, zone)
             .ok_or_else(|| RequestError::invalid("name", format!("the time after @ {MOMENT_RULE}")))?;
         let item = found(item_of(name)?, "item", name)?;
-        let items = std::iter::once(item).chain(state.copy_items_of(item).filter(has_item));
-        return newest_of(state, items, latest.into()).ok_or_else(missing);
+        let newest = |latest: Time| {
+            let items = std::iter::once(item).chain(state.copy_items_of(item).filter(has_item));
+            newest_of(state, items, latest)
+        };
+        // A point's exact time may have no fraction, too. It never selects a later point of that second.
+        let moment = parse_moment(time, zone).map(Time::from);
+        let exact = moment
+            .and_then(newest)
+            .filter(|id| state.points().get(id).map(|row| row.time) == moment);
+        return exact.or_else(|| newest(latest.into())).ok_or_else(missing);
     }
     if let Some((first, last)) = prefix_range(text) {
         let found: Vec<PointId> = state
@@ -385,6 +393,19 @@ mod tests {
             found.contains("(web at 2026-11-23") && found.contains("(db at 2026-11-22"),
             "{found}"
         );
+    }
+
+    #[test]
+    fn a_time_covers_its_second_unless_a_point_has_it_exactly() {
+        let mut story = story();
+        adopt(&mut story, MAIN, 1, "web", "dddd1", "2026-11-23T02:00:00.5Z");
+        adopt(&mut story, MAIN, 1, "web", "dddd2", "2026-11-23T02:00:01.5Z");
+        for (second, id) in [("00", "aaaa1"), ("00.5", "dddd1"), ("01.0", "dddd1"), ("01", "dddd2")] {
+            assert_eq!(
+                resolved(&story, &format!("web@2026-11-23T02:00:{second}Z")).unwrap(),
+                id
+            );
+        }
     }
 
     #[test]
