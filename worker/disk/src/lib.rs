@@ -23,4 +23,6 @@ pub mod qemu;
 mod released;
 pub mod sink;
 pub mod source;
+#[doc(hidden)]
+pub mod space;
 pub mod unfinished;

@@ -24,21 +24,12 @@ pub(super) struct Disks {
 /// The label of the worker's own directory. Stores are labelled with their URLs.
 const FOLDER: &str = "worker";
 
-/// In a debug build that a test started, a file system with this much free space counts as empty.
-/// Otherwise a test machine whose disk is 90 % full would get warnings and garbage collection that no test asked for.
-const AMPLE_IN_TESTS: u64 = 4 << 30;
-
 fn room(path: &Path) -> Option<FileSystemSpace> {
-    let seen = rustix::fs::statvfs(path).ok()?;
-    // Space available to unprivileged users.
-    let free = seen.f_bavail.saturating_mul(seen.f_frsize);
-    let is_test = cfg!(debug_assertions) && std::env::var_os("NEXTEST_TEST_NAME").is_some();
-    let size = if is_test && free >= AMPLE_IN_TESTS {
-        free
-    } else {
-        seen.f_blocks.saturating_mul(seen.f_frsize)
-    };
-    Some(FileSystemSpace { free, size })
+    let space = tresor_worker_disk::space::Space::at(path)?;
+    Some(FileSystemSpace {
+        free: space.free,
+        size: space.size,
+    })
 }
 
 /// The current free space of a store, if it is a directory. May block on the disk.

@@ -9,6 +9,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use super::new_file::NewFile;
 use super::{SinkError, SinkSpec};
 use crate::source::in_use;
+use crate::space::Space;
 
 /// One part in this many of a file system stays free, because a VM stops when its writes find no space.
 const KEPT_FREE: u64 = 20;
@@ -63,9 +64,5 @@ fn can_be_replaced(path: &Path) -> bool {
 
 /// Whether a file system has `room` bytes for writes to clones, beyond its reserve.
 pub fn has_room(path: &Path, room: u64) -> bool {
-    rustix::fs::statvfs(path).is_ok_and(|found| {
-        let kept = found.f_blocks / KEPT_FREE;
-        let free = found.f_bavail.saturating_sub(kept).saturating_mul(found.f_frsize);
-        free >= room
-    })
+    Space::at(path).is_some_and(|space| space.free.saturating_sub(space.size / KEPT_FREE) >= room)
 }
