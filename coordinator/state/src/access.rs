@@ -14,6 +14,7 @@ use super::State;
 use super::audit::vault_name;
 use super::command::ItemSpec;
 use super::differences::pairs;
+use super::observations::OBSERVATIONS_FORM;
 
 pub const GROUPS_MAX: u64 = 2000;
 
@@ -90,6 +91,7 @@ pub struct TokenAccess {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
+    /// 0: the vault has no quota. The row then only tracks the use, for a later quota.
     pub bytes: u64,
     /// The bytes of all packs, as the newest garbage collection found them.
     pub listed: u64,
@@ -120,7 +122,8 @@ impl State {
 
     /// A vault's quota and its use, in bytes. The use is that of the newest pack list, plus all later uploads.
     pub fn quota(&self, vault: VaultId) -> Option<(u64, u64)> {
-        let (quota, uploaded) = (self.quotas.get(&vault)?, self.vaults.get(&vault)?.bytes_stored);
+        let quota = self.quotas.get(&vault).filter(|quota| quota.bytes > 0)?;
+        let uploaded = self.vaults.get(&vault)?.bytes_stored;
         Some((
             quota.bytes,
             quota.listed.saturating_add(uploaded.saturating_sub(quota.uploaded)),
@@ -129,8 +132,22 @@ impl State {
 
     pub(super) fn recount_quota(&mut self, vault: VaultId, listed: u64) {
         let uploaded = self.vaults.get(&vault).map_or(0, |row| row.bytes_stored);
-        self.quotas
-            .change(&vault, |quota| (quota.listed, quota.uploaded) = (listed, uploaded));
+        let bytes = self.quotas.get(&vault).map_or(0, |quota| quota.bytes);
+        self.store_quota(
+            vault,
+            Quota {
+                bytes,
+                listed,
+                uploaded,
+            },
+        );
+    }
+
+    /// Members of older log versions would read a row without a quota as a quota of no bytes.
+    fn store_quota(&mut self, vault: VaultId, quota: Quota) {
+        if quota.bytes > 0 || self.clock.form >= OBSERVATIONS_FORM {
+            self.quotas.insert(vault, quota);
+        }
     }
 
     /// Revokes the valid sign-ins of one person or of all, except for the `kept` newest.
@@ -204,9 +221,8 @@ impl State {
                     listed,
                     uploaded,
                 });
-                bytes
-                    .iter()
-                    .for_each(|&bytes| _ = self.quotas.insert(*vault, Quota { bytes, ..quota }));
+                let bytes = bytes.unwrap_or(0);
+                self.store_quota(*vault, Quota { bytes, ..quota });
                 self.catalogue_falls_behind(*vault);
             }
         }

@@ -110,7 +110,7 @@ impl State {
             RowSelector::Keys(id) => self.vault_keys.stored(42, &id),
             RowSelector::Tag(id) => self.tags.stored(40, &id),
             RowSelector::Locks(id) => self.locks.stored(43, &id),
-            RowSelector::Quota(id) => self.quotas.stored(51, &id),
+            RowSelector::Quota(id) => self.quota(id).and_then(|_| self.quotas.stored(51, &id)),
             RowSelector::PointLocks(id) => self.point_locks.stored(44, &id),
             RowSelector::Signal(id) => self.suspect(id).and_then(|_| self.signals.stored(47, &id)),
             RowSelector::Location(id) => self.locations.stored(52, &id),

@@ -20,6 +20,7 @@ use super::audit::{AuditDescription, points_names};
 use super::command::{Failure, Work};
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
+use super::observations::OBSERVATIONS_FORM;
 use super::rows::{GivenUp, JobFailure, JobState, VaultState};
 use super::sweeps::{
     ListName, ListRow, PackListSummary, PurgeRequest, SWEEP_PARTS_MAX, Sweep, SweepKind, SweepPart, SweepPartResult,
@@ -78,6 +79,10 @@ impl State {
         }
         let row = self.sweeps.get(&id);
         if let Some(cycle) = row.and_then(|row| row.cycle.as_ref()) {
+            let is_paused = row.is_some_and(|row| row.is_paused);
+            if spec.kind == SweepKind::Now && !is_paused && self.may_expedite(cycle) {
+                return Ok(self.expedite(id, cycle.clone(), spec));
+            }
             let beside = format!(": it frees space in vault {name}");
             return Err(Refusal::exists_beside("cycle", cycle.begin, beside));
         }
@@ -98,6 +103,29 @@ impl State {
         }
         self.enter_cycle(index, id, spec);
         Ok(Reply::Made(index))
+    }
+
+    /// Whether a request for space may take over a run that a full store has blocked.
+    ///
+    /// ◆ The run must have made its list itself. A former owner's list may name moved data, whose new packs an eviction would take for unused.
+    fn may_expedite(&self, cycle: &SweepRun) -> bool {
+        let is_full = |failed: &JobFailure| failed.failure.kind == failure::Kind::Full;
+        let has_own_list = cycle.has_counted && !cycle.done.is_empty();
+        self.clock.form >= OBSERVATIONS_FORM && has_own_list && cycle.failed.as_ref().is_some_and(is_full)
+    }
+
+    /// Waives a run's grace period, so that it can evict packs. Its list is in effect, so no new run can replace it.
+    fn expedite(&mut self, id: VaultId, mut cycle: SweepRun, requested: &SweepSpec) -> Reply {
+        let begin = cycle.begin;
+        cycle.spec = SweepSpec {
+            kind: requested.kind,
+            ripe: requested.ripe,
+            young: requested.young,
+            ..cycle.spec
+        };
+        cycle.failed = None;
+        self.change_sweep(id, |row| row.cycle = Some(cycle));
+        Reply::Made(begin)
     }
 
     fn enter_cycle(&mut self, index: u64, id: VaultId, spec: &SweepSpec) {
@@ -150,7 +178,13 @@ impl State {
         let has_struck = list.said.struck.iter().any(|struck| struck.at == list.counted);
         let reuses_marks = row.marks.is_some() && self.given_up_in(id) == 0;
         let kind = SweepKind::Again;
+        let has_evicted = self.clock.form >= OBSERVATIONS_FORM && !self.evicted(id).is_empty();
         match spec.kind {
+            // The list is older than the eviction, and perhaps older than the request.
+            SweepKind::Now if has_evicted => Some(SweepSpec {
+                reuses_marks: false,
+                ..spec
+            }),
             SweepKind::Now if has_struck => Some(SweepSpec {
                 kind,
                 reuses_marks,

@@ -249,3 +249,45 @@ fn long_a_home_on_a_disk_without_a_byte_left_frees_its_space() {
     let next = home.back_up(4).unwrap();
     home.assert_restores(&next);
 }
+
+#[test]
+fn long_a_store_that_fills_in_the_last_step_of_a_daily_run_is_freed() {
+    let (folder, story) = (
+        tempfile::tempdir().unwrap(),
+        "a store that fills during garbage collection",
+    );
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, story) else {
+        return;
+    };
+    let home = Home {
+        folder: &folder.path().join("home"),
+        disk: folder.path().join("web.img"),
+    };
+    let vault = disk.0.join("vault");
+    home.verb(&[
+        "vault",
+        "create",
+        "main",
+        "--store",
+        &format!("file://{}", vault.display()),
+    ]);
+    let made = [1, 2, 3].map(|seed| home.back_up(seed).unwrap());
+    home.forget(&made[..1]);
+
+    // The store accepts the run's list, but not the catalogue that must precede the deletion.
+    let catalogues = SmallDisk::or_skipped(vault.join("catalog"), "size=64k", story).unwrap();
+    catalogues.fill();
+    assert_eq!(home.run(&["vault", "sweep", "main"]).code, FULL);
+    drop(catalogues);
+    disk.fill();
+    home.forget(&made[1..2]);
+    disk.fill();
+
+    let swept = home.verb(&SWEEP);
+    assert!(swept["bytes_freed"].as_u64().unwrap() >= DISK as u64, "{swept}");
+    home.assert_restores(&made[2]);
+    std::fs::remove_file(disk.filler()).unwrap();
+    home.assert_restores(&home.back_up(2).unwrap());
+    home.verb(&["vault", "verify", "main", "--level", "all"]);
+    home.verb(&["status", "--check"]);
+}

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use tresor_cli_base::app::App;
 use tresor_cli_base::cluster::{Cluster, ClusterError, Refusal};
 use tresor_cli_base::error::CliError;
+use tresor_cli_base::exit::Failure;
 use tresor_cli_base::screen::Watch;
 use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Job, SweepVaultRequest};
@@ -122,7 +123,11 @@ impl<'a> SweepWatcher<'a> {
                 if let Err(error) = ended
                     && (matches!(error, CliError::Interrupted) || self.runs().await?)
                 {
-                    return Err(error);
+                    let is_full = matches!(error.failure(), Failure::Vault(Kind::Full));
+                    return match action == Action::Now && is_full {
+                        true => Box::pin(self.expedite(error)).await,
+                        false => Err(error),
+                    };
                 }
             }
             match self.ask(action, "").await {
@@ -131,6 +136,15 @@ impl<'a> SweepWatcher<'a> {
                 Err(ClusterError::Refused(_)) if self.runs().await? => {}
                 Err(error) => return Err(error.into()),
             }
+        }
+    }
+
+    /// Waives the grace period of a run that a full store has blocked. Returns `blocked` if the cluster cannot do that.
+    async fn expedite(&self, blocked: CliError) -> Result<v1::Sweep, CliError> {
+        match self.ask(Action::Now, "").await {
+            Ok(_) => self.finish(WaitReason::Begun).await,
+            Err(ClusterError::Refused(refusal)) if refusal.kind != Kind::Denied => Err(blocked),
+            Err(error) => Err(error.into()),
         }
     }
 

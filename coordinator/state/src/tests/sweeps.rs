@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::rows::Session;
-use crate::sweeps::{Sweep, SweepRun};
+use crate::sweeps::{Sweep, SweepKind, SweepRun};
 use crate::work::SweepJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 
@@ -560,4 +560,63 @@ fn damage_in_packs_that_are_gone_is_forgotten() {
         }),
     );
     assert_eq!(bench.state.known_damage(VAULT).spans(), [Span::of_frame(at(1))]);
+}
+
+#[test]
+fn a_new_quota_counts_the_uploads_since_the_last_garbage_collection() {
+    let quota = |bytes| Command::Access(crate::access::AccessChange::Quota(VAULT, bytes));
+    let (mut bench, worker) = Bench::ready();
+    for to in 2..=crate::entry::LOG_VERSION {
+        bench.by(Actor::Cluster, Command::RaiseVersion { to });
+    }
+    bench.strikes(worker);
+    for point in 1..=2 {
+        bench.back_up(ITEM, worker, point_id(point));
+        assert_eq!(bench.state.quota(VAULT), None);
+        let uploaded = bench.state.vaults().get(&VAULT).unwrap().bytes_stored;
+        assert!(uploaded > 0);
+        bench.does(quota(Some(1 << 40)));
+        assert_eq!(bench.state.quota(VAULT), Some((1 << 40, 1000 + uploaded)));
+        bench.does(quota(None));
+    }
+}
+
+#[test]
+fn a_request_for_space_takes_over_only_a_run_that_a_full_store_blocks() {
+    let now = SweepSpec {
+        kind: SweepKind::Now,
+        ripe: u64::MAX,
+        ..SweepSpec::default()
+    };
+    for (kind, is_inherited, is_taken) in [
+        (failure::Kind::Full, false, true),
+        (failure::Kind::Denied, false, false),
+        (failure::Kind::Full, true, false),
+    ] {
+        let (mut bench, worker) = Bench::ready();
+        for to in 2..=crate::entry::LOG_VERSION {
+            bench.by(Actor::Cluster, Command::RaiseVersion { to });
+        }
+        bench.strikes(worker);
+        bench.refuses(PERSON, begin(now));
+        if is_inherited {
+            let list = bench.sweep().list.as_ref().map(|list| list.name);
+            bench.state.sweep_under_claim(VAULT, list);
+        }
+        let job = bench.queue(part_of(bench.cycle().begin, SweepPart::Delete));
+        let epoch = bench.lease(job, worker).epoch;
+        bench.by(
+            Actor::Worker(worker),
+            Command::Fail {
+                job,
+                epoch,
+                failure: failure(kind),
+                retry_at: None,
+            },
+        );
+
+        bench.ask(PERSON, begin(now));
+        assert_eq!(bench.cycle().spec == now, is_taken, "{kind:?}, {is_inherited}");
+        assert_eq!(bench.sweep().due(), [SweepPart::Delete]);
+    }
 }
