@@ -16,7 +16,7 @@ use crate::config::address::Target;
 use crate::config::{Origin, Settings, StoreTables};
 use crate::embedded::{Access, NodeHandle};
 use crate::error::{CliError, ResultContext as _};
-use crate::resolve::resolve_point;
+use crate::resolve::{is_tied, resolve_point};
 use crate::screen::Screen;
 use crate::signals::{self, Signals};
 use crate::unlock::Secrets;
@@ -308,7 +308,7 @@ impl App {
         Err(CliError::usage_hint(
             "--store only reads a vault; only the home that holds the vault can write to it",
             format!(
-                "make a new vault with `tresor vault create {name} --store URL`, or take an existing one away from its home with `tresor vault take-over {name} --store URL`; then run this command again without --store"
+                "make a new vault with `tresor vault create {name} --store URL`, or take an existing one away from its home with `tresor vault take-over {name} --store URL` and its key or recovery kit; then run this command again without --store"
             ),
         ))
     }
@@ -350,7 +350,13 @@ impl App {
 
     /// Finds the point that `text` names. Times without a zone are in this host's zone.
     pub fn resolve<'a>(&self, points: &'a Points, text: &str) -> Result<&'a KnownPoint, CliError> {
-        Ok(resolve_point(&points.points, text, &TimeZone::system())?)
+        let point = resolve_point(&points.points, text, &TimeZone::system())?;
+        if is_tied(&points.points, text, point) {
+            self.screen.say(
+                "warning: the item has several points in that second, and this is the newest; name another by its id",
+            );
+        }
+        Ok(point)
     }
 
     /// Starts to listen for signals. The first one cancels the token.

@@ -110,6 +110,15 @@ fn ambiguous(what: &'static str, name: &str, shown: impl ExactSizeIterator<Item 
     VaultError::Ambiguous(what, name.chars().take(300).collect(), found.join(", "))
 }
 
+/// Whether `text` names the second of `chosen`, and its item has more points in it. Manifests have whole seconds, so no fraction tells them apart.
+pub(crate) fn is_tied(points: &[KnownPoint], text: &str, chosen: &KnownPoint) -> bool {
+    let named = text
+        .rsplit_once('@')
+        .and_then(|(_, time)| time.parse::<jiff::Timestamp>().ok());
+    let tied = of_item(points, chosen.manifest.item).filter(|point| point.time() == chosen.time());
+    named.is_some_and(|named| named.as_second() == chosen.time().as_second()) && tied.count() > 1
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
@@ -175,6 +184,18 @@ mod tests {
             "a name that the item has no more"
         );
         assert!(matches!(resolved(&points, ""), Err(VaultError::NotThere(..))));
+    }
+
+    #[test]
+    fn only_a_second_with_several_points_is_a_tie() {
+        let mut points = points();
+        let exact = "web@2026-11-23T02:00:00.4Z";
+        assert!(!is_tied(&points, exact, &points[0]));
+        points.insert(0, point(1, "web", "ffff", "2026-11-23T02:00:00Z"));
+        assert!(is_tied(&points, exact, &points[0]));
+        for text in ["web", "web@2026-11-23", "web@2026-11-23T02:00:01Z"] {
+            assert!(!is_tied(&points, text, &points[0]), "{text}");
+        }
     }
 
     #[test]

@@ -401,3 +401,26 @@ async fn a_takeover_finds_holds_and_soft_deletions_beyond_the_bounds_of_a_catalo
         worker.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn points_of_one_second_keep_their_order_in_a_takeover() {
+    let cluster = Cluster::new();
+    let home = OldHome::new(&cluster).await;
+    let mut manifest = home.back_up(ITEM, &cluster.disk("web.img", 1, SIZE)).await.unwrap();
+    let (vault, mut made) = (&home.engine.vault, vec![manifest.point]);
+    // The ids fall, so that they give the wrong order.
+    for id in (1..4).rev() {
+        manifest.point = PointId([id; 16]);
+        manifest.writer.session.0 += 1;
+        let sealed = manifest.seal(&vault.keyring).unwrap();
+        vault.backend.create(&manifest.object_name(), &[sealed]).await.unwrap();
+        made.push(manifest.point);
+    }
+
+    let worker = cluster.start("worker");
+    cluster.run(Work::Claim { make: None, term: 0 }).await;
+    let mut adopted = cluster.fake.adopted();
+    adopted.sort_by_key(|found| (found.time.parse::<jiff::Timestamp>().unwrap(), found.point));
+    assert_eq!(Vec::from_iter(adopted.iter().map(|found| found.point)), made);
+    worker.stop().await;
+}

@@ -4,8 +4,8 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use tresor_storage::catalogue::Catalogue;
 use tresor_storage::sweep::List;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{Error, ErrorContext as _, Result};
-use tresor_vocabulary::ids::PointId;
+use tresor_storage::{ErrorContext as _, Result};
+use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_pipeline::control::catalogue::is_damage;
@@ -38,7 +38,7 @@ pub fn doubt_of_former(catalogue: &Catalogue, list: Option<&List>) -> Option<&'s
         .then_some("the vault's former owner knew of damage")
 }
 
-/// The vault's points, and its unreadable or deleted manifests. `list` is the former holder's.
+/// The vault's points, and its unreadable or deleted manifests, item by item. `list` is the former holder's.
 ///
 /// ◆ A manifest is valid only if the list's marks saw its point, or its session had not ended when that run began.
 /// Other points were discarded, and their data may be gone.
@@ -51,16 +51,24 @@ pub fn points_of_former<'a>(
         ManifestProbe::Point(point, writer) => list.is_none_or(|list| list.counts(point.point, *writer)),
         ManifestProbe::Unreadable | ManifestProbe::Gone => true,
     };
-    let manifests = vault.backend.list(names::POINTS).map_err(Error::from);
-    let manifests = manifests.try_filter(|object| future::ready(names::parse_point(&object.name).is_some()));
-    let reads = manifests.map(move |object| async move {
-        match object {
-            Ok(object) => adoption::read(vault, catalogue, object.name).await,
-            Err(error) => Err(error).doing(|| String::from("list the points")),
-        }
-    });
-    let read = reads.buffer_unordered(READS);
-    read.try_filter(move |found| future::ready(counts(found)))
+    let manifests = stream::once(listed_points(vault)).map_ok(|points| stream::iter(points).map(Ok));
+    let reads = manifests
+        .try_flatten()
+        .map_ok(move |(item, point)| adoption::read(vault, catalogue, names::point(item, point)));
+    reads
+        .try_buffered(READS)
+        .try_filter(move |found| future::ready(counts(found)))
+}
+
+/// The points that have a manifest, sorted by their item.
+async fn listed_points(vault: &Vault) -> Result<Vec<(ItemId, PointId)>> {
+    let mut points = Vec::new();
+    let mut listing = vault.backend.list(names::POINTS);
+    while let Some(object) = listing.try_next().await.doing(|| String::from("list the points"))? {
+        points.extend(names::parse_point(&object.name));
+    }
+    points.sort_unstable();
+    Ok(points)
 }
 
 /// The points in the log that the former holder has since discarded. Their data may be gone. `list` is the former holder's.

@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::TryStreamExt as _;
+use jiff::Timestamp;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::OpenStore;
@@ -27,6 +28,7 @@ use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::SessionId;
 use tresor_worker_maintenance::sweep::{
     ManifestProbe, doubt_of_former, given_up_by_former, list_of_former, points_of_former,
 };
@@ -38,7 +40,7 @@ use tresor_worker_pipeline::home::{PROGRAM, now};
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::{Claimed, FirstSlot, Outcome};
+use crate::agent::port::{AdoptedPoint, Claimed, FirstSlot, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 
@@ -248,27 +250,61 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
 /// Reports the vault's points to the coordinator. Returns the number of unreadable ones.
 async fn adopt(job: &Job, vault: &Vault, catalogue: &Catalogue, list: Option<&List>) -> Result<u64, JobError> {
     let mut unreadable = 0;
-    let mut batches = Box::pin(points_of_former(vault, catalogue, list).chunks(BATCH));
-    while let Some(batch) = job
-        .unless_stopped(async { Ok::<_, JobError>(batches.next().await) })
-        .await?
-    {
-        let mut points = Vec::with_capacity(batch.len());
-        for read in batch {
-            match read? {
-                ManifestProbe::Point(point, _) => points.push(*point),
-                ManifestProbe::Unreadable => unreadable += 1,
-                ManifestProbe::Gone => {}
+    let mut found: Vec<(AdoptedPoint, SessionId)> = Vec::new();
+    let mut reads = Box::pin(points_of_former(vault, catalogue, list));
+    while let Some(read) = job.unless_stopped(reads.try_next()).await? {
+        match read {
+            ManifestProbe::Point(point, writer) => {
+                // An item's points stay together, because their order depends on all of them.
+                if found.len() >= BATCH && found.last().is_some_and(|(last, _)| last.item != point.item) {
+                    report_points(job, catalogue, std::mem::take(&mut found)).await?;
+                }
+                found.push((*point, writer.session));
             }
+            ManifestProbe::Unreadable => unreadable += 1,
+            ManifestProbe::Gone => {}
         }
+    }
+    report_points(job, catalogue, found).await?;
+    Ok(unreadable)
+}
+
+async fn report_points(
+    job: &Job,
+    catalogue: &Catalogue,
+    mut found: Vec<(AdoptedPoint, SessionId)>,
+) -> Result<(), JobError> {
+    // ◆ A failover holds each point that ties with the one it starts from, even if it arrives later. So ties stay in a vault with a recovery plan.
+    if catalogue.site_record.is_empty() {
+        break_ties(&mut found);
+    }
+    let points = Vec::from_iter(found.into_iter().map(|(point, _)| point));
+    for points in points.chunks(BATCH) {
         let adopted = job
             .ask("hand over the points of the vault", || {
-                job.coordinator.adopt_points(job.lease.id, &points)
+                job.coordinator.adopt_points(job.lease.id, points)
             })
             .await?;
         tracing::debug!(adopted, read = points.len(), "reported the points of the vault");
     }
-    Ok(unreadable)
+    Ok(())
+}
+
+/// Gives an item's points of the same second distinct milliseconds, in the order of their sessions.
+///
+/// Manifests have whole seconds, and the log breaks ties by random ids. Restores and retention would then take an older point for the newest.
+fn break_ties(found: &mut [(AdoptedPoint, SessionId)]) {
+    found.sort_by_cached_key(|(point, session)| (point.item, point.time.clone(), *session));
+    let seconds = found.chunk_by_mut(|(a, _), (b, _)| (a.item, &a.time) == (b.item, &b.time));
+    for tied in seconds.filter(|points| points.len() > 1) {
+        // No point keeps the whole second, so that this time still selects the newest of them.
+        for (millisecond, (point, _)) in (1..).zip(tied) {
+            let time = point.time.parse::<Timestamp>();
+            if let Ok(time) = time.and_then(|time| time.checked_add(Duration::from_millis(millisecond))) {
+                point.time = time.to_string();
+            }
+        }
+    }
 }
 
 /// ◆ Reports the former owner's protections. Call this after the adoption of its points, and before the claim is reported.
