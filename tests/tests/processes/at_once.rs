@@ -110,7 +110,7 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
         "200kB/s",
     ];
     let mut restoring = host.tresor(RESTORING, &words);
-    let restoring = restoring.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut restoring = restoring.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     until_the_host("its disks are being filled", || {
         let runs = host.virsh(&["list", "--name", "--state-running"]).contains("web-3");
         (runs
@@ -120,6 +120,7 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
         .then_some(())
     });
     host.virsh(&["destroy", "web-3"]);
+    until_the_host("the command has ended", || restoring.try_wait().unwrap());
     let ended = restoring.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&ended.stderr);
     assert!(

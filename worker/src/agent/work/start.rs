@@ -343,7 +343,8 @@ impl<'a> InstantRecoveryJob<'a> {
                 self.job.activity.serve(moving.served());
             }
             match moving.is_vm_down() {
-                true => self.job.activity.advance(Stage::Serving, Stage::VmDown),
+                // Opening the vault or its index may have left another stage than `Serving`.
+                true => self.job.activity.enter(Stage::VmDown),
                 false => self.job.activity.advance(Stage::VmDown, Stage::Serving),
             }
             progress.add_done(moving.done() - done);
