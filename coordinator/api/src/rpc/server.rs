@@ -13,9 +13,10 @@ use futures::stream::BoxStream;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::codegen::http::Request;
 use tonic::service::Routes;
-use tower::ServiceExt as _;
 use tower::limit::ConcurrencyLimit;
+use tower::{Service, ServiceExt as _};
 use tresor_coordinator_node::node::Handle;
 use tresor_coordinator_security::{ClusterKey, Permission};
 use tresor_coordinator_view::config::LARGE_FILE_BYTES_MAX;
@@ -171,17 +172,7 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
     agent.keys_here = keys_here;
     let admin = AdminServer::new(AdminService::new(services.clone()).until(stopping.clone()))
         .max_encoding_message_size(ADMIN_ANSWER_BYTES_MAX);
-    // The limit applies before the body is read, so waiting requests take no memory.
-    // Readers have a slot of their own, because a slow upload of theirs must not delay a change.
-    let slot = || ConcurrencyLimit::new(admin.clone().max_decoding_message_size(LARGE_CONFIG_BYTES_MAX), 1);
-    let (of_managers, of_readers) = (slot(), slot());
-    let large_config = tower::service_fn(move |request: tonic::codegen::http::Request<_>| {
-        let caller = request.extensions().get::<Caller>();
-        match caller.is_some_and(|caller| Access::With(Permission::ManageItems).is_given_to(&caller.role)) {
-            true => of_managers.clone().oneshot(request),
-            false => of_readers.clone().oneshot(request),
-        }
-    });
+    let large_config = one_at_a_time(admin.clone().max_decoding_message_size(LARGE_CONFIG_BYTES_MAX));
     let mut routes = Routes::builder();
     routes
         .add_service(admin.max_decoding_message_size(ADMIN_BYTES_MAX))
@@ -208,6 +199,30 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
     router
         .route_service("/tresor.v1.Admin/PreviewLargeConfig", large_config)
         .into()
+}
+
+/// Serves one request of a role that manages items, and one of a reader, at a time.
+///
+/// The limit applies before the body is read, so waiting requests take no memory.
+/// Readers have a slot of their own, because a slow upload of theirs must not delay a change.
+fn one_at_a_time<S, B>(
+    service: S,
+) -> impl Service<Request<B>, Response = S::Response, Error = S::Error, Future: Send> + Clone
+where
+    S: Service<Request<B>, Future: Send> + Clone + Send,
+    B: Send,
+{
+    let (of_managers, of_readers) = (
+        ConcurrencyLimit::new(service.clone(), 1),
+        ConcurrencyLimit::new(service, 1),
+    );
+    tower::service_fn(move |request: Request<B>| {
+        let caller = request.extensions().get::<Caller>();
+        match caller.is_some_and(|caller| Access::With(Permission::ManageItems).is_given_to(&caller.role)) {
+            true => of_managers.clone().oneshot(request),
+            false => of_readers.clone().oneshot(request),
+        }
+    })
 }
 
 /// Reports gRPC health as serving while this process knows a leader.
@@ -294,4 +309,38 @@ async fn end(parts: &mut JoinSet<Result<(), ServeError>>, result: &mut Result<()
 
 fn ended(part: Result<Result<(), ServeError>, tokio::task::JoinError>) -> Result<(), ServeError> {
     part.unwrap_or(Err(ServeError::Panicked))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use futures::future::{pending, ready};
+    use tresor_coordinator_state::entry::Actor;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stalled_upload_of_a_reader_delays_only_other_readers() {
+        let service = one_at_a_time(tower::service_fn(|request: Request<BoxFuture<'static, ()>>| {
+            request.into_body().unit_error()
+        }));
+        let call = |role: &str, upload: BoxFuture<'static, ()>| {
+            let mut request = Request::new(upload);
+            request.extensions_mut().insert(Caller {
+                actor: Actor::Local { uid: 1000 },
+                name: String::from("alice"),
+                role: role.to_owned(),
+                visit: None,
+                scope: Default::default(),
+            });
+            Box::pin(service.clone().oneshot(request))
+        };
+        let is_served = |role| call(role, ready(()).boxed()).now_or_never().is_some();
+        let mut stalled = call("read-only", pending().boxed());
+        assert!(stalled.as_mut().now_or_never().is_none());
+        assert!(is_served("admin"));
+        assert!(!is_served("auditor"));
+        drop(stalled);
+        assert!(is_served("auditor"));
+    }
 }

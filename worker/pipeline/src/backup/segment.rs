@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures::future::join;
+use tokio_util::task::AbortOnDropHandle;
 use tresor_storage::bounds::{GRAIN, SEGMENT};
 use tresor_storage::chunk::recut::{Recut, RecutStep};
 use tresor_storage::chunk::{Cutter, Fingerprint, Fingerprinter, Tile};
@@ -15,6 +16,7 @@ use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
 use tresor_storage::recipe::{Child, Entry, Leaf, Tree, leaf_id};
 use tresor_storage::seal::FrameKind;
+use tresor_storage::tasks::finished;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
@@ -120,17 +122,11 @@ impl DiskContext {
     }
 
     /// Whether an unchanged segment needs no read of the disk.
-    ///
-    /// The lookup has a task of its own. It holds a lock of the reader's cache, and the caller's stream may pause while its consumer reads there.
-    pub(super) async fn can_inherit(self: Arc<Self>, segment: u64) -> bool {
-        let lookup = async move {
-            match &self.parent {
-                Some(tree) if self.damage.is_empty() => tree.child(0, segment).await.is_ok(),
-                _ => false,
-            }
-        };
-        tresor_storage::tasks::finished(tokio_util::task::AbortOnDropHandle::new(tokio::spawn(lookup)).await)
-            .unwrap_or(false)
+    pub(super) async fn can_inherit(&self, segment: u64) -> bool {
+        match &self.parent {
+            Some(tree) if self.damage.is_empty() => is_path_readable(Arc::clone(tree), segment).await,
+            _ => false,
+        }
     }
 
     /// Executes the plan for one segment.
@@ -661,9 +657,64 @@ fn name_leaf(vault: &Vault, runs: &[Run]) -> Option<ChunkId> {
     Some(leaf_id(&vault.ids, named))
 }
 
+/// Whether the recipe nodes above a segment can be read.
+///
+/// The lookup has a task of its own. It holds a lock of the reader's cache, and the caller's stream may pause while its consumer reads there.
+async fn is_path_readable(tree: Arc<Tree>, segment: u64) -> bool {
+    let lookup = tokio::spawn(async move { tree.child(0, segment).await.is_ok() });
+    finished(AbortOnDropHandle::new(lookup).await).unwrap_or(false)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tresor_storage::chunk::IdKeys;
+    use tresor_storage::keys::Keyring;
+    use tresor_storage::recipe::{NOWHERE, NodeSource, Root};
+
     use super::*;
+
+    /// Holds a lock during each fetch, as the reader's cache does. Its nodes are corrupt.
+    #[derive(Default)]
+    struct LockingSource(tokio::sync::Mutex<()>);
+
+    #[async_trait::async_trait]
+    impl NodeSource for LockingSource {
+        async fn node(&self, _: ChunkId, _: Location) -> Result<Bytes, tresor_storage::Error> {
+            let _fetching = self.0.lock().await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok(Bytes::new())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_that_nobody_polls_blocks_no_other_read_of_the_recipe() {
+        let id = ChunkId([1; 32]);
+        let child = Some(Child {
+            id,
+            hint: NOWHERE,
+            print: None,
+        });
+        let root = Root {
+            id,
+            size: 2 * SEGMENT,
+            depth: 1,
+            child,
+        };
+        let keys = IdKeys::new(&Keyring::generate());
+        let tree = Arc::new(Tree::new(root, keys, Arc::new(LockingSource::default())));
+        let mut paused = Box::pin(is_path_readable(Arc::clone(&tree), 0));
+        assert!(
+            tokio::time::timeout(Duration::from_millis(1), &mut paused)
+                .await
+                .is_err()
+        );
+
+        let other = tokio::time::timeout(Duration::from_secs(60), tree.child(0, 1)).await;
+        assert!(other.is_ok(), "the paused lookup still holds the lock");
+        assert!(!paused.await);
+    }
 
     #[test]
     fn the_entries_of_a_leaf_are_found_by_the_grain_where_they_begin() {
