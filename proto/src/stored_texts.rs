@@ -69,6 +69,7 @@ fn mark(cause: FailureCause) -> &'static str {
         FailureCause::NeedsApproval => "needs an approval. Repeat",
         FailureCause::WrongKey => "does not open vault",
         FailureCause::Unconfirmed => UNCONFIRMED,
+        FailureCause::VaultUnreadable => "a worker could not read the vault",
     }
 }
 

@@ -309,3 +309,43 @@ fn a_machine_in_two_vaults_comes_back_once_or_from_the_vault_that_is_named() {
     let vaults: Vec<&str> = asked.iter().map(|(_, request)| request.vault.as_str()).collect();
     assert_eq!(vaults, ["", "archive"]);
 }
+
+#[test]
+fn several_instant_restores_end_when_their_vms_have_crashed() {
+    let here = Here::new();
+    for (id, item) in [(1, "web"), (2, "db")] {
+        here.on::<GetPointRequest, _>(point(item));
+        here.on::<StartRestoreRequest, _>(Job {
+            state: text("running"),
+            stage: text(tresor_proto::stored_texts::VM_DOWN),
+            ..begun(id)
+        });
+    }
+    here.refuse::<GetItemRequest, Item>("missing", "", "there is no such item");
+    let ran = here.run(&["restore", "web", "db", "--machine", "kvm-7", "--start-now"]);
+    assert_eq!(ran.code, 1, "{ran}");
+    for job in ["job 1", "job 2"] {
+        assert!(
+            ran.stderr
+                .lines()
+                .any(|line| line.starts_with("error:") && line.contains(job)),
+            "{ran}"
+        );
+    }
+}
+
+#[test]
+fn a_comparison_ends_at_once_if_no_worker_reaches_the_store() {
+    let here = Here::new();
+    here.on::<GetPointRequest, _>(point("web"));
+    let unreachable = ErrorInfo {
+        kind: text("retry"),
+        cause: text("vault_unreadable"),
+        ..Default::default()
+    };
+    let answer = Err(unreachable.into_status("the store does not answer"));
+    here.coordinator.script.answer::<DiffPointsRequest, PointDiff>(answer);
+    let ran = here.run(&["point", "diff", "web", "web"]);
+    assert_eq!(ran.code, 7, "{ran}");
+    assert_eq!(here.coordinator.script.asked::<DiffPointsRequest>().len(), 1);
+}

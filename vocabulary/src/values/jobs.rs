@@ -78,6 +78,8 @@ closed_set! {
         WrongKey = "wrong_key",
         /// A worker starts no VM until a person has continued the run.
         Unconfirmed = "unconfirmed",
+        /// A worker could not read the vault for a request. Another coordinator would get the same result.
+        VaultUnreadable = "vault_unreadable",
     }
 }
 

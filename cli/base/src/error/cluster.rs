@@ -223,7 +223,7 @@ impl Refusal {
     }
 
     pub fn may_pass(&self) -> bool {
-        matches!(self.kind, Kind::Retry | Kind::Lost)
+        matches!(self.kind, Kind::Retry | Kind::Lost) && self.cause != Some(FailureCause::VaultUnreadable)
     }
 }
 

@@ -100,7 +100,7 @@ fn text(shown: &PointDiff) -> String {
             _ => {
                 let count = disk.ranges.len() + disk.ranges_more.unwrap_or(0) as usize;
                 lines.push(format!(
-                    "{name}: {} differ in {}",
+                    "{name}: {} differ in {} (offset+length, in bytes)",
                     human::size(disk.bytes_differing),
                     human::many(count, "range")
                 ));

@@ -20,9 +20,13 @@ pub enum Refused {
     /// A worker's probe of an item's disks found something that the user must resolve first.
     #[error("{why}")]
     Disks { why: String, hint: String },
-    /// A worker has met damage while it read for this request.
-    #[error("{0}")]
-    Damaged(String),
+    /// A worker has failed while it read the vault for this request.
+    #[error("{why}")]
+    VaultUnreadable {
+        kind: failure::Kind,
+        why: String,
+        hint: String,
+    },
     /// A key manager has failed.
     #[error("{0}")]
     Key(String),
@@ -98,7 +102,7 @@ impl Refused {
         match self {
             Self::Request(error) => error.kind(),
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
-            Self::Damaged(_) => failure::Kind::Corrupt,
+            Self::VaultUnreadable { kind, .. } => *kind,
             Self::ReusedKey => failure::Kind::Fenced,
             Self::NotOwn { .. } | Self::Key(_) => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),
@@ -122,7 +126,7 @@ impl Refused {
         match self {
             Self::Request(error) => error.hint().to_owned(),
             Self::Key(_) => String::from("check the key manager's program, its credentials and the key's policy"),
-            Self::Disks { hint, .. } => hint.clone(),
+            Self::Disks { hint, .. } | Self::VaultUnreadable { hint, .. } => hint.clone(),
             Self::Node(NodeError::Refused(Refusal::Missing { what, .. })) => list_hint(what).to_owned(),
             Self::Node(NodeError::Refused(Refusal::Exists { what, name, .. })) if what == "job" => {
                 format!("`tresor job watch {name}` waits for it")
@@ -139,8 +143,11 @@ impl Refused {
     }
 
     fn cause(&self) -> Option<FailureCause> {
-        let needs_approval = matches!(self, Self::Node(NodeError::Refused(Refusal::NeedsApproval { .. })));
-        needs_approval.then_some(FailureCause::NeedsApproval)
+        match self {
+            Self::Node(NodeError::Refused(Refusal::NeedsApproval { .. })) => Some(FailureCause::NeedsApproval),
+            Self::VaultUnreadable { .. } => Some(FailureCause::VaultUnreadable),
+            _ => None,
+        }
     }
 
     /// The member that leads instead of this one, if it is known.

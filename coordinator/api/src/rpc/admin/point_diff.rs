@@ -59,10 +59,16 @@ impl Services {
                 "`tresor worker list` shows the workers",
             )
         })?;
+        let unreadable = |kind| Refused::VaultUnreadable {
+            kind,
+            why: shown(&answer.message),
+            hint: shown(&answer.hint),
+        };
         answer.diff.ok_or_else(|| match Kind::of(&answer.kind) {
             Some(Kind::Missing) if !message.disk.is_empty() => Refused::invalid("disk", shown(&answer.message)),
-            Some(Kind::Corrupt | Kind::Missing) => Refused::Damaged(shown(&answer.message)),
-            _ => Refused::held(shown(&answer.message), shown(&answer.hint)),
+            // The log has both points, so an object that the store lacks is damage.
+            Some(Kind::Missing) => unreadable(Kind::Corrupt),
+            kind => unreadable(kind.unwrap_or(Kind::Retry)),
         })
     }
 }
