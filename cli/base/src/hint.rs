@@ -105,9 +105,9 @@ fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
         tresor_storage::Error::Vault(VaultError::NotThere("disk", ..)) => {
             Some(String::from("`tresor point show POINT` lists its disks"))
         }
-        tresor_storage::Error::Vault(VaultError::NotThere(..) | VaultError::Ambiguous(..)) => {
-            Some(format!("`tresor point list --vault {vault}` lists the points"))
-        }
+        tresor_storage::Error::Vault(VaultError::NotThere(..) | VaultError::Ambiguous(..)) => Some(format!(
+            "`tresor point list --vault {vault}` lists the points; repeat --store and the key, if you gave them"
+        )),
         tresor_storage::Error::Index(IndexError::Locked) => {
             Some(String::from("wait until the other process has ended, then try again"))
         }

@@ -112,12 +112,20 @@ pub fn protected_item(state: &State, name: &str, vault_name: &str) -> Result<Ite
     if let Some(id) = item_in(state, name, of, |item| item.protected)? {
         return Ok(id);
     }
-    let left = item_in(state, name, of, |_| true)?.and_then(|id| state.items().get(&id));
+    let left = item_in(state, name, of, |_| true)?.and_then(|id| Some((id, state.items().get(&id)?)));
     Err(match left {
-        Some(item) => RequestError::Held {
-            why: format!("item {} is not protected", item.spec.name),
-            hint: format!("run `tresor item protect {}`", shell::word(&item.spec.name)),
-        },
+        Some((id, item)) => {
+            let typed = shell::word(&item.spec.name);
+            // An item that came with a vault has no source.
+            let has_source = !item.spec.disks.is_empty() || state.machines().contains(&id);
+            RequestError::Held {
+                why: format!("item {} is not protected", item.spec.name),
+                hint: match has_source {
+                    true => format!("run `tresor item protect {typed}`"),
+                    false => format!("run `tresor item protect {typed} DISK`, or name its VM with --machine"),
+                },
+            }
+        }
         None => missing_item(state, name, of),
     })
 }

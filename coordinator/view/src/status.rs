@@ -194,7 +194,8 @@ impl Items {
         self.all += 1;
         let note = |why: String| note(state, id, item, standing, why);
         let newest = standing.newest.and_then(|(point, _)| state.points().get(&point));
-        if newest.is_some_and(|point| point.harmed) {
+        let is_damaged = newest.is_some_and(|point| point.harmed);
+        if is_damaged {
             self.harmed.add(|| note(String::from("its newest point is damaged")));
         }
         if !item.protected {
@@ -202,7 +203,14 @@ impl Items {
         }
         self.protected += 1;
         if standing.unscheduled {
-            self.unscheduled.add(|| note(unscheduled_because(state, item)));
+            // This may be the item's only row, which must not look harmless.
+            let damage = if is_damaged {
+                "its newest point is damaged, and "
+            } else {
+                ""
+            };
+            self.unscheduled
+                .add(|| note(format!("{damage}{}", unscheduled_because(state, item))));
         }
         if standing.newest.is_none() {
             self.never.add(|| note(never_because(state, id, item, standing)));

@@ -367,7 +367,7 @@ mod tests {
         2 coordinators, 1 of them not answering, c1 leads; 3 workers: 2 ready, 1 silent; 1 vault
         file-level restore: available on 1 worker
 
-        VAULT  STATE  STORE  ITEMS  POINTS  STORED  TO FREE
+        VAULT  STATE  STORE  ITEMS  POINTS  WRITTEN  TO FREE
                                  0
 
         ITEM    VAULT  IS                  NEWEST
@@ -428,7 +428,7 @@ mod tests {
         cluster prod: all 2 items are safe
         0 workers; 2 vaults
 
-        VAULT  STATE  STORE  ITEMS  POINTS  STORED  TO FREE
+        VAULT  STATE  STORE  ITEMS  POINTS  WRITTEN  TO FREE
         main                     0
                                  0
         vault main: 12.0 GiB will be freed in 24 h

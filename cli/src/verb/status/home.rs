@@ -452,7 +452,7 @@ mod tests {
         standalone in /h; 2 vaults
         file-level restore: not available; there is no image; install it
 
-        VAULT  STATE     STORE                ITEMS  POINTS  STORED  TO FREE
+        VAULT  STATE     STORE                ITEMS  POINTS  WRITTEN  TO FREE
         main             file:///backup/main      1      12
         away   not safe  file:///backup/away
 

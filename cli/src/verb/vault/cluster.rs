@@ -186,12 +186,15 @@ async fn make(
         _ => vault,
     };
     let shown = VaultOutput::from(vault);
+    let key_advice = match app.secrets.key_manager().filter(|_| app.secrets.key_file().is_none()) {
+        Some(manager) => format!("key manager {manager} opens it"),
+        None => String::from(
+            "keep a copy of a coordinator's file cluster.key elsewhere, \
+             because the vault and `tresor cluster backup FILE` open only with it",
+        ),
+    };
     Ok(app.screen.answer(&shown, || {
-if let Some(manager) = app.secrets.key_manager().filter(|_| app.secrets.key_file().is_none()) { return format!("the cluster now has vault {name} at {}; key manager {manager} opens it", shown.url); }
-        format!(
-            "the cluster now has vault {name} at {}; keep a copy of a coordinator's file cluster.key elsewhere, because the vault and `tresor cluster backup FILE` open only with it",
-            shown.url
-        )
+        format!("the cluster now has vault {name} at {}; {key_advice}", shown.url)
     }))
 }
 

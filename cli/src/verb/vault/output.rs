@@ -161,7 +161,7 @@ impl VaultOutput {
                     "{} of {}{}",
                     human::many(self.points as usize, "point"),
                     human::many(self.items as usize, "item"),
-                    logged(format!(", {} stored", human::size(self.bytes_stored)))
+                    logged(format!(", {} written", human::size(self.bytes_stored)))
                 ),
             ),
             (
@@ -224,7 +224,7 @@ pub(crate) fn table(vaults: &[VaultRow]) -> String {
     if vaults.is_empty() {
         return String::from("no vaults; `tresor vault create NAME --store URL` makes one");
     }
-    let mut table = Table::new(&["vault", "state", "store", ">items", ">points", ">stored", ">to free"]);
+    let mut table = Table::new(&["vault", "state", "store", ">items", ">points", ">written", ">to free"]);
     for vault in vaults {
         table.row([
             vault.name.clone(),
@@ -279,13 +279,13 @@ mod tests {
         region     eu
         profile    grain-32k
         claim      3
-        holds      40 213 points of 812 items, 7.0 TiB stored
+        holds      40 213 points of 812 items, 7.0 TiB written
         catalogue  none yet
         space      recovery points need 5.0 TiB of 6.0 TiB; 1.0 TiB freed so far
         next       12.0 GiB will be freed in 14 h
         ");
         insta::assert_snapshot!(list(&[shown]), @"
-        VAULT  STATE  STORE              ITEMS  POINTS   STORED   TO FREE
+        VAULT  STATE  STORE              ITEMS  POINTS  WRITTEN   TO FREE
         main   ready  s3://backups/main    812  40 213  7.0 TiB  12.0 GiB
         ");
     }

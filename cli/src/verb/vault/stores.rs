@@ -186,6 +186,7 @@ pub(super) async fn join_all(
     joins: Vec<StoreAddition>,
 ) -> Result<(), CliError> {
     for joins in joins {
+        let url = human::url(&joins.url);
         let joining = async {
             let vault = cluster.get_vault(vault).await?;
             Box::pin(join(app, cluster, &vault, joins)).await
@@ -193,6 +194,7 @@ pub(super) async fn join_all(
         joining
             .await
             .doing(|| format!("made vault {vault}, but not with all of its stores"))?;
+        app.screen.note(&format!("added the store {url} to vault {vault}"));
     }
     Ok(())
 }
@@ -258,12 +260,16 @@ async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer
 
 /// Asks for confirmation before a large copy, because the store's provider may bill for reads.
 fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
-    if vault.bytes_stored <= LITTLE {
+    // After a take-over, only garbage collection has seen what the former owner wrote.
+    let bytes = vault
+        .bytes_stored
+        .max(vault.sweep.as_ref().map_or(0, |sweep| sweep.stored));
+    if bytes <= LITTLE {
         return Ok(());
     }
     let question = format!(
         "The initial replication reads {} from {} and writes them to the new store. Go on?",
-        human::size(vault.bytes_stored),
+        human::size(bytes),
         human::url(&vault.url)
     );
     confirm(&app.screen, yes, &question)

@@ -71,7 +71,7 @@ impl Capacity {
         }
         if totals.space.bytes_in_store.is_some() {
             let names = [
-                "in stores now",
+                "stored at last garbage collection",
                 "needed by points",
                 "to be freed",
                 "waiting for jobs",

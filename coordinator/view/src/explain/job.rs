@@ -35,7 +35,10 @@ fn what(state: &State, id: JobId, job: &Job) -> String {
         shorten: shown,
     };
     let does = job.spec.work.kind().describe(state, &names);
-    format!("job {id} {does}; it is {}", convert::job_state_text(job.state))
+    match job.state {
+        JobState::Failed => format!("job {id} {does}; it has failed"),
+        other => format!("job {id} {does}; it is {}", convert::job_state_text(other)),
+    }
 }
 
 pub fn explain_job(seen: ClusterView<'_>, id: JobId) -> Result<Explanation, RequestError> {

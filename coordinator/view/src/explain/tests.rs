@@ -196,6 +196,7 @@ fn a_job_that_failed_says_why_and_what_to_do() {
     let web = story.protect("web", None);
     let id = story.fails(web);
     let explained = job(&story, &present(&story), id);
+    assert!(explained.what.ends_with("; it has failed"), "{}", explained.what);
     assert_eq!(
         explained.because,
         [
