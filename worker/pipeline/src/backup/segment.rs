@@ -669,6 +669,7 @@ async fn is_path_readable(tree: Arc<Tree>, segment: u64) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use futures::FutureExt as _;
     use tresor_storage::chunk::IdKeys;
     use tresor_storage::keys::Keyring;
     use tresor_storage::recipe::{NOWHERE, NodeSource, Root};
@@ -683,7 +684,7 @@ mod tests {
     impl NodeSource for LockingSource {
         async fn node(&self, _: ChunkId, _: Location) -> Result<Bytes, tresor_storage::Error> {
             let _fetching = self.0.lock().await;
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::task::yield_now().await;
             Ok(Bytes::new())
         }
     }
@@ -705,11 +706,7 @@ mod tests {
         let keys = IdKeys::new(&Keyring::generate());
         let tree = Arc::new(Tree::new(root, keys, Arc::new(LockingSource::default())));
         let mut paused = Box::pin(is_path_readable(Arc::clone(&tree), 0));
-        assert!(
-            tokio::time::timeout(Duration::from_millis(1), &mut paused)
-                .await
-                .is_err()
-        );
+        assert!(paused.as_mut().now_or_never().is_none());
 
         let other = tokio::time::timeout(Duration::from_secs(60), tree.child(0, 1)).await;
         assert!(other.is_ok(), "the paused lookup still holds the lock");
