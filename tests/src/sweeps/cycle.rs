@@ -158,12 +158,15 @@ impl Cluster {
     /// One of its indexes hears of the newest list.
     ///
     /// # Panics
-    /// If the list cannot be read.
+    /// If the list cannot be read, unless the log knows that the main store lacks it.
     pub async fn index_hears_of_list(&self, index: usize) {
         let known = self.vault_now();
-        if let Some(list) = known.lists.newest {
-            let list = list.read(&self.vault_for(None, &known)).await.unwrap();
-            self.indexes[index].go_by(Some(list));
+        let Some(list) = known.lists.newest else { return };
+        // A failover to a lagging store abandons the newest list, and nobody replicates it. A worker's index then keeps its older list.
+        let is_abandoned = self.log.read(|state| state.keeps_all(self.ground.stage.id()));
+        match list.read(&self.vault_for(None, &known)).await {
+            Err(error) if error.is_missing() && list.counted != 0 && is_abandoned => {}
+            read => self.indexes[index].go_by(Some(read.unwrap())),
         }
     }
 

@@ -519,20 +519,27 @@ fn marks_are_written_to_a_slow_store() {
     run_at_once(Box::pin(live(1_798_584_841_000_003)));
 }
 
+async fn live_with_helpers(seed: u64) {
+    let mut world = Box::pin(World::new(seed)).await;
+    let cluster = Arc::clone(&world.cluster);
+    cluster.divides_work();
+    world.jobs = 2;
+    Box::pin(live_in(world)).await;
+    let new = cluster.adds_store(true).await;
+    assert_eq!(cluster.misses_in(new).await, None);
+}
+
 #[test]
 fn each_store_alone_restores_what_it_shows_with_late_and_killed_helpers() {
     for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
-        run_at_once(Box::pin(async move {
-            let mut world = Box::pin(World::new(seed)).await;
-            let cluster = Arc::clone(&world.cluster);
-            cluster.divides_work();
-            world.jobs = 2;
-            Box::pin(live_in(world)).await;
-            let new = cluster.adds_store(true).await;
-            assert_eq!(cluster.misses_in(new).await, None);
-        }));
+        run_at_once(Box::pin(live_with_helpers(seed)));
     }
+}
+
+#[test]
+fn no_point_is_lost_with_the_only_store_that_has_the_newest_list() {
+    run_at_once(Box::pin(live_with_helpers(1_798_796_323_000_006)));
 }
 
 #[test]
