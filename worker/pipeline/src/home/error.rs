@@ -80,7 +80,7 @@ impl HomeError {
                 "you can always read the vault; to write from here and stop the other writer, run `tresor vault take-over {vault}`"
             )),
             Self::NoVault { known, .. } if known.is_empty() => Some(String::from(
-                "`tresor backup DISK` makes the vault main, and `tresor vault create NAME` makes another one; --store URL reads an existing vault",
+                "to read an existing vault, add --store URL; `tresor backup DISK` makes the vault main, and `tresor vault create NAME` makes another one",
             )),
             Self::NoVault { known, .. } => Some(format!("the vaults are: {}", known.join(", "))),
             Self::NoKey { .. } => Some(String::from(
