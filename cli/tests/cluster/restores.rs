@@ -335,6 +335,27 @@ fn several_instant_restores_end_when_their_vms_have_crashed() {
 }
 
 #[test]
+fn an_instant_restore_warns_that_it_is_not_throttled() {
+    for (start, warns) in [("--start-now", true), ("--start", false)] {
+        let here = Here::new();
+        here.on::<GetPointRequest, _>(point("web"));
+        here.on::<StartRestoreRequest, _>(begun(1));
+        let restore = [
+            "restore",
+            "web",
+            "--machine",
+            "kvm-7:web-2",
+            "--to",
+            "/vm/web-2",
+            "--detach",
+        ];
+        let ran = here.run(&[&restore[..], &["--limit-download", "1MB/s", start]].concat());
+        assert_eq!(ran.code, 0, "{ran}");
+        assert_eq!(ran.stderr.contains("--limit-download does not apply"), warns, "{ran}");
+    }
+}
+
+#[test]
 fn a_comparison_ends_at_once_if_no_worker_reaches_the_store() {
     let here = Here::new();
     here.on::<GetPointRequest, _>(point("web"));

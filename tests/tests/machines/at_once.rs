@@ -353,6 +353,17 @@ async fn until(cluster: &Cluster, id: u64, is_so: impl Fn(&v1::Job) -> bool) -> 
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instant_recovery_is_serving_once_its_images_exist() {
+    let (cluster, worker, _servers, _) = without_libvirt().await;
+    let request = cluster.ask(start(&cluster, "copy", "web"));
+    let job = cluster.admin.clone().start_restore(request).await.unwrap().into_inner();
+    let job = until(&cluster, job.id, |job| !job.served.is_empty()).await;
+    assert!(job.stage.starts_with("serving"), "{job:?}");
+    worker.stop().await;
+    cluster.stop().await;
+}
+
 /// The parts of 64 KiB that a trace has.
 fn traced(folder: &Path) -> Vec<u32> {
     let traces: Vec<_> = std::fs::read_dir(folder).unwrap().collect();

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
+use tresor_testkit::wait::Wait;
 
-use super::host::{Host, IMAGES, RESTORING, said, until_the_host};
+use super::host::{BOOT_MAX, Host, IMAGES, RESTORING, said, until_the_host};
 
 /// Megabytes that must be moved into the new disk.
 const DATA: &str = "150";
@@ -99,27 +101,19 @@ fn long_a_real_guest_starts_before_its_disks_are_there() {
     );
     assert!(counted(&after) > counted(&before), "the guest has gone on");
 
-    // The limit keeps these disks incomplete.
-    let words = [
-        "restore",
-        &point,
-        "--machine",
-        "web-3",
-        "--start-now",
-        "--limit-download",
-        "200kB/s",
-    ];
+    let words = ["restore", &point, "--machine", "web-3", "--start-now"];
     let mut restoring = host.tresor(RESTORING, &words);
     let mut restoring = restoring.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    until_the_host("its disks are being filled", || {
-        let runs = host.virsh(&["list", "--name", "--state-running"]).contains("web-3");
-        (runs
-            && host
-                .virsh(&["qemu-monitor-command", "web-3", "query-block-jobs"])
-                .contains("stream"))
-        .then_some(())
-    });
+    let export = until_the_host("the point is served", || host.running(&server).first().copied());
+    // A paused export keeps the disks incomplete until the VM is gone.
+    let image = host.path(&format!("{IMAGES}/web-3/vda.qcow2"));
+    let wait = Wait::within(BOOT_MAX).every(Duration::from_millis(5));
+    while !image.metadata().is_ok_and(|image| image.len() > 20 << 20) {
+        wait.block("its disks are being filled");
+    }
+    kill(export, Signal::SIGSTOP).unwrap();
     host.virsh(&["destroy", "web-3"]);
+    kill(export, Signal::SIGCONT).unwrap();
     until_the_host("the command has ended", || restoring.try_wait().unwrap());
     let ended = restoring.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&ended.stderr);

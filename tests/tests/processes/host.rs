@@ -26,7 +26,7 @@ pub(super) const RESTORING: &[&str] = &[
 /// Where the guest's disks are. The host has it to itself.
 pub(super) const IMAGES: &str = "/var/lib/libvirt/images";
 /// Longest that a guest may take to start: a minute without KVM on two busy cores, and others have slower ones.
-const BOOT_MAX: Duration = Duration::from_secs(300);
+pub(super) const BOOT_MAX: Duration = Duration::from_secs(300);
 
 /// A host with libvirt.
 pub(super) struct Host {

@@ -14,6 +14,10 @@ pub(crate) mod qemu_options;
 mod several;
 
 pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
+    if args.machine.start_now && args.limit.limit_download.is_some() {
+        app.screen
+            .say("warning: --limit-download does not apply to --start-now, because the running VM waits for its reads");
+    }
     let [point] = args.points.as_slice() else {
         return several::run(app, args).await;
     };

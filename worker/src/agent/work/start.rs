@@ -247,6 +247,8 @@ impl<'a> InstantRecoveryJob<'a> {
     /// Creates the images and the VM. ◆ Anything replaced here is left from an unfinished attempt, and no guest has seen it.
     async fn prepare(&self, moving: &mut InstantRestore) -> Result<Vec<String>, JobError> {
         let (reader, point) = self.open().await?;
+        // The export runs already, but opening the vault has changed the stage.
+        self.job.enter(Stage::Serving);
         let placed = Box::pin(self.place(&reader, &point)).await?;
         let mut warnings = losses(&reader, &point, (&placed, Existing::Refuse), self.libvirt.is_some()).await;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -343,7 +345,6 @@ impl<'a> InstantRecoveryJob<'a> {
                 self.job.activity.serve(moving.served());
             }
             match moving.is_vm_down() {
-                // Opening the vault or its index may have left another stage than `Serving`.
                 true => self.job.activity.enter(Stage::VmDown),
                 false => self.job.activity.advance(Stage::VmDown, Stage::Serving),
             }

@@ -81,7 +81,9 @@ impl Services {
             plan.warnings
                 .extend(point.and_then(|point| tresor_coordinator_view::intruder::suspect_point(state, point)));
         });
-        Ok(within(plan, message.limit.and_then(|limit| limit.download)))
+        // Limits do not throttle an instant recovery.
+        let limit = message.limit.filter(|_| !message.start_now);
+        Ok(within(plan, limit.and_then(|limit| limit.download)))
     }
 }
 
