@@ -157,7 +157,7 @@ pub enum Rule {
     LockProof,
     /// Garbage collection neither moves nor deletes the packs of a locked point.
     LockedPacks,
-    /// A pack is not deleted while a pack that its redirect names is missing.
+    /// A pack is not deleted while a pack that its redirect names is missing. An eviction spares those targets.
     RedirectTarget,
     /// A vault's next owner inherits its protections.
     Inherit,

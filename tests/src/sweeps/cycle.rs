@@ -1,17 +1,19 @@
 //! What a leader and its workers do to free space, a step at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::TryStreamExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tresor_coordinator::state::command::{
-    AdoptedPoint as LogPoint, Command, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepKind,
-    SweepPart, SweepPartResult, SweepSpec, Work,
+    AdoptedPoint as LogPoint, Command, CondemnedBatch, FIRST_STORE, Failure, FreedTotals, Outcome, PackListSummary,
+    StoreFinding, SweepKind, SweepPart, SweepPartResult, SweepSpec, Work,
 };
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::work::SweepJob;
 use tresor_coordinator::state::{Reply, State};
+use tresor_proto::damage::Damage;
 use tresor_storage::backend::ListedObject;
 use tresor_storage::catalogue::{CATALOGUES_KEPT, CatalogueId};
 use tresor_storage::ids::ListId;
@@ -25,7 +27,7 @@ use tresor_worker::backup::Steering;
 use tresor_worker::control::ControlError;
 use tresor_worker::control::catalogue::read_newest;
 use tresor_worker::control::stores::check_claims;
-use tresor_worker::sweep::{SweepEngine, SweepPort, run_part};
+use tresor_worker::sweep::{Evictor, SweepEngine, SweepPort, evict, run_part};
 
 use super::cluster::{Cluster, EFFORT, Lease};
 use super::late::{Gate, Late, LateStore};
@@ -73,6 +75,8 @@ pub enum Slow {
     Catalogue,
     /// Its store hears late that objects of this folder are to be deleted.
     Deletes(&'static str),
+    /// It evicts packs first, as in a full store.
+    Evicts,
 }
 
 /// Points of some items, the newest of each first, and those that were given up. A store names only those of them that it may still show.
@@ -145,6 +149,21 @@ fn said(done: Done) -> SweepPartResult {
         list,
         freed,
     }
+}
+
+#[async_trait]
+impl Evictor for Cluster {
+    async fn fence(&self, packs: &Damage) -> Result<(), ControlError> {
+        let note = Command::NoteStore {
+            vault: self.ground.stage.id(),
+            store: FIRST_STORE,
+            finding: StoreFinding::Evicting(packs.clone()),
+        };
+        self.log.asks(Actor::Worker(self.worker), note).unwrap();
+        Ok(())
+    }
+
+    async fn freed(&self, _: u64) {}
 }
 
 impl Cluster {
@@ -238,7 +257,7 @@ impl Cluster {
         let memory = self.ground.stage.memory.clone();
         let store = match slow {
             Slow::Deletes(folder) => Some(Arc::new(LateStore::new(memory, Late::Deletes(folder)))),
-            Slow::Nothing | Slow::Finds | Slow::Catalogue => None,
+            Slow::Nothing | Slow::Finds | Slow::Catalogue | Slow::Evicts => None,
         };
         let vault = self.vault_for(store.as_ref(), &received.vault);
         let gate = Arc::new(Gate::new(false));
@@ -265,6 +284,9 @@ impl Cluster {
             let ours = cluster.claim.cluster;
             lists.check(&engine.vault, ours, lease.session.session).await?;
             cluster.looks_for_newest(&engine.vault).await?;
+            if slow == Slow::Evicts {
+                Box::pin(evict(&engine, &work, (&BTreeSet::new(), &Damage::default()), &*cluster)).await?;
+            }
             Box::pin(run_part(&engine, &work, Steering::default())).await
         });
         Ok(Part {

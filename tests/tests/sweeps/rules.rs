@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use tresor_coordinator::state::command::{Command, SweepSpec};
+use tresor_coordinator::state::command::{Command, SweepPart, SweepSpec};
 use tresor_storage::ids::PackId;
 use tresor_storage::vault::names;
 use tresor_tests::disk::Disk;
-use tresor_tests::sweeps::{Backup, Cluster, How, Late, STILL, Slow};
+use tresor_tests::sweeps::{Backup, Cluster, Due, How, Late, STILL, Slow};
 use tresor_vocabulary::rule::Rule;
 
 use super::{MOVING, damage_pack, disk, forget, make_small_packs, needs, of_parts, run};
@@ -341,4 +341,40 @@ fn a_point_is_found_although_its_number_is_given_again() {
         cluster.loses().await
     }));
     assert_eq!(lost, None);
+}
+
+#[test]
+fn an_eviction_spares_the_targets_of_redirects_that_are_not_written_yet() {
+    needs(Rule::RedirectTarget, async || {
+        let cluster = Cluster::new().await;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(MOVING).await;
+        cluster.hears_of_list().await;
+        // The first copy is condemned, so this backup stores a second one. The next run redirects the first point there.
+        let duplicate = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let before = cluster.ground.stage.packs();
+        let unrelated = cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+        let garbage = cluster
+            .ground
+            .stage
+            .packs()
+            .into_keys()
+            .find(|pack| !before.contains_key(pack));
+        cluster.begins_cycle(MOVING).unwrap();
+        while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
+            cluster.does_next().await.unwrap();
+        }
+        forget(&cluster, duplicate);
+        forget(&cluster, unrelated);
+
+        let deleting = cluster.begins_part(SweepPart::Delete, Slow::Evicts).unwrap();
+        deleting.ends().await.unwrap();
+        assert!(!cluster.ground.stage.packs().contains_key(&garbage.unwrap()));
+        if let Some(lost) = cluster.loses().await {
+            return Some(lost);
+        }
+        cluster.frees_space(MOVING).await;
+        cluster.loses().await
+    });
 }

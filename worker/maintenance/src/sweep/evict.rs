@@ -13,19 +13,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
-use tresor_storage::ids::PackId;
-use tresor_storage::sweep::{PackStatus, VaultListing, read_names};
-use tresor_storage::vault::names;
+use tresor_storage::ids::{ListId, PackId};
+use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, read_names, read_papers};
+use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::sweep::{ItemShare, SweepStep, SweepWork};
 use tresor_worker_pipeline::control::ControlError;
 use tresor_worker_pipeline::damage::{is_in, of_packs};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::delete::MainStoreTarget;
-use super::deleting::{DeletionTarget as _, delete_all, delete_packs, still_needed};
+use super::deleting::{DeletionTarget as _, delete_all, delete_packs, gone, still_needed};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError, in_place, mark};
 
 /// Packs of one round, the largest first. The log records 1024 damaged ranges exactly, and would merge any more.
@@ -63,9 +65,14 @@ pub async fn evict(
     }
     let main = MainStoreTarget::of(engine);
     let names = read_names(main.here()).await?;
+    let targets = match before.as_ref().filter(|_| work.step == SweepStep::Delete) {
+        Some(own) if holds(Rule::RedirectTarget) => redirect_targets(&engine.vault, &own.list, &names).await?,
+        _ => BTreeSet::new(),
+    };
     let candidates = names.packs.iter().filter(|(pack, _)| {
         let is_damaged = is_in(&engine.damage, *pack) && !is_in(fenced, *pack);
-        !spared.contains(pack) && !is_damaged && may_evict(engine, work, before.as_ref(), *pack)
+        let is_spared = spared.contains(pack) || targets.contains(pack);
+        !is_spared && !is_damaged && may_evict(engine, work, before.as_ref(), *pack)
     });
     // In the delete step, the list is this run's own. Its gone packs have no redirects yet, so hints into them still count.
     let before = before.as_ref().filter(|_| work.step != SweepStep::Delete);
@@ -103,6 +110,33 @@ pub async fn evict(
         true => Ok(true),
         false => Err(SweepError::StillFull(bytes).into()),
     }
+}
+
+/// The packs to which a list's redirects lead.
+///
+/// ◆ Marking cannot follow a redirect that is not written yet. Its target may be an old pack with a duplicate chunk, which no hint names.
+/// The delete step would then redirect a live chunk into an evicted pack, and the only copy would be deleted.
+async fn redirect_targets(vault: &Vault, list: &List, names: &VaultListing) -> Result<BTreeSet<PackId>, WorkerError> {
+    let mut targets = BTreeSet::new();
+    let has_all_redirects = gone(list, names).keys().all(|pack| names.moved.contains(pack));
+    for session in &list.moves {
+        let attempt = ListId {
+            session: *session,
+            ..list.id
+        };
+        let mut results = read_papers(vault, attempt);
+        while let Some(result) = results.try_next().await.transpose() {
+            match result {
+                Ok(StepResult::Moved(moved)) => {
+                    targets.extend(moved.iter().flat_map(Moved::places).map(|new| new.pack));
+                }
+                Ok(_) => {}
+                Err(error) if error.is_missing() && has_all_redirects => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(targets)
 }
 
 /// Whether a pack may be deleted if no point needs it. Its grace period must have passed, unless the user asked for the space now.
