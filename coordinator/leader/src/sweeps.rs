@@ -124,7 +124,7 @@ fn go_on(
     if let (Err(fence), false) = (state.check_not_fenced(vault), cycle.has_counted) {
         return end(&fence.to_string());
     }
-    if cycle.is_void {
+    if cycle.is_void && !cycle.has_counted {
         // A job that lists the objects may still find points. A run that began before that job ends would be void, too.
         let reads = [SweepPart::Alone, SweepPart::Names].into_iter().any(|part| {
             let job = state.open_part(vault, part).and_then(|job| state.jobs().get(&job));

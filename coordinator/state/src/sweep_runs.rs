@@ -35,6 +35,8 @@ const STRIKES_MAX: usize = 1024;
 pub(super) const FORGOTTEN_MAX: usize = 10_000;
 /// The upper bound of `min_age`, milliseconds.
 const MIN_AGE_MAX: i64 = 10 * 366 * 24 * 3600 * 1000;
+/// The version that the workers of the first three releases report.
+const FIRST_VERSION: &str = "tresor 0.1.0";
 
 impl State {
     /// Whether garbage collection has ever started in this cluster. If so, workers that do not support pack lists get no jobs.
@@ -80,7 +82,7 @@ impl State {
         let row = self.sweeps.get(&id);
         if let Some(cycle) = row.and_then(|row| row.cycle.as_ref()) {
             let is_paused = row.is_some_and(|row| row.is_paused);
-            if spec.kind == SweepKind::Now && !is_paused && self.may_expedite(cycle) {
+            if spec.kind == SweepKind::Now && !is_paused && self.may_expedite(id, cycle) {
                 return Ok(self.expedite(id, cycle.clone(), spec));
             }
             let beside = format!(": it frees space in vault {name}");
@@ -108,7 +110,13 @@ impl State {
     /// Whether a request for space may take over a run that a full store has blocked.
     ///
     /// ◆ The run must have made its list itself. A former owner's list may name moved data, whose new packs an eviction would take for unused.
-    fn may_expedite(&self, cycle: &SweepRun) -> bool {
+    /// ◆ Workers of the first version also evict old packs to which data have moved. While one exists, the list must name no moved data.
+    fn may_expedite(&self, id: VaultId, cycle: &SweepRun) -> bool {
+        let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
+        let mut workers = self.workers.values().filter(|worker| !worker.removed);
+        if list.is_some_and(|list| list.said.moved > 0) && workers.any(|worker| worker.facts.version == FIRST_VERSION) {
+            return false;
+        }
         let is_full = |failed: &JobFailure| failed.failure.kind == failure::Kind::Full;
         let has_own_list = cycle.has_counted && !cycle.done.is_empty();
         self.clock.form >= OBSERVATIONS_FORM && has_own_list && cycle.failed.as_ref().is_some_and(is_full)
@@ -118,11 +126,11 @@ impl State {
     fn expedite(&mut self, id: VaultId, mut cycle: SweepRun, requested: &SweepSpec) -> Reply {
         let begin = cycle.begin;
         cycle.spec = SweepSpec {
-            kind: requested.kind,
-            ripe: requested.ripe,
-            young: requested.young,
-            ..cycle.spec
+            reuses_marks: cycle.spec.reuses_marks,
+            ..*requested
         };
+        // The marks are older than the request, so a new run follows.
+        cycle.is_void = true;
         cycle.failed = None;
         self.change_sweep(id, |row| row.cycle = Some(cycle));
         Reply::Made(begin)
@@ -174,14 +182,15 @@ impl State {
     /// A user who requested a run expects its condemned packs to be deleted, too. A run in a full store moved nothing, and now has space to.
     fn next_cycle(&self, id: VaultId) -> Option<SweepSpec> {
         let row = self.sweeps.get(&id).filter(|row| !row.is_paused)?;
-        let (spec, list) = (row.cycle.as_ref()?.spec, row.list.as_ref()?);
+        let (cycle, list) = (row.cycle.as_ref()?, row.list.as_ref()?);
+        let spec = cycle.spec;
         let has_struck = list.said.struck.iter().any(|struck| struck.at == list.counted);
         let reuses_marks = row.marks.is_some() && self.given_up_in(id) == 0;
         let kind = SweepKind::Again;
-        let has_evicted = self.clock.form >= OBSERVATIONS_FORM && !self.evicted(id).is_empty();
+        let is_outdated = self.clock.form >= OBSERVATIONS_FORM && (cycle.is_void || !self.evicted(id).is_empty());
         match spec.kind {
-            // The list is older than the eviction, and perhaps older than the request.
-            SweepKind::Now if has_evicted => Some(SweepSpec {
+            // The list is older than the request, or than an eviction.
+            SweepKind::Now if is_outdated => Some(SweepSpec {
                 reuses_marks: false,
                 ..spec
             }),

@@ -232,6 +232,7 @@ pub struct SweepRun {
     /// The pack list is in effect, and the delete step is due.
     pub has_counted: bool,
     /// ◆ Points or damage turned up that the marks did not see. The run's pack list never takes effect.
+    /// If the list is in effect already, a request has expedited the run, and a new run follows.
     pub is_void: bool,
     /// A point was added since the run began, so no later run may reuse its marks.
     pub is_behind: bool,
