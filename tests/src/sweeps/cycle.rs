@@ -75,7 +75,7 @@ pub enum Slow {
     Catalogue,
     /// Its store hears late that objects of this folder are to be deleted.
     Deletes(&'static str),
-    /// It evicts packs first, as in a full store.
+    /// It evicts packs, as in a full store, and is then interrupted.
     Evicts,
 }
 
@@ -286,6 +286,7 @@ impl Cluster {
             cluster.looks_for_newest(&engine.vault).await?;
             if slow == Slow::Evicts {
                 Box::pin(evict(&engine, &work, (&BTreeSet::new(), &Damage::default()), &*cluster)).await?;
+                return Err(WorkerError::Interrupted);
             }
             Box::pin(run_part(&engine, &work, Steering::default())).await
         });

@@ -343,38 +343,51 @@ fn a_point_is_found_although_its_number_is_given_again() {
     assert_eq!(lost, None);
 }
 
+/// A run redirects a point into a pack that no hint names, and evicts packs before it writes the redirect. Returns what is lost.
+async fn evict_before_redirects(is_list_unreadable: bool) -> Option<String> {
+    let cluster = Cluster::new().await;
+    let stage = &cluster.ground.stage;
+    cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+    make_small_packs(&cluster).await;
+    cluster.frees_space(MOVING).await;
+    cluster.hears_of_list().await;
+    // The first copy is condemned, so this backup stores a second one.
+    let duplicate = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+    let before = stage.packs();
+    let unrelated = cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+    let garbage = stage.packs().into_keys().find(|pack| !before.contains_key(pack));
+    cluster.begins_cycle(MOVING).unwrap();
+    while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
+        cluster.does_next().await.unwrap();
+    }
+    forget(&cluster, duplicate);
+    forget(&cluster, unrelated);
+
+    let mut objects = stage.memory.objects().into_iter();
+    let (list, intact) = objects.rfind(|(name, _)| names::parse_list(name).is_some()).unwrap();
+    if is_list_unreadable {
+        stage.memory.replace(&list, "damaged");
+    }
+    let evicting = cluster.begins_part(SweepPart::Delete, Slow::Evicts).unwrap();
+    let ended = evicting.ends().await;
+    assert!(!stage.packs().contains_key(&garbage.unwrap()), "{ended:?}");
+    if stage.memory.objects().contains_key(&list) {
+        stage.memory.replace(&list, intact);
+    }
+    cluster.ends_cycle().await;
+    if let Some(lost) = cluster.loses().await {
+        return Some(lost);
+    }
+    cluster.frees_space(MOVING).await;
+    cluster.loses().await
+}
+
 #[test]
 fn an_eviction_spares_the_targets_of_redirects_that_are_not_written_yet() {
-    needs(Rule::RedirectTarget, async || {
-        let cluster = Cluster::new().await;
-        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
-        make_small_packs(&cluster).await;
-        cluster.frees_space(MOVING).await;
-        cluster.hears_of_list().await;
-        // The first copy is condemned, so this backup stores a second one. The next run redirects the first point there.
-        let duplicate = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
-        let before = cluster.ground.stage.packs();
-        let unrelated = cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
-        let garbage = cluster
-            .ground
-            .stage
-            .packs()
-            .into_keys()
-            .find(|pack| !before.contains_key(pack));
-        cluster.begins_cycle(MOVING).unwrap();
-        while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
-            cluster.does_next().await.unwrap();
-        }
-        forget(&cluster, duplicate);
-        forget(&cluster, unrelated);
+    needs(Rule::RedirectTarget, async || evict_before_redirects(false).await);
+}
 
-        let deleting = cluster.begins_part(SweepPart::Delete, Slow::Evicts).unwrap();
-        deleting.ends().await.unwrap();
-        assert!(!cluster.ground.stage.packs().contains_key(&garbage.unwrap()));
-        if let Some(lost) = cluster.loses().await {
-            return Some(lost);
-        }
-        cluster.frees_space(MOVING).await;
-        cluster.loses().await
-    });
+#[test]
+fn an_eviction_deletes_a_list_that_it_cannot_read() {
+    needs(Rule::RedirectTarget, async || evict_before_redirects(true).await);
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use tresor_proto::damage::Damage;
-use tresor_storage::ids::Writer;
+use tresor_storage::ids::{ListId, Writer};
 use tresor_storage::index::checkpoint::prune;
 use tresor_storage::index::slot::GROUPS;
 use tresor_storage::sweep::{List, PackStatus, read_names};
@@ -67,12 +67,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         });
     };
     if list.id != id {
-        // ◆ Delete the damaged list. If a later read succeeded, its packs would count as gone without any redirect to their moved pieces.
-        engine.check_claim().await?;
-        let kept = objects(engine.vault.backend.as_ref(), &[names::list(id)]).await?;
-        if !kept.is_empty() {
-            return Err(SweepError::Undeletable.into());
-        }
+        delete_damaged_list(engine, id).await?;
     }
     let main = MainStoreTarget::of(engine);
     let names = read_names(&main.here).await?;
@@ -114,6 +109,16 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         }),
         ..SweepJobResult::default()
     })
+}
+
+/// ◆ Deletes a list that could not be read. If a later read succeeded, its packs would count as gone without any redirect to their moved pieces.
+pub(super) async fn delete_damaged_list(engine: &SweepEngine, id: ListId) -> Result<(), WorkerError> {
+    engine.check_claim().await?;
+    let kept = objects(engine.vault.backend.as_ref(), &[names::list(id)]).await?;
+    match kept.is_empty() {
+        true => Ok(()),
+        false => Err(SweepError::Undeletable.into()),
+    }
 }
 
 /// Frees space in a full store: deletes the remaining gone packs of the previous list, and old slot checkpoints.

@@ -26,7 +26,7 @@ use tresor_worker_pipeline::control::ControlError;
 use tresor_worker_pipeline::damage::{is_in, of_packs};
 use tresor_worker_pipeline::error::WorkerError;
 
-use super::delete::MainStoreTarget;
+use super::delete::{MainStoreTarget, delete_damaged_list};
 use super::deleting::{DeletionTarget as _, delete_all, delete_packs, gone, still_needed};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError, in_place, mark};
 
@@ -59,6 +59,13 @@ pub async fn evict(
         ..work.clone()
     };
     let before = engine.list_before(work).await?;
+    if let Some(own) = engine.list.filter(|_| work.step == SweepStep::Delete)
+        && before.as_ref().is_none_or(|read| read.list.id != own.id)
+        && holds(Rule::RedirectTarget)
+    {
+        // ◆ The targets of this list's redirects are unknown, so no later attempt may write those redirects.
+        delete_damaged_list(engine, own.id).await?;
+    }
     // ◆ First adopt the manifests that the log does not know.
     if super::names::read(engine, work, before.as_ref()).await?.is_none() {
         return Ok(true);
@@ -112,7 +119,7 @@ pub async fn evict(
     }
 }
 
-/// The packs to which a list's redirects lead.
+/// The packs to which a list's unwritten redirects lead.
 ///
 /// ◆ Marking cannot follow a redirect that is not written yet. Its target may be an old pack with a duplicate chunk, which no hint names.
 /// The delete step would then redirect a live chunk into an evicted pack, and the only copy would be deleted.
@@ -128,10 +135,11 @@ async fn redirect_targets(vault: &Vault, list: &List, names: &VaultListing) -> R
         while let Some(result) = results.try_next().await.transpose() {
             match result {
                 Ok(StepResult::Moved(moved)) => {
-                    targets.extend(moved.iter().flat_map(Moved::places).map(|new| new.pack));
+                    let unwritten = moved.iter().filter(|moved| !names.moved.contains(&moved.pack));
+                    targets.extend(unwritten.flat_map(Moved::places).map(|new| new.pack));
                 }
                 Ok(_) => {}
-                Err(error) if error.is_missing() && has_all_redirects => break,
+                Err(error) if (error.is_missing() || error.is_unseen()) && has_all_redirects => break,
                 Err(error) => return Err(error.into()),
             }
         }
