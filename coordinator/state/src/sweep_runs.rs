@@ -35,8 +35,6 @@ const STRIKES_MAX: usize = 1024;
 pub(super) const FORGOTTEN_MAX: usize = 10_000;
 /// The upper bound of `min_age`, milliseconds.
 const MIN_AGE_MAX: i64 = 10 * 366 * 24 * 3600 * 1000;
-/// The version that the workers of the first three releases report.
-const FIRST_VERSION: &str = "tresor 0.1.0";
 
 impl State {
     /// Whether garbage collection has ever started in this cluster. If so, workers that do not support pack lists get no jobs.
@@ -82,7 +80,7 @@ impl State {
         let row = self.sweeps.get(&id);
         if let Some(cycle) = row.and_then(|row| row.cycle.as_ref()) {
             let is_paused = row.is_some_and(|row| row.is_paused);
-            if spec.kind == SweepKind::Now && !is_paused && self.may_expedite(id, cycle) {
+            if spec.kind == SweepKind::Now && !is_paused && self.may_expedite(cycle) {
                 return Ok(self.expedite(id, cycle.clone(), spec));
             }
             let beside = format!(": it frees space in vault {name}");
@@ -110,13 +108,7 @@ impl State {
     /// Whether a request for space may take over a run that a full store has blocked.
     ///
     /// ◆ The run must have made its list itself. A former owner's list may name moved data, whose new packs an eviction would take for unused.
-    /// ◆ Workers of the first version also evict old packs to which data have moved. While one exists, the list must name no moved data.
-    fn may_expedite(&self, id: VaultId, cycle: &SweepRun) -> bool {
-        let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
-        let mut workers = self.workers.values().filter(|worker| !worker.removed);
-        if list.is_some_and(|list| list.said.moved > 0) && workers.any(|worker| worker.facts.version == FIRST_VERSION) {
-            return false;
-        }
+    fn may_expedite(&self, cycle: &SweepRun) -> bool {
         let is_full = |failed: &JobFailure| failed.failure.kind == failure::Kind::Full;
         let has_own_list = cycle.has_counted && !cycle.done.is_empty();
         self.clock.form >= OBSERVATIONS_FORM && has_own_list && cycle.failed.as_ref().is_some_and(is_full)

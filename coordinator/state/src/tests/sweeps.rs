@@ -589,12 +589,10 @@ fn a_request_for_space_takes_over_only_a_run_that_a_full_store_blocks() {
         is_urgent: true,
         ..SweepSpec::default()
     };
-    for case @ (kind, is_inherited, (moved, version), is_taken) in [
-        (failure::Kind::Full, false, (0, "tresor 0.1.0"), true),
-        (failure::Kind::Full, false, (1, "tresor 0.2.0"), true),
-        (failure::Kind::Full, false, (1, "tresor 0.1.0"), false),
-        (failure::Kind::Denied, false, (0, "tresor 0.2.0"), false),
-        (failure::Kind::Full, true, (0, "tresor 0.2.0"), false),
+    for case @ (kind, is_inherited, is_taken) in [
+        (failure::Kind::Full, false, true),
+        (failure::Kind::Denied, false, false),
+        (failure::Kind::Full, true, false),
     ] {
         let (mut bench, worker) = Bench::ready();
         for to in 2..=crate::entry::LOG_VERSION {
@@ -602,13 +600,6 @@ fn a_request_for_space_takes_over_only_a_run_that_a_full_store_blocks() {
         }
         bench.strikes(worker);
         bench.refuses(PERSON, begin(now));
-        let state = &mut bench.state;
-        state
-            .sweeps
-            .change(&VAULT, |row| row.list.as_mut().unwrap().said.moved = moved);
-        state
-            .workers
-            .change(&worker, |row| row.facts.version = version.to_owned());
         if is_inherited {
             let list = bench.sweep().list.as_ref().map(|list| list.name);
             bench.state.sweep_under_claim(VAULT, list);

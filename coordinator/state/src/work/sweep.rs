@@ -16,6 +16,9 @@ use crate::State;
 use crate::audit::vault_name;
 use crate::command::{Outcome, SweepKind, SweepPart};
 
+/// The version that the workers of the first three releases report.
+const FIRST_VERSION: &str = "tresor 0.1.0";
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SweepJob {
     /// The index of the entry that began the run.
@@ -56,7 +59,12 @@ impl JobKind for SweepJob {
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
-        sweep(grant.state, grant.vault_id, self.begin, self.part).map(Message::Sweep)
+        let mut work = sweep(grant.state, grant.vault_id, self.begin, self.part)?;
+        if self.part == SweepPart::Delete && would_evict_moved_data(grant) {
+            // This step uses the grace period only to evict. With 0, it evicts only packs that the list calls gone.
+            work.ripe = 0;
+        }
+        Ok(Message::Sweep(work))
     }
 
     fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
@@ -67,6 +75,15 @@ impl JobKind for SweepJob {
         done.owe(state, Vec::new(), swept.counts);
         Ok(AttemptEnding::Done(swept.counts))
     }
+}
+
+/// ◆ In a full store, a worker of the first version also evicts the targets of redirects that it has not written yet.
+fn would_evict_moved_data(grant: &Grant<'_>) -> bool {
+    let state = grant.state;
+    let list = state.sweeps().get(&grant.vault_id).and_then(|row| row.list.as_ref());
+    let attempt = state.jobs().get(&grant.session.job).and_then(|job| job.running());
+    let worker = attempt.and_then(|attempt| state.workers().get(&attempt.worker));
+    list.is_some_and(|list| list.said.moved > 0) && worker.is_none_or(|worker| worker.facts.version == FIRST_VERSION)
 }
 
 fn sweep_text(part: SweepPart) -> &'static str {

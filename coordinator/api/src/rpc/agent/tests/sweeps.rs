@@ -114,6 +114,39 @@ async fn a_cycle_is_done_part_by_part_and_each_hears_what_others_have_put() {
 }
 
 #[tokio::test]
+async fn an_old_worker_evicts_only_gone_packs_if_the_run_has_moved_data() {
+    for (version, moved, ripe) in [("tresor 0.1.0", 1, 0), ("tresor 0.1.0", 0, 7), ("tresor 0.2.0", 1, 7)] {
+        let mut story = Story::with_vault().await;
+        let request = v1::RegisterRequest {
+            life: LIFE.to_vec().into(),
+            host: String::from("w1"),
+            version: version.to_owned(),
+            permits: 4,
+            lists: true,
+            ..Default::default()
+        };
+        Agent::register(&story.service, story.by(story.w1, request))
+            .await
+            .unwrap();
+        let begin = story.begins();
+        for part in [SweepPart::Names, SweepPart::Mark { number: 0 }, SweepPart::List] {
+            let lease = story.part(begin, part).await;
+            let list = (part == SweepPart::List).then(|| v1::ListSaid {
+                moved,
+                ..Default::default()
+            });
+            story.ends_part(&lease, v1::Swept { list, freed: None }).await;
+        }
+        story.node.does(Command::CountList { vault: MAIN, begin });
+        let work = story.part(begin, SweepPart::Delete).await.work;
+        assert!(
+            matches!(&work, Some(WorkMessage::Sweep(work)) if work.ripe == ripe),
+            "{version}, {moved}: {work:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn marks_are_shared_by_items_and_know_what_people_want_to_be_deleted() {
     let mut story = Story::with_vault().await;
     for (name, point) in [("web", 1), ("web", 2), ("db", 3), ("db", 4), ("mail", 5)] {
