@@ -1,5 +1,7 @@
 //! Signals: the first one asks the job to stop cleanly, and the second one ends the process at once.
 
+use std::time::{Duration, Instant};
+
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -76,11 +78,29 @@ async fn wait(mut signals: Interrupts, screen: Screen, cancel: CancellationToken
     end_at_next(signals).await;
 }
 
+/// Whether a signal only repeats the first one. `timeout` sends SIGTERM twice: to its child, and then to the process group.
+fn is_duplicate(signal: ReceivedSignal, since_first: Duration) -> bool {
+    signal == ReceivedSignal::Terminate && since_first < Duration::from_millis(500)
+}
+
 pub async fn end_at_next(mut signals: Interrupts) {
-    signals.next().await;
+    let first = Instant::now();
+    while is_duplicate(signals.next().await, first.elapsed()) {}
     #[expect(
         clippy::disallowed_methods,
         reason = "asked for twice: whatever hangs in an orderly end is not waited for"
     )]
     std::process::exit(i32::from(Code::Interrupted.number()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_immediate_second_sigterm_is_ignored() {
+        assert!(is_duplicate(ReceivedSignal::Terminate, Duration::from_millis(20)));
+        assert!(!is_duplicate(ReceivedSignal::Terminate, Duration::from_secs(1)));
+        assert!(!is_duplicate(ReceivedSignal::Interrupt, Duration::ZERO));
+    }
 }
