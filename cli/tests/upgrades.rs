@@ -85,6 +85,10 @@ fn upgrade_home(release: Release) {
     let image = site.text("web.img");
     let protect = ["item", "protect", "web", &image, "--policy", "nightly"];
     site.json(&[&protect[..], &["--label", "tier=gold"]].concat());
+    if release == SECOND {
+        // This release starts garbage collection if the test machine's disk is nearly full. That condemns the small packs, which ends their reuse.
+        site.json(&["vault", "sweep", "main", "--pause"]);
+    }
     let mut made: Vec<String> = (0..3).map(|time| text(&back_up(&site, time)["point"])).collect();
     site.json(&["point", "hold", &made[0], "--reason", REASON]);
     site.json(&["point", "remove", &made[1]]);
