@@ -26,6 +26,12 @@ pub(super) fn check_bits(field: &str, bits: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// The slots whose bits are set, in order. Almost every commit has an empty bitmap of missing slots, which must cost nothing.
+fn slots_in(bitmap: &[u8]) -> impl Iterator<Item = u16> {
+    let covered = (0..SLOTS).take(bitmap.len() * 8);
+    covered.filter(|slot| bitmap[usize::from(slot / 8)] >> (slot % 8) & 1 == 1)
+}
+
 impl State {
     pub(super) fn grant_slots(&mut self, index: u64, seen: u64, grants: &[(u16, WorkerId)]) -> Result<Reply, Refusal> {
         check_batch("grants", grants)?;
@@ -83,13 +89,10 @@ impl State {
         if !holds(Rule::Slots) {
             return Ok(());
         }
-        for (byte, bits) in used.iter().enumerate() {
-            for bit in (0..8).filter(|bit| bits >> bit & 1 == 1) {
-                let slot = u16::try_from(byte * 8 + bit).expect("at most 4096");
-                match self.slots.get(&slot) {
-                    Some(row) if row.owner_epoch <= slot_map => {}
-                    _ => return Err(Refusal::Moved { slot, session }),
-                }
+        for slot in slots_in(used) {
+            match self.slots.get(&slot) {
+                Some(row) if row.owner_epoch <= slot_map => {}
+                _ => return Err(Refusal::Moved { slot, session }),
             }
         }
         Ok(())
@@ -97,12 +100,7 @@ impl State {
 
     /// Flags slots that lack entries of an ended session. They are granted again and rebuilt from the store, or backups would upload duplicates.
     pub(super) fn note_lacking(&mut self, missing: &[u8]) {
-        let lacking = |slot: &u16| {
-            missing
-                .get(usize::from(slot / 8))
-                .is_some_and(|bits| bits >> (slot % 8) & 1 == 1)
-        };
-        for slot in (0..SLOTS).filter(lacking) {
+        for slot in slots_in(missing) {
             self.slots.change(&slot, |row| row.lacks = true);
         }
     }
@@ -120,5 +118,18 @@ impl State {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bitmap_is_scanned_only_as_far_as_it_reaches() {
+        // The upper bound of a filter is the number of slots that it visits.
+        assert_eq!(slots_in(&[]).size_hint().1, Some(0));
+        assert_eq!(Vec::from_iter(slots_in(&[0b101, 0, 0b1000_0000])), [0, 2, 23]);
+        assert!(slots_in(&[0xff; 513]).eq(0..SLOTS));
     }
 }
