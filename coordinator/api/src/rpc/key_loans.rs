@@ -300,7 +300,8 @@ impl Services {
                     .or_default()
                     .secrets
                     .insert(id, (secret, at_ms + loan_ms));
-                check.loan_end = Some(at.plus(loan_ms as i64));
+                let took_ms = self.clock.monotonic_ms().saturating_sub(at_ms);
+                check.loan_end = Some(at.plus(loan_ms as i64 - took_ms as i64));
             }
             Ok(None) => {}
             Err(error) => {

@@ -64,3 +64,28 @@ async fn a_thousand_leases_cost_four_calls_and_a_revoked_key_is_lent_for_one_mor
     manager.set_fault("");
     assert_eq!(pass(&mut cluster, 1).await, 60);
 }
+
+#[tokio::test]
+async fn a_slow_unwrap_shortens_the_loan_and_its_announced_end_alike() {
+    let mut cluster = Cluster::start();
+    let id = secret_id(MAIN, &[7; 32]);
+    cluster.node.does(Command::Keys {
+        vault: MAIN,
+        change: KeyChange::Import(vec![SlotSecret {
+            id,
+            manager: String::from("test:first"),
+            wrapped: vec![1; 32],
+            pending_since: None,
+        }]),
+    });
+    let services = cluster.service.services.clone();
+    let (check, began_ms) = ((MAIN, id, services.handle.me()), services.clock.monotonic_ms());
+
+    cluster.node.advance(20_000);
+    services.note_unwrap(check, began_ms, Ok(Some([7; 32].into())));
+
+    let now = services.handle.read(|state| services.now(state));
+    let left_ms = services.handle.read(|state| services.loan_ms(state, MAIN));
+    assert_eq!(left_ms, Some(3_580_000));
+    assert_eq!(services.known().key_checks[&check].loan_end, Some(now.plus(3_580_000)));
+}
