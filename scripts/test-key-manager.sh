@@ -134,6 +134,14 @@ if [ "$manager" = pkcs11 ]; then
     done
 fi
 
+# A revocation only warns while the loan lasts. These checks need the full hour, because a busy host takes seconds for each unwrap.
+revoke
+fails WARNING at vault key check
+metric access_ok 0
+fails "key manager $key" at vault key rotate
+metric locked 0
+grant
+
 # From here on, an hour of the loan lasts 32 seconds. A restart makes the worker forget its longer loan.
 crash coordinator worker
 TRESOR_TEST_KEY_CHECK_MS=8000 coordinator
@@ -145,10 +153,8 @@ await "the slow backup runs" holds a '.state == "running"' job show "$slow"
 TRESOR_TEST_KEY_CHECK_MS=8000 alone serve web --key-manager "$key" --listen "$WORK/nbd" >serve.log 2>&1 &
 await "a standalone export runs" test -S nbd
 revoke
-fails WARNING at vault key check
-metric access_ok 0
-fails "key manager $key" at vault key rotate
 await "the loan ends" metric locked 1
+await "the leader notices the revocation" metric access_ok 0
 await "the slow backup stops" holds a '.state != "running"' job show "$slow"
 await "the export ends" test ! -S nbd
 grep 'no longer gives the key' serve.log

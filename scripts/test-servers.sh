@@ -60,4 +60,6 @@ fi
 
 # The key manager for AWS KMS runs it. Debian's version cannot take an endpoint from the environment.
 [ -x "$servers/python/bin/aws" ] || "$servers/python/bin/python" -m pip install --quiet --no-compile --disable-pip-version-check 'awscli>=1.33,<2' boto3
+# Python caches no bytecode under PYTHONDONTWRITEBYTECODE. Each start of moto or aws would then take three times as long.
+"$servers/python/bin/python" -m compileall -qq "$servers/python/lib"
 say "moto $MOTO, aiosmtpd $MAIL and azurite $AZURITE are in $servers"
