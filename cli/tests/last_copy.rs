@@ -11,6 +11,7 @@ use crate::stores::{assert_restores, back_up};
 
 /// The exit code of a refusal.
 const HELD: i32 = 6;
+const VERIFY: [&str; 5] = ["vault", "verify", "main", "--level", "all"];
 
 /// A home whose vault is in the folders `a` and `b`.
 fn two_stores() -> Site {
@@ -69,6 +70,86 @@ fn a_store_goes_only_when_the_other_one_has_its_lost_pack_again() {
     for point in &points {
         assert_restores(&site, point, &[]);
     }
+}
+
+/// Removes store `a` while its disk is unmounted, so that its deletion waits. Meanwhile `damage` strikes, and a verify finds it.
+fn delay_deletion(site: &Site, damage: impl FnOnce()) {
+    rename(site, "a", "unmounted");
+    let delete = ["vault", "store", "remove", "main", "0", "--delete-data", "--yes"];
+    site.says(&delete, 4, &["its disk is mounted"]);
+    damage();
+    site.says(&VERIFY, 3, &["1 recovery point damaged"]);
+    rename(site, "unmounted", "a");
+}
+
+fn lose_pack(site: &Site, store: &str) {
+    std::fs::remove_file(&files(&site.path(store).join("packs"))[0]).unwrap();
+}
+
+/// Flips a bit in the first chunk, which the check before a removal does not read.
+fn corrupt_pack(site: &Site, store: &str) {
+    let pack = &files(&site.path(store).join("packs"))[0];
+    let mut bytes = std::fs::read(pack).unwrap();
+    bytes[1000] ^= 1;
+    std::fs::write(pack, bytes).unwrap();
+}
+
+#[test]
+fn a_delayed_deletion_keeps_a_pack_that_the_log_calls_lost() {
+    for damage in [lose_pack, corrupt_pack] {
+        let site = two_stores();
+        let point = back_up(&site, 1);
+        let before = files(&site.path("a/packs"));
+        delay_deletion(&site, || damage(&site, "b"));
+
+        // The command first resumes the deletion.
+        let remove = ["vault", "store", "remove", "main", "0", "--yes"];
+        site.says(&remove, HELD, &["last intact copy"]);
+        assert_eq!(files(&site.path("a/packs")), before);
+        site.says(&["vault", "store", "list", "main"], 0, &["so it is not emptied"]);
+
+        site.json(&["vault", "store", "fill", "main", "0"]);
+        site.says(&VERIFY, 0, &["repaired 1 damaged object"]);
+        // Without a running node, the next backup starts the resync.
+        back_up(&site, 2);
+        site.says(
+            &[&remove[..], &["--delete-data"]].concat(),
+            0,
+            &["its data are deleted"],
+        );
+        assert_restores(&site, &point, &[]);
+    }
+}
+
+#[test]
+fn the_same_damage_in_both_stores_stops_no_deletion() {
+    for damage in [lose_pack, corrupt_pack] {
+        let site = two_stores();
+        back_up(&site, 1);
+        delay_deletion(&site, || {
+            damage(&site, "b");
+            damage(&site, "unmounted");
+        });
+        let resumed = site.run(&["vault", "store", "remove", "main", "0", "--delete-data", "--yes"]);
+        assert!(files(&site.path("a")).is_empty(), "{resumed}");
+    }
+}
+
+#[test]
+fn a_drained_store_stays_while_a_point_is_damaged_in_the_other_one() {
+    let site = two_stores();
+    let point = back_up(&site, 1);
+    site.json(&["vault", "store", "drain", "main", "0"]);
+    rename(&site, "a", "unmounted");
+    lose_pack(&site, "b");
+    site.run(&VERIFY);
+    rename(&site, "unmounted", "a");
+    site.says(
+        &["vault", "store", "remove", "main", "0", "--yes"],
+        HELD,
+        &["last intact copy"],
+    );
+    assert_restores(&site, &point, &[]);
 }
 
 #[test]
@@ -421,6 +502,11 @@ fn whatever_happens_to_the_stores_one_whole_copy_stays_or_the_user_is_told() {
             > 0,
         "no store ever left"
     );
+}
+
+#[test]
+fn a_loss_that_a_backup_reports_stops_a_delayed_deletion() {
+    play(1_798_832_923_000_058);
 }
 
 #[test]

@@ -27,6 +27,9 @@ impl State {
         has_passed: &dyn Fn(u16) -> bool,
     ) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
+        if !is_lost {
+            self.check_no_repair_source(id, store)?;
+        }
         if !store.stays() {
             // ◆ The store is already marked for deletion. But the job may have refused to delete, because the others have lost something since.
             if !is_lost && store.heard.is_some() && !row.others(number).any(|(other, _)| has_passed(other)) {
@@ -61,6 +64,19 @@ impl State {
     /// Whether the log believes that a store can restore a point completely.
     pub(crate) fn is_believed_in(&self, id: VaultId, number: u16, point: PointId) -> bool {
         self.points.get(&point).is_some_and(|row| !row.harmed) && self.restores(id, number, point)
+    }
+
+    /// ◆ The log marks a point as damaged without asking a drained or removed store, and a check excuses marked points.
+    /// So such a store may have the only intact copy, although the others pass their checks.
+    fn check_no_repair_source(&self, id: VaultId, store: &Store) -> Result<(), Refusal> {
+        let has_damaged_points = self.views.harmed_in.get(&id).is_some_and(|points| !points.is_empty());
+        if store.takes() || store.heard.is_none() || !has_damaged_points {
+            return Ok(());
+        }
+        Err(Refusal::held(format!(
+            "store {} may have the last intact copy of damaged points; bring it back with `tresor vault store fill` and verify the vault, or say that it is lost",
+            store.url
+        )))
     }
 
     /// Checks that the other stores suffice, not counting unreachable or damaged ones.

@@ -1,19 +1,26 @@
 //! Checks that one store alone can restore the points, before another replica is removed.
 //!
 //! ◆ The log knows only what was written. Since then the store may have been emptied, thinned out by an expiry rule, or unmounted.
-//! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It reads no chunks and writes nothing.
+//! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It writes nothing.
+//! It reads chunks only before a deletion, and only from packs with known damage.
 
 use std::sync::Arc;
 
-use tresor_storage::backend::Backend;
+use futures::TryStreamExt as _;
+use tresor_proto::damage::Damage;
+use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::bounds::PACK_MAX;
+use tresor_storage::ids::PackId;
 use tresor_storage::keys::Unlock;
+use tresor_storage::pack::PackShape;
 use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::names;
 use tresor_storage::vault::revisions::open_keys;
 use tresor_storage::verify::{self, Options, Report, Scope, Target};
+use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::ids::hex;
+use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::level::Level;
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::damage::is_in;
@@ -49,7 +56,13 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
         let lacking = async {
             let vault = job.open_vault().await?;
             let report = examine(job, &vault, other).await?;
-            first_lacking(&vault, &report, place.as_ref()).await
+            let pair = StorePair {
+                vault: vault.vault.id,
+                staying: backend_of(&vault, other)?.as_ref(),
+                leaving: place.as_ref(),
+                damage: vault.damage.with(&other.damage),
+            };
+            job.unless_stopped(pair.first_lacking(&report)).await
         };
         why = match Box::pin(lacking).await {
             Ok(None) => return Ok(()),
@@ -61,30 +74,85 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     Err(last_copy(why))
 }
 
-/// Finds a needed object that the examined store lacks and `leaving` has. Ignores packs that no store has intact.
-async fn first_lacking(vault: &JobVault, report: &Report, leaving: &dyn Backend) -> Result<Option<String>, JobError> {
-    if report.findings_more > 0 {
-        return Ok(Some(format!("more than {} objects", report.findings.len())));
-    }
-    for finding in report.findings.iter().filter(|finding| !finding.harms.is_empty()) {
-        let pack = names::parse_pack(&finding.object);
-        if pack.is_some_and(|pack| is_in(&vault.damage, pack)) {
-            continue;
+/// A store that stays, and the store that will be emptied.
+struct StorePair<'a> {
+    vault: VaultId,
+    staying: &'a dyn Backend,
+    leaving: &'a dyn Backend,
+    /// Known damage in the staying store.
+    ///
+    /// ◆ It says nothing about the leaving store. The log does not count a drained or removed store, so it calls a pack lost that is intact there.
+    damage: Damage,
+}
+
+impl StorePair<'_> {
+    /// Describes an object that the staying store needs from the leaving one. `report` is the verify of the staying store.
+    async fn first_lacking(&self, report: &Report) -> Result<Option<String>, Error> {
+        if report.findings_more > 0 {
+            return Ok(Some(format!("more than {} objects", report.findings.len())));
         }
-        // The pack's data may have been moved. Then the other store lacks the object that redirects to the new location.
-        for name in std::iter::once(finding.object.clone()).chain(pack.map(names::moved)) {
-            if is_there(leaving, &name).await? {
-                return Ok(Some(name));
+        for finding in report.findings.iter().filter(|finding| !finding.harms.is_empty()) {
+            let pack = names::parse_pack(&finding.object);
+            let is_known = pack.is_some_and(|pack| is_in(&self.damage, pack));
+            // The pack's data may have been moved. Then the other store lacks the object that redirects to the new location.
+            for name in std::iter::once(finding.object.clone()).chain(pack.map(names::moved)) {
+                if is_known && is_there(self.staying, &name).await? {
+                    // Both stores may have the same damage. The comparison below decides that.
+                    continue;
+                }
+                if is_there(self.leaving, &name).await? {
+                    return Ok(Some(name));
+                }
             }
         }
+        let repairable = self.first_repairable().await?;
+        Ok(repairable.map(|name| format!("an intact copy of {name}")))
     }
-    Ok(None)
+
+    /// Compares both copies of each pack with known damage. The verify reads no chunks, so it misses most of that damage.
+    async fn first_repairable(&self) -> Result<Option<String>, Error> {
+        if self.damage.is_empty() {
+            return Ok(None);
+        }
+        let mut listing = self.leaving.list(names::PACKS);
+        while let Some(object) = listing.try_next().await.doing(|| format!("list {}", names::PACKS))? {
+            if let Some(pack) = names::parse_pack(&object.name)
+                && is_in(&self.damage, pack)
+                && self
+                    .may_repair(pack)
+                    .await
+                    .doing(|| format!("compare {}", object.name))?
+            {
+                return Ok(Some(object.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the staying copy is damaged, and the leaving copy differs. Even a damaged copy may have the frames that the other lacks.
+    async fn may_repair(&self, pack: PackId) -> Result<bool, BackendError> {
+        let name = names::pack(pack);
+        let staying = match self.staying.read(&name, PACK_MAX).await {
+            // The verify has reported each missing pack that a point needs.
+            Err(BackendError::NotFound(..)) => return Ok(false),
+            read => read?,
+        };
+        let (vault, bytes) = (self.vault, staying.clone());
+        let checked = tokio::task::spawn_blocking(move || PackShape::check(vault, pack, &bytes)).await;
+        let is_intact = matches!(checked, Ok(Ok(_)));
+        Ok(!is_intact && self.leaving.read(&name, PACK_MAX).await? != staying)
+    }
+}
+
+fn backend_of<'a>(vault: &'a JobVault, store: &VaultStore) -> Result<&'a Arc<dyn Backend>, JobError> {
+    let member = vault.vault.copies().and_then(|copies| copies.member(store.number));
+    let member = member.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", store.number)))?;
+    Ok(&member.backend)
 }
 
 async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Report, JobError> {
-    let member = vault.vault.copies().and_then(|copies| copies.member(store.number));
-    let member = member.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", store.number)))?;
-    let backend = member.backend.as_ref();
+    let shared = backend_of(vault, store)?;
+    let backend = shared.as_ref();
     let (_, hash) = job.unless_stopped(open_header(backend, &store.url)).await?;
     if hash != vault.header_hash {
         return Err(JobError::Header {
@@ -107,7 +175,7 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Repo
         ..verifying::expect(Scope::Vault, &logged)
     };
     job.enter(Stage::Verifying);
-    let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
+    let there = Arc::new(vault.vault.in_store(Arc::clone(shared)));
     let target = verifying::surveyed(job, Target::opened(there, None), &store.url).await?;
     // ◆ Batches read the job's own store. A job that empties a store examines the others.
     let is_own = matches!(job.lease.work, Work::Store(work) if work.store == store.number);
