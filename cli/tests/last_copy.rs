@@ -108,10 +108,17 @@ fn a_delayed_deletion_keeps_a_pack_that_the_log_calls_lost() {
         assert_eq!(files(&site.path("a/packs")), before);
         site.says(&["vault", "store", "list", "main"], 0, &["so it is not emptied"]);
 
+        site.says(
+            &["vault", "store", "remove", "main", "0", "--lost"],
+            2,
+            &["leaves 1 recovery point damaged"],
+        );
+
         site.json(&["vault", "store", "fill", "main", "0"]);
+        // Without a running node, the next backup starts the resync. That repairs nothing in the other store.
+        site.json(&["backup", &site.file("other.img", noise(2, 4096))]);
+        site.says(&remove, HELD, &["last intact copy", "vault verify"]);
         site.says(&VERIFY, 0, &["repaired 1 damaged object"]);
-        // Without a running node, the next backup starts the resync.
-        back_up(&site, 2);
         site.says(
             &[&remove[..], &["--delete-data"]].concat(),
             0,
@@ -149,6 +156,36 @@ fn a_drained_store_stays_while_a_point_is_damaged_in_the_other_one() {
         HELD,
         &["last intact copy"],
     );
+    assert_restores(&site, &point, &[]);
+}
+
+#[test]
+fn a_removed_store_stays_after_a_restore_has_met_corruption_in_the_other_one() {
+    let site = two_stores();
+    back_up(&site, 1);
+    rename(&site, "a", "unmounted");
+    let remove = ["vault", "store", "remove", "main", "0", "--yes"];
+    site.says(&[&remove[..], &["--delete-data"]].concat(), 4, &["its disk is mounted"]);
+    corrupt_pack(&site, "b");
+    site.says(&["restore", "web", "--to", &site.text("back.img")], 3, &["damaged"]);
+    rename(&site, "unmounted", "a");
+    site.says(&remove, HELD, &["last intact copy"]);
+}
+
+#[test]
+fn a_store_stays_if_it_was_unmounted_when_its_point_was_marked_as_damaged() {
+    let site = two_stores();
+    site.json(&["vault", "store", "add", "main", &site.url("c"), "--yes"]);
+    let point = back_up(&site, 1);
+    site.says(&VERIFY, 0, &[]);
+    rename(&site, "a", "unmounted");
+    lose_pack(&site, "b");
+    site.json(&["vault", "store", "remove", "main", "2", "--lost", "--yes"]);
+    rename(&site, "unmounted", "a");
+    let remove = ["vault", "store", "remove", "main", "0", "--yes"];
+    site.says(&remove, HELD, &["last intact copy of point", &point.0]);
+    site.says(&VERIFY, 0, &[]);
+    site.says(&remove, 0, &[]);
     assert_restores(&site, &point, &[]);
 }
 

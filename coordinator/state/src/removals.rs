@@ -27,9 +27,6 @@ impl State {
         has_passed: &dyn Fn(u16) -> bool,
     ) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
-        if !is_lost {
-            self.check_no_repair_source(id, store)?;
-        }
         if !store.stays() {
             // ◆ The store is already marked for deletion. But the job may have refused to delete, because the others have lost something since.
             if !is_lost && store.heard.is_some() && !row.others(number).any(|(other, _)| has_passed(other)) {
@@ -38,12 +35,16 @@ impl State {
                     store.url
                 )));
             }
+            if !is_lost {
+                self.check_no_repair_source(id, number, store)?;
+            }
             return Ok(Vec::new());
         }
         let points = self.check_loss(id, number, is_lost)?;
         // A new store that no copy job has reached has nothing.
         if !is_lost && store.heard.is_some() {
             self.check_sound_others(id, row, (number, store), has_passed)?;
+            self.check_no_repair_source(id, number, store)?;
         }
         Ok(points)
     }
@@ -66,15 +67,48 @@ impl State {
         self.points.get(&point).is_some_and(|row| !row.harmed) && self.restores(id, number, point)
     }
 
-    /// ◆ The log marks a point as damaged without asking a drained or removed store, and a check excuses marked points.
-    /// So such a store may have the only intact copy, although the others pass their checks.
-    fn check_no_repair_source(&self, id: VaultId, store: &Store) -> Result<(), Refusal> {
-        let has_damaged_points = self.views.harmed_in.get(&id).is_some_and(|points| !points.is_empty());
-        if store.takes() || store.heard.is_none() || !has_damaged_points {
+    /// The damaged points of which this store may have the only intact copy.
+    #[doc(hidden)]
+    pub fn repairable_from(&self, id: VaultId, number: u16) -> impl Iterator<Item = PointId> {
+        let damaged = self.views.harmed_in.get(&id);
+        damaged
+            .filter(|_| self.may_repair(id, number))
+            .into_iter()
+            .flatten()
+            .copied()
+    }
+
+    /// Whether the vault has known damage that nothing has tried to repair from this store.
+    ///
+    /// ◆ The log calls data lost without asking a store that is out of sync, and a check excuses that loss.
+    /// A resync compares only names. Only a later verify that reads another store repairs it from this one.
+    fn may_repair(&self, id: VaultId, number: u16) -> bool {
+        let Ok((row, store)) = self.store(id, number) else {
+            return false;
+        };
+        let others = || row.others(number).map(|(_, other)| other);
+        let has_damage = self.points_in(id).harmed > 0
+            || !self.evicted(id).covers(&self.known_damage(id))
+            || others().all(|other| !other.damage.is_empty());
+        let has_tried = |other: &Store| {
+            let mut verifies = other.looks.iter().filter(|look| look.level.reads());
+            // A replacement was filled with the intact packs of this store.
+            store.counts() && other.replaces == Some(number)
+                || verifies.any(|look| look.verified.job.0 > store.stands_since())
+        };
+        store.heard.is_some() && has_damage && !others().any(has_tried)
+    }
+
+    fn check_no_repair_source(&self, id: VaultId, number: u16, store: &Store) -> Result<(), Refusal> {
+        if !self.may_repair(id, number) {
             return Ok(());
         }
+        let next_step = match store.takes() {
+            true => "run `tresor vault verify --level all` when the store is in sync",
+            false => "bring it back with `tresor vault store fill`",
+        };
         Err(Refusal::held(format!(
-            "store {} may have the last intact copy of damaged points; bring it back with `tresor vault store fill` and verify the vault, or say that it is lost",
+            "store {} may have the last intact copy of damaged data; {next_step}, or say that it is lost",
             store.url
         )))
     }

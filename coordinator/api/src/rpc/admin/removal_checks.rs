@@ -137,6 +137,40 @@ impl Services {
         Ok(())
     }
 
+    /// ◆ Refuses to remove a store that restores a point which the `remaining` stores cannot restore.
+    ///
+    /// Their checks excuse a point that is marked as damaged. But the leaving store may have been unreachable when that mark was set.
+    pub(super) async fn refuse_only_intact_copy(
+        &self,
+        caller: &Caller,
+        key: &IdempotencyKey,
+        remaining: &StoreChecks,
+        leaving: u16,
+    ) -> Answer<()> {
+        let Some(vault) = remaining.vault.filter(|_| !remaining.jobs.is_empty()) else {
+            return Ok(());
+        };
+        let url = self.handle.read(|state| {
+            let store = state.stores().get(&vault)?.stores.get(&leaving)?;
+            (store.stays() && state.points_in(vault).harmed > 0).then(|| store.url.clone())
+        });
+        let Some(url) = url else { return Ok(()) };
+        let needed = self.whole_nowhere(remaining, leaving)?;
+        if needed.is_empty() {
+            return Ok(());
+        }
+        let own = self.check_stores(caller, key, vault, vec![leaving]).await?;
+        let damaged_there = BTreeSet::from_iter(self.whole_nowhere(&own, leaving)?);
+        let may_be_intact = |point: &&PointId| !own.has_ended_well(leaving) || !damaged_there.contains(point);
+        match needed.iter().find(may_be_intact) {
+            Some(point) => Err(Refused::held(
+                format!("store {url} may have the last intact copy of point {point}, so nothing was changed"),
+                "repair the other stores with `tresor vault verify --level all`, or say that the store is lost",
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Points that the log would keep without store `lost`, although no checked store can restore them.
     pub(super) fn whole_nowhere(&self, checked: &StoreChecks, lost: u16) -> Answer<Vec<PointId>> {
         let mut harmed: BTreeMap<u16, BTreeSet<PointId>> = BTreeMap::new();

@@ -271,11 +271,16 @@ impl Services {
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
-        let damaged = if message.lost {
-            self.whole_nowhere(&checked, store)?
-        } else {
-            Vec::new()
-        };
+        if !message.lost {
+            self.refuse_only_intact_copy(caller, &key, &checked, store).await?;
+            return Ok((checked, Vec::new()));
+        }
+        let mut damaged = self.whole_nowhere(&checked, store)?;
+        // The checks read no chunks, so they miss corruption that a verify has found.
+        self.handle
+            .read(|state| damaged.extend(state.repairable_from(vault, store)));
+        damaged.sort_unstable();
+        damaged.dedup();
         Ok((checked, damaged))
     }
 
