@@ -81,7 +81,7 @@ impl State {
     /// Whether the vault has known damage that nothing has tried to repair from this store.
     ///
     /// ◆ The log calls data lost without asking a store that is out of sync, and a check excuses that loss.
-    /// A resync compares only names. Only a later verify that reads another store repairs it from this one.
+    /// This store's own resync repairs no other store. A later verify that reads another store repairs it from this one.
     fn may_repair(&self, id: VaultId, number: u16) -> bool {
         let Ok((row, store)) = self.store(id, number) else {
             return false;
@@ -92,9 +92,9 @@ impl State {
             || others().all(|other| !other.damage.is_empty());
         let has_tried = |other: &Store| {
             let mut verifies = other.looks.iter().filter(|look| look.level.reads());
-            // A replacement was filled with the intact packs of this store.
-            store.counts() && other.replaces == Some(number)
-                || verifies.any(|look| look.verified.job.0 > store.stands_since())
+            // A store that came in sync after this one has received this one's intact packs.
+            let is_filled_later = other.stands_since() >= store.stands_since() || other.replaces == Some(number);
+            store.counts() && is_filled_later || verifies.any(|look| look.verified.job.0 > store.stands_since())
         };
         store.heard.is_some() && has_damage && !others().any(has_tried)
     }

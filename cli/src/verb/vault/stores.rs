@@ -423,6 +423,8 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
                 format!(" It leaves {} damaged.", human::many(count as usize, "recovery point"))
             }
         };
+        app.screen
+            .say("a lost store can no longer repair corrupt data in the other stores");
         let question = format!("This takes store {store} out of vault {name}, and gives up {count}.{also} Go on?");
         confirm(&app.screen, false, &question)?;
     }
