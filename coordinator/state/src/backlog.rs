@@ -219,6 +219,37 @@ impl State {
         rows.filter(move |row| store.is_some_and(|store| lacks((number, store), *row)))
     }
 
+    /// The rows of [`Self::owed_to`] for the copy job that runs in `session`.
+    ///
+    /// ◆ The log drops a store's backlog when the store is doubted or drained. A job that began earlier would not notice the gap.
+    /// It would publish points without their parents' packs. Without any row, it would consider the store up to date.
+    /// So it gets the row of a pack list that it cannot know. Workers of every version end there, without a failure that would delay the resync.
+    #[doc(hidden)]
+    pub fn owed_to_session(
+        &self,
+        (vault, number): (VaultId, u16),
+        session: SessionId,
+        after: u64,
+    ) -> impl Iterator<Item = (u64, BacklogRow)> {
+        let is_complete = self.store(vault, number).is_ok_and(|(_, store)| match store.standing {
+            ReplicaState::Counts { .. } => true,
+            ReplicaState::Doubted { at, .. } => at < session.0,
+            ReplicaState::Drained | ReplicaState::Going => false,
+        });
+        let unknown_list = BacklogRow {
+            at: self.clock.now,
+            cluster: self.cluster_in(vault),
+            session,
+            points: Vec::new(),
+            placed: ObjectPlacement::default(),
+            bytes: 0,
+            is_list: true,
+        };
+        let rows = self.owed_to(vault, number, after).take_while(move |_| is_complete);
+        let rows = rows.map(|(index, row)| (index, row.clone()));
+        rows.chain((!is_complete).then_some((u64::MAX, unknown_list)))
+    }
+
     /// A store's replication lag. In a store that needs a resync, all points count as missing.
     pub fn behind(&self, vault: VaultId, number: u16) -> ReplicationLag {
         let mut behind = ReplicationLag::default();

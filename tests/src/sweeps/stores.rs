@@ -96,8 +96,8 @@ pub(super) fn pack_id(name: PackName) -> PackId {
 }
 
 /// The next rows that a store lacks after an entry, `max` at most.
-fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -> Vec<LeaseBacklogRow> {
-    let rows = state.owed_to(vault, store, after).take(max);
+fn owed(state: &State, target: (VaultId, u16), lease: Lease, after: u64, max: usize) -> Vec<LeaseBacklogRow> {
+    let rows = state.owed_to_session(target, lease.session.session, after).take(max);
     let rows = rows.map(|(index, row)| {
         let part = |put: &PartUpload| Put {
             writer: Writer::new(ClusterId(row.cluster), row.session, PartId(put.part)),
@@ -461,7 +461,7 @@ impl CopyPort for Port {
             return Err(ControlError::Unanswered(String::from("no coordinator answers")));
         }
         let of = (self.vault(), self.store);
-        let rows = self.cluster.log.read(|state| owed(state, of, after, max));
+        let rows = self.cluster.log.read(|state| owed(state, of, self.lease, after, max));
         self.rows.store(max - rows.len(), Ordering::Relaxed);
         Ok(rows)
     }

@@ -543,6 +543,11 @@ fn no_point_is_lost_with_the_only_store_that_has_the_newest_list() {
 }
 
 #[test]
+fn a_copy_job_that_began_before_a_doubt_publishes_no_incomplete_point() {
+    run_at_once(Box::pin(live(1_798_842_976_000_003)));
+}
+
+#[test]
 fn helpers_fill_a_new_store_and_work_off_its_backlog() {
     run_at_once(Box::pin(async {
         let (cluster, mut random) = (Cluster::new().await, Random::seeded(1));

@@ -47,6 +47,7 @@ impl Copier<'_> {
                 let last = step.last().map_or(after, |row| row.index);
                 if step.iter().any(|row| row.is_list && !self.knows_list(row.index)) {
                     // The next lease includes this pack list. Progress so far is already reported.
+                    // ◆ The coordinator also sends such a row after it has dropped this store's backlog.
                     return Ok(());
                 }
                 self.bring(&step, &mut seen).await?;

@@ -181,13 +181,13 @@ impl AgentService {
         let handle = &self.services.handle;
         handle.barrier().await?;
         let rows = handle.read(|state| {
-            let (row, _) = own_attempt(state, worker, job, epoch)?;
+            let (row, attempt) = own_attempt(state, worker, job, epoch)?;
             let no_copy = || Refused::invalid("id", "is not the lease of a replication job");
-            let (vault, store) = row.copies_to().ok_or_else(no_copy)?;
+            let target = row.copies_to().ok_or_else(no_copy)?;
             let mut bytes = 0;
             let mut rows = Vec::new();
-            for (index, row) in state.owed_to(vault, store, request.after) {
-                let row = owed_row(state, index, row);
+            for (index, row) in state.owed_to_session(target, attempt.session, request.after) {
+                let row = owed_row(state, index, &row);
                 bytes += row.encoded_len();
                 rows.push(row);
                 if bytes >= OWED_BYTES {

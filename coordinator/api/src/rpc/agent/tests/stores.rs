@@ -147,6 +147,34 @@ async fn a_copy_job_hears_what_its_store_lacks_and_says_how_far_it_is() {
 }
 
 #[tokio::test]
+async fn a_copy_job_is_told_to_end_once_the_log_has_dropped_its_backlog() {
+    let doubt = Command::DoubtStore {
+        vault: MAIN,
+        store: 1,
+        why: String::from("it was rolled back"),
+        damage: tresor_proto::damage::Damage::default(),
+    };
+    let drain = Command::SetStore {
+        vault: MAIN,
+        store: 1,
+        change: tresor_coordinator_state::command::StoreChange::Drained(true),
+    };
+    for command in [doubt, drain] {
+        let mut story = Story::with_vault().await;
+        story.point("web", 1).await;
+        story.adds_store();
+        story.compares().await;
+        story.backs_up_to(2, &[0]).await;
+        let lease = story.copy_lease().await;
+        story.node.does(command);
+        story.backs_up_to(3, &[0]).await;
+        let rows = story.owed(&lease, 0).await;
+        let rows: Vec<_> = rows.iter().map(|row| (row.index, row.list, row.points.len())).collect();
+        assert_eq!(rows, [(u64::MAX, true, 0)]);
+    }
+}
+
+#[tokio::test]
 async fn who_writes_to_the_last_of_several_stores_still_hears_of_it() {
     let mut story = Story::with_vault().await;
     story.adds_store();
