@@ -52,6 +52,8 @@ pkcs11)
     mkdir tokens
     echo "directories.tokendir = $WORK/tokens" >"$SOFTHSM2_CONF"
     softhsm2-util --init-token --free --label backups --pin pin-of-tresor --so-pin 5678
+    # SoftHSM rewrites its token file at each login, and a concurrent process then finds no token. So all calls take a lock.
+    pkcs11-tool() { flock "$SOFTHSM2_CONF" pkcs11-tool "$@"; }
     admin() { pkcs11-tool --module "$PKCS11_MODULE" --token-label backups --login --pin "$@"; }
     admin pin-of-tresor --keygen --key-type AES:32 --id 01 --sensitive
     grant() { admin another --change-pin --new-pin pin-of-tresor; }
@@ -59,6 +61,7 @@ pkcs11)
     rotate() { admin pin-of-tresor --keygen --key-type AES:32 --id 02 --sensitive && key=pkcs11:backups/02; }
     retire() { admin pin-of-tresor --delete-object --type secrkey --id 01; }
     echo PKCS11_PIN=pin-of-tresor >managers/pkcs11.env
+    declare -f pkcs11-tool >>managers/pkcs11.env
     key=pkcs11:backups/01
     ;;
 esac
