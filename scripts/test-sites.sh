@@ -206,7 +206,8 @@ buckets() {
     at b recovery failover shop --now --yes
     has b db 1
     has b db 2
-    at b --vault shop backup --item db
+    # The command is refused while a scheduled backup of the plan runs.
+    await "a backup works without the other site" at b --vault shop backup --item db
     await "the new point is locked" holds b '.immutable_until | length > 0' point show db
 }
 
