@@ -27,6 +27,8 @@ const EVERY: Duration = Duration::from_secs(30);
 const REST: u32 = 20;
 /// How often the worker looks for new definitions between scans. It costs one `stat`.
 const DEFINITIONS_POLL: Duration = Duration::from_millis(250);
+/// How long a scan waits before it reports that a VM is gone. OpenStack undefines a VM and defines it again at each start.
+const REDEFINITION_GRACE: Duration = Duration::from_secs(1);
 /// libvirt's reasons for a pause during a migration. The target's disks are incomplete then, and the migration may still fail.
 const IN_TRANSITION: [&str; 5] = ["migrating", "starting up", "post-copy", "post-copy failed", "unknown"];
 
@@ -63,7 +65,12 @@ pub async fn report_scans(
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let (begun, defined_at) = (Instant::now(), hypervisor.definitions_changed_at());
-        match look(&config, &mut known, &mut in_images).await {
+        let mut waited = Duration::ZERO;
+        let grace = async {
+            tokio::time::sleep(REDEFINITION_GRACE).await;
+            waited = REDEFINITION_GRACE;
+        };
+        match scan(&config, &mut known, &mut in_images, grace).await {
             Ok(()) => {
                 scanned(Ok(known.values().map(|seen| word(&seen.state)).collect()));
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
@@ -92,7 +99,7 @@ pub async fn report_scans(
                 continue;
             }
         }
-        let took = begun.elapsed();
+        let took = begun.elapsed().saturating_sub(waited);
         tokio::select! {
             () = tokio::time::sleep(EVERY.max(took * REST)) => {}
             () = changed.notified() => {}
@@ -133,16 +140,36 @@ fn word(state: &VmRunState) -> &'static str {
     }
 }
 
-/// Scans all VMs. A VM that does not answer keeps its last known state.
-async fn look(
+/// Scans all VMs. If a known VM is missing, the scan awaits `grace` and looks for that VM once more.
+pub(super) async fn scan(
     config: &MachineConfig,
     known: &mut BTreeMap<MachineId, DiscoveredVm>,
     in_images: &mut BTreeMap<MachineId, ImageBitmapCache>,
+    grace: impl Future<Output = ()>,
 ) -> Result<(), HypervisorError> {
-    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
-    let machines = hypervisor.machines().await?;
+    let mut missing = Vec::from_iter(known.keys().copied());
+    let machines = config.hypervisor.machines().await?;
     known.retain(|machine, _| machines.contains(machine));
     in_images.retain(|machine, _| machines.contains(machine));
+    refresh(config, machines, known, in_images).await;
+    missing.retain(|machine| !known.contains_key(machine));
+    if !missing.is_empty() {
+        grace.await;
+        let mut redefined = config.hypervisor.machines().await?;
+        redefined.retain(|machine| missing.contains(machine));
+        refresh(config, redefined, known, in_images).await;
+    }
+    Ok(())
+}
+
+/// Updates what is known of `machines`. A VM that does not answer keeps its last known state.
+async fn refresh(
+    config: &MachineConfig,
+    machines: Vec<MachineId>,
+    known: &mut BTreeMap<MachineId, DiscoveredVm>,
+    in_images: &mut BTreeMap<MachineId, ImageBitmapCache>,
+) {
+    let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     for machine in machines {
         match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
             Ok((mut seen, domain)) => {
@@ -169,7 +196,6 @@ async fn look(
             }
         }
     }
-    Ok(())
 }
 
 pub(super) async fn see(

@@ -1,7 +1,11 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+use std::sync::Arc;
+
 use super::*;
+use crate::live::guard::client::Guards;
 use crate::live::guard::lock::Lock;
-use crate::live::{Bitmaps, bitmaps, discover, janitor};
+use crate::live::secrets::SecretFolders;
+use crate::live::{Bitmaps, LiveConfig, MachineConfig, bitmaps, discover, janitor};
 
 const WEB: &str = "4dea22b3-1d52-d8f3-2516-782e98ab3fa0";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -313,6 +317,71 @@ esac"#
             .unwrap();
         assert_eq!((seen.state, seen.bytes, seen.disks), (known, 4096, 2));
         assert!(!played.said().concat().contains("qemu-monitor-command"));
+    }
+}
+
+#[derive(Debug)]
+struct NoGuards;
+
+#[async_trait]
+impl Guards for NoGuards {
+    async fn start(&self) -> std::io::Result<tokio::net::UnixStream> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+}
+
+fn config_for_scans(virsh: Virsh, folder: &std::path::Path) -> MachineConfig {
+    let host = LiveConfig {
+        hypervisor: Some(Arc::new(virsh)),
+        guards: Arc::new(NoGuards),
+        folders: folder.join("run"),
+        scratch: None,
+        scratch_free: 0,
+        job_max: LIMIT,
+        freeze_max: None,
+        bitmaps: Bitmaps::Memory,
+        secrets: SecretFolders {
+            given: folder.join("given"),
+            own: folder.join("secrets"),
+        },
+        shared: folder.join("shared"),
+        providers: folder.join("providers"),
+        offers: folder.join("offers"),
+    };
+    host.libvirt().unwrap()
+}
+
+#[tokio::test]
+async fn a_scan_keeps_a_vm_that_is_undefined_and_defined_again() {
+    for (undefined_before, is_defined_again) in [("list", true), ("dumpxml", true), ("list", false)] {
+        let Played { folder, virsh } = Played::new(&format!(
+            r#"cd "$(dirname "$said")"
+[ -e "before-$1" ] && mv "before-$1" undefined
+[ -e undefined ] && {{ [ "$1" = list ]; exit; }}
+case $1 in
+list) echo {WEB} ;;
+domstate) echo 'shut off (shutdown)' ;;
+dumpxml) echo "<domain><name>web</name><uuid>{WEB}</uuid><devices/></domain>" ;;
+esac"#
+        ));
+        let config = config_for_scans(virsh, folder.path());
+        let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
+        let grace = async { panic!("the scan waits although no VM is missing") };
+        discover::scan(&config, &mut known, &mut in_images, grace)
+            .await
+            .unwrap();
+        assert!(known.contains_key(&web()));
+
+        std::fs::write(folder.path().join(format!("before-{undefined_before}")), "").unwrap();
+        let grace = async {
+            if is_defined_again {
+                std::fs::remove_file(folder.path().join("undefined")).unwrap();
+            }
+        };
+        discover::scan(&config, &mut known, &mut in_images, grace)
+            .await
+            .unwrap();
+        assert_eq!(known.contains_key(&web()), is_defined_again, "{undefined_before}");
     }
 }
 
