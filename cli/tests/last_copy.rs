@@ -86,7 +86,7 @@ fn lose_pack(site: &Site, store: &str) {
     std::fs::remove_file(&files(&site.path(store).join("packs"))[0]).unwrap();
 }
 
-/// Flips a bit in the first chunk, which the check before a removal does not read.
+/// Flips a bit in the first chunk, which no walk of the recipes reads.
 fn corrupt_pack(site: &Site, store: &str) {
     let pack = &files(&site.path(store).join("packs"))[0];
     let mut bytes = std::fs::read(pack).unwrap();
@@ -232,6 +232,91 @@ fn whoever_calls_a_store_lost_is_told_what_the_other_one_lacks() {
     let removed = site.json(&[&remove[..], &["--yes"]].concat());
     assert_eq!(removed["damaged"][0]["point"], point.as_str(), "{removed}");
     site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);
+}
+
+#[test]
+fn removing_a_lost_store_names_the_points_that_are_corrupt_in_all_others() {
+    for others in [&["b"][..], &["b", "c"]] {
+        let site = two_stores();
+        for store in &others[1..] {
+            site.json(&["vault", "store", "add", "main", &site.url(store), "--yes"]);
+        }
+        let (damaged, _) = back_up(&site, 1);
+        for store in others {
+            corrupt_pack(&site, store);
+        }
+        let intact = back_up(&site, 2);
+        rename(&site, "a", "unmounted");
+        site.says(&VERIFY, 3, &["1 recovery point damaged"]);
+
+        let remove = ["vault", "store", "remove", "main", "0", "--lost"];
+        site.says(&remove, 2, &["leaves 1 recovery point damaged"]);
+        let removed = site.json(&[&remove[..], &["--yes"]].concat());
+        assert_eq!(removed["damaged"][0]["point"], damaged.as_str(), "{removed}");
+        site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);
+        assert_restores(&site, &intact, &[]);
+    }
+}
+
+#[test]
+fn the_next_backup_stores_data_again_that_a_verify_found_damaged_in_both_stores() {
+    for is_missing in [false, true] {
+        let site = two_stores();
+        back_up(&site, 1);
+        corrupt_pack(&site, "a");
+        corrupt_pack(&site, "b");
+        let packs = [files(&site.path("a/packs")), files(&site.path("b/packs"))].concat();
+        // A store that lacks its newest pack counts as rolled back, so add a newer one.
+        site.json(&["backup", &site.file("other.img", noise(2, 4096))]);
+        for pack in packs.iter().filter(|_| is_missing) {
+            std::fs::remove_file(pack).unwrap();
+        }
+        site.says(&VERIFY, 3, &["the next backup stores lost data again"]);
+        assert_restores(&site, &back_up(&site, 1), &[]);
+    }
+}
+
+#[test]
+fn the_next_backup_avoids_corruption_that_an_asynchronous_store_could_not_repair() {
+    let site = two_stores();
+    site.json(&["vault", "store", "set", "main", "1", "--role", "follows"]);
+    back_up(&site, 1);
+    corrupt_pack(&site, "a");
+    corrupt_pack(&site, "b");
+    site.says(&["vault", "store", "verify", "main", "1"], 3, &["corrupt"]);
+    assert_restores(&site, &back_up(&site, 1), &[]);
+}
+
+#[test]
+fn known_corruption_stops_no_failover_to_the_only_reachable_store() {
+    let site = two_stores();
+    back_up(&site, 1);
+    corrupt_pack(&site, "b");
+    rename(&site, "a", "unmounted");
+    site.says(&VERIFY, 3, &["corrupt"]);
+    site.run(&["vault", "fail-over", "main", "--to", "1"]);
+    site.json(&["vault", "fail-over", "main", "--to", "1", "--now"]);
+    assert_restores(&site, &back_up(&site, 1), &[]);
+}
+
+#[test]
+fn corruption_in_both_stores_stays_in_the_status_after_a_resync_and_a_removal() {
+    for options in [&["--yes"][..], &["--yes", "--lost"]] {
+        let site = two_stores();
+        let (point, _) = back_up(&site, 1);
+        corrupt_pack(&site, "a");
+        corrupt_pack(&site, "b");
+        site.says(&["vault", "store", "verify", "main", "1"], 3, &["corrupt"]);
+        site.json(&["vault", "store", "drain", "main", "1"]);
+        site.json(&["vault", "store", "fill", "main", "1"]);
+        // Without a running node, the next backup starts the resync.
+        site.json(&["backup", &site.file("other.img", noise(2, 4096))]);
+        site.says(&["status", "--check"], 3, &["damage"]);
+
+        let removed = site.json(&[&["vault", "store", "remove", "main", "0"], options].concat());
+        assert_eq!(removed["damaged"][0]["point"], point.as_str(), "{removed}");
+        site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ use super::command::Work;
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
+use super::observations::OBSERVATIONS_FORM;
 use super::stores::{PackName, ReplicaState, Store};
 
 /// The objects that one process uploaded for a session.
@@ -445,6 +446,9 @@ impl State {
         let was_away = store.away.is_some();
         let now = self.clock.now;
         let mut is_mended = becomes_whole;
+        // ◆ No copy job repairs data that is intact nowhere. A verify's findings may be the status's only sign of that loss.
+        let keeps_findings =
+            self.clock.form >= OBSERVATIONS_FORM && (!copied.lost.is_empty() || self.has_lost_data(vault));
         self.clear_fault(vault, Some(number));
         self.change_store(vault, number, |store| {
             (store.heard, store.away, store.failing) = (Some(now), None, None);
@@ -464,7 +468,7 @@ impl State {
                 store.standing = ReplicaState::Counts { since: index };
                 store.damage = Damage::default();
             }
-            if is_mended {
+            if is_mended && !keeps_findings {
                 // The next verify confirms the repair.
                 store.looks.retain(|look| look.verified.findings == 0);
             }

@@ -87,9 +87,8 @@ impl State {
             return false;
         };
         let others = || row.others(number).map(|(_, other)| other);
-        let has_damage = self.points_in(id).harmed > 0
-            || !self.evicted(id).covers(&self.known_damage(id))
-            || others().all(|other| !other.damage.is_empty());
+        let has_damage =
+            self.points_in(id).harmed > 0 || self.has_lost_data(id) || others().all(|other| !other.damage.is_empty());
         let has_tried = |other: &Store| {
             let mut verifies = other.looks.iter().filter(|look| look.level.reads());
             // A store that came in sync after this one has received this one's intact packs.

@@ -91,6 +91,12 @@ impl State {
         self.examined.get(&id).map(|row| row.damage.clone()).unwrap_or_default()
     }
 
+    /// Whether the vault has damage that no store could repair. Evicted packs do not count, because no point needs them.
+    #[doc(hidden)]
+    pub fn has_lost_data(&self, id: VaultId) -> bool {
+        !self.evicted(id).covers(&self.known_damage(id))
+    }
+
     /// The newest verify, from entries of log version 1. It has its job's level, or the most thorough level if the job was dropped.
     fn look_before(&self, id: VaultId) -> Option<VerifyRecord> {
         let verified = self.vaults.get(&id)?.verified?;

@@ -101,6 +101,8 @@ pub struct Target {
     /// The verify looks for archived packs itself. True if there is a reason to probe all of them.
     archive_probe: Option<bool>,
     checks_roots: bool,
+    /// Selects the packs that every level reads.
+    is_suspect: Option<Arc<dyn Fn(PackId) -> bool + Send + Sync>>,
     divider: Option<Divider>,
     /// The URL of the store, if the verify records its progress and continues from that of an earlier attempt.
     resumes_in: Option<String>,
@@ -117,6 +119,7 @@ impl Target {
             archived: BTreeSet::new(),
             archive_probe: None,
             checks_roots: false,
+            is_suspect: None,
             divider: None,
             resumes_in: None,
         }
@@ -132,6 +135,7 @@ impl Target {
             archived: BTreeSet::new(),
             archive_probe: None,
             checks_roots: false,
+            is_suspect: None,
             divider: None,
             resumes_in: None,
         }
@@ -162,6 +166,16 @@ impl Target {
     pub fn with_root_check(self) -> Self {
         Self {
             checks_roots: true,
+            ..self
+        }
+    }
+
+    /// Checks the checksums of the selected packs, even at a level that reads no chunks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_suspect_packs(self, is_suspect: impl Fn(PackId) -> bool + Send + Sync + 'static) -> Self {
+        Self {
+            is_suspect: Some(Arc::new(is_suspect)),
             ..self
         }
     }
@@ -338,6 +352,11 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
             .filter(|(pack, _)| !scan.names.screened.has_pack(*pack))
             .collect();
         scan.check_packs(rest, level).await?;
+    } else if let Some(is_suspect) = &target.is_suspect
+        && !progress.is_stopped()
+    {
+        let suspects = scan.names.packs().filter(|(pack, _)| is_suspect(*pack)).collect();
+        scan.check_packs(suspects, Level::Checks).await?;
     }
     let checks_roots = target.checks_roots && options.scope == Scope::Vault;
     let resolves_now = match level.resolves() {

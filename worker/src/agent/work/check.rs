@@ -2,7 +2,7 @@
 //!
 //! ◆ The log knows only what was written. Since then the store may have been emptied, thinned out by an expiry rule, or unmounted.
 //! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It writes nothing.
-//! It reads chunks only before a deletion, and only from packs with known damage.
+//! It reads chunks only from packs with known damage.
 
 use std::sync::Arc;
 
@@ -36,11 +36,23 @@ use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 
 /// The report names the points that the store cannot restore.
+///
+/// ◆ The log marks no point for corruption in one of several stores. So a second pass reads the packs with known damage, and names their points.
+/// The log gets only the first pass: it answers findings with a resync, which would take a usable store out of service.
 pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
-    let report = examine(job, &vault, store).await?;
-    Ok(verifying::done(&vault, &report, false))
+    let for_log = examine(job, &vault, store, Damage::default()).await?;
+    let damage = vault.damage.with(&store.damage);
+    if damage.is_empty() {
+        return Ok(verifying::done(&vault, &for_log, false));
+    }
+    let for_caller = Box::pin(examine(job, &vault, store, damage)).await?;
+    let mut success = verifying::done(&vault, &for_log, false);
+    if let AttemptSuccess::Report { report, .. } = &mut success {
+        *report = Some(verifying::details(&for_caller));
+    }
+    Ok(success)
 }
 
 /// ◆ Fails unless some other store needs nothing from the store that will be emptied. Hours may have passed since the removal was checked.
@@ -55,7 +67,7 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     for other in stores.filter(|other| other.standing == LeaseStoreState::Counts) {
         let lacking = async {
             let vault = job.open_vault().await?;
-            let report = examine(job, &vault, other).await?;
+            let report = examine(job, &vault, other, Damage::default()).await?;
             let pair = StorePair {
                 vault: vault.vault.id,
                 staying: backend_of(&vault, other)?.as_ref(),
@@ -150,7 +162,8 @@ fn backend_of<'a>(vault: &'a JobVault, store: &VaultStore) -> Result<&'a Arc<dyn
     Ok(&member.backend)
 }
 
-async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Report, JobError> {
+/// Verifies the store's recipes, and the checksums of the packs in `suspects`.
+async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, suspects: Damage) -> Result<Report, JobError> {
     let shared = backend_of(vault, store)?;
     let backend = shared.as_ref();
     let (_, hash) = job.unless_stopped(open_header(backend, &store.url)).await?;
@@ -176,7 +189,8 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore) -> Result<Repo
     };
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(shared)));
-    let target = verifying::surveyed(job, Target::opened(there, None), &store.url).await?;
+    let target = Target::opened(there, None).with_suspect_packs(move |pack| is_in(&suspects, pack));
+    let target = verifying::surveyed(job, target, &store.url).await?;
     // ◆ Batches read the job's own store. A job that empties a store examines the others.
     let is_own = matches!(job.lease.work, Work::Store(work) if work.store == store.number);
     let target = if is_own { target } else { target.with_divider(None) };

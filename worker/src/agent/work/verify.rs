@@ -129,10 +129,15 @@ pub(super) fn done_after(requests: Requests, report: &Report, is_of_vault: bool)
     AttemptSuccess::Report {
         outcome: Outcome::Findings(findings(report, is_of_vault)),
         counts,
-        report: Some(v1::Report {
-            verify: Some(verify_report(report, FINDINGS_DETAILED, HARMED_MAX)),
-            ..v1::Report::default()
-        }),
+        report: Some(details(report)),
+    }
+}
+
+/// The report for whoever waits for the job.
+pub(super) fn details(report: &Report) -> v1::Report {
+    v1::Report {
+        verify: Some(verify_report(report, FINDINGS_DETAILED, HARMED_MAX)),
+        ..v1::Report::default()
     }
 }
 

@@ -130,14 +130,14 @@ impl Services {
                 .await?;
         }
         // A verify finds the lost packs, so that backups store their data again.
-        let finding = StoreFinding::Suspicion(String::from("a lost store had the only copy of some data"), None);
+        let finding = StoreFinding::Suspicion(String::from("no remaining store has an intact copy of some data"), None);
         self.handle
             .change_if_due(Actor::Cluster, Command::NoteStore { vault, store, finding })
             .await?;
         Ok(())
     }
 
-    /// ◆ Refuses to remove a store that restores a point which the `remaining` stores cannot restore.
+    /// ◆ Refuses to remove a store that restores a point which the `remaining` stores cannot restore. Returns the points that no store restores.
     ///
     /// Their checks excuse a point that is marked as damaged. But the leaving store may have been unreachable when that mark was set.
     pub(super) async fn refuse_only_intact_copy(
@@ -146,18 +146,19 @@ impl Services {
         key: &IdempotencyKey,
         remaining: &StoreChecks,
         leaving: u16,
-    ) -> Answer<()> {
+    ) -> Answer<Vec<PointId>> {
         let Some(vault) = remaining.vault.filter(|_| !remaining.jobs.is_empty()) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let url = self.handle.read(|state| {
             let store = state.stores().get(&vault)?.stores.get(&leaving)?;
-            (store.stays() && state.points_in(vault).harmed > 0).then(|| store.url.clone())
+            let has_damage = state.points_in(vault).harmed > 0 || state.has_lost_data(vault);
+            (store.stays() && has_damage).then(|| store.url.clone())
         });
-        let Some(url) = url else { return Ok(()) };
+        let Some(url) = url else { return Ok(Vec::new()) };
         let needed = self.whole_nowhere(remaining, leaving)?;
         if needed.is_empty() {
-            return Ok(());
+            return Ok(needed);
         }
         let own = self.check_stores(caller, key, vault, vec![leaving]).await?;
         let damaged_there = BTreeSet::from_iter(self.whole_nowhere(&own, leaving)?);
@@ -167,7 +168,7 @@ impl Services {
                 format!("store {url} may have the last intact copy of point {point}, so nothing was changed"),
                 "repair the other stores with `tresor vault verify --level all`, or say that the store is lost",
             )),
-            None => Ok(()),
+            None => Ok(needed),
         }
     }
 

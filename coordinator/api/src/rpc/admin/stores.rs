@@ -231,7 +231,7 @@ impl Services {
         })
     }
 
-    /// ◆ Checks the stores that would remain. With `lost`, also returns the points that none of them can restore, beyond those that the log gives up.
+    /// ◆ Checks the stores that would remain. Also returns the points that none of them can restore, beyond those that the log gives up.
     async fn check_remaining(
         &self,
         caller: &Caller,
@@ -272,11 +272,14 @@ impl Services {
             return Err(refusal);
         }
         if !message.lost {
-            self.refuse_only_intact_copy(caller, &key, &checked, store).await?;
-            return Ok((checked, Vec::new()));
+            let mut damaged = self.refuse_only_intact_copy(caller, &key, &checked, store).await?;
+            // ◆ The store's verify results leave with it. They may be the only sign that these points are damaged.
+            self.handle
+                .read(|state| damaged.retain(|point| state.points().get(point).is_some_and(|row| !row.harmed)));
+            return Ok((checked, damaged));
         }
         let mut damaged = self.whole_nowhere(&checked, store)?;
-        // The checks read no chunks, so they miss corruption that a verify has found.
+        // The checks of older workers read no chunks, so they miss corruption that a verify has found.
         self.handle
             .read(|state| damaged.extend(state.repairable_from(vault, store)));
         damaged.sort_unstable();

@@ -3,6 +3,7 @@
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::Work;
 use tresor_coordinator_state::rows::{Job, Vault, VaultState};
+use tresor_coordinator_state::stores::Stores;
 use tresor_coordinator_state::sweeps::ListRow;
 use tresor_coordinator_state::work::Grant;
 use tresor_proto::damage::Damage;
@@ -84,10 +85,24 @@ fn damage(state: &State, job: &Job) -> Damage {
     let known = state.known_damage(vault);
     match state.stores().get(&vault) {
         Some(row) if job.spec.work.writes_packs() && !matches!(job.spec.work, Work::Sweep(_)) => {
-            known.with(&state.only_elsewhere(vault, &row.writing()))
+            let elsewhere = state.only_elsewhere(vault, &row.writing());
+            known.with(&elsewhere).with(&unrepaired(row))
         }
         _ => known,
     }
+}
+
+/// Damage in single stores that a backup avoids. ◆ All stores may have the same damage, which the log learns only from a later copy job.
+///
+/// In a replica that the backup does not write to, only corrupt frames count. If it has lost all its packs, backups must not upload everything again.
+fn unrepaired(row: &Stores) -> Damage {
+    let writing = row.writing();
+    let spans = row.taking().flat_map(|(number, store)| {
+        let is_target = writing.contains(&number);
+        let spans = store.damage.spans().iter().copied();
+        spans.filter(move |span| is_target || span.first == span.last)
+    });
+    spans.collect()
 }
 
 /// The vault details that a worker needs for reading, without the key.
