@@ -277,14 +277,33 @@ fn the_next_backup_stores_data_again_that_a_verify_found_damaged_in_both_stores(
 }
 
 #[test]
-fn the_next_backup_avoids_corruption_that_an_asynchronous_store_could_not_repair() {
+fn corruption_in_both_stores_is_not_forgotten_with_the_store_in_which_a_verify_found_it() {
+    for (change, code) in [
+        (&["set", "main", "1", "--role", "follows"][..], 0),
+        (&["drain", "main", "1"], 0),
+        (&["remove", "main", "1", "--yes"], HELD),
+        (&["remove", "main", "1", "--yes", "--lost"], 0),
+    ] {
+        let site = two_stores();
+        back_up(&site, 1);
+        corrupt_pack(&site, "a");
+        corrupt_pack(&site, "b");
+        site.says(&["vault", "store", "verify", "main", "1"], 3, &["corrupt"]);
+        site.says(&[&["vault", "store"], change].concat(), code, &[]);
+        site.says(&["status", "--check"], 3, &["damage"]);
+        assert_restores(&site, &back_up(&site, 1), &[]);
+    }
+}
+
+#[test]
+fn a_corrupt_store_can_leave_if_the_other_one_is_intact() {
     let site = two_stores();
-    site.json(&["vault", "store", "set", "main", "1", "--role", "follows"]);
-    back_up(&site, 1);
+    let point = back_up(&site, 1);
     corrupt_pack(&site, "a");
-    corrupt_pack(&site, "b");
-    site.says(&["vault", "store", "verify", "main", "1"], 3, &["corrupt"]);
-    assert_restores(&site, &back_up(&site, 1), &[]);
+    assert_restores(&site, &point, &[]);
+    site.json(&["vault", "store", "remove", "main", "0", "--delete-data", "--yes"]);
+    site.says(&["status", "--check"], 0, &[]);
+    assert_restores(&site, &point, &[]);
 }
 
 #[test]

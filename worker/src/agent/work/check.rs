@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
-use tresor_proto::damage::Damage;
+use tresor_proto::damage::{Damage, Span};
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::bounds::PACK_MAX;
 use tresor_storage::ids::PackId;
@@ -23,7 +23,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::level::Level;
 use tresor_worker_pipeline::control::stores::is_there;
-use tresor_worker_pipeline::damage::is_in;
+use tresor_worker_pipeline::damage::{found, is_in};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::store::refuse_empty_folder;
@@ -38,21 +38,43 @@ use crate::agent::vaults::JobVault;
 /// The report names the points that the store cannot restore.
 ///
 /// ◆ The log marks no point for corruption in one of several stores. So a second pass reads the packs with known damage, and names their points.
-/// The log gets only the first pass: it answers findings with a resync, which would take a usable store out of service.
+/// The log gets only the first pass's findings: it answers them with a resync, which would take a usable store out of service.
 pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
     let for_log = examine(job, &vault, store, Damage::default()).await?;
-    let damage = vault.damage.with(&store.damage);
-    if damage.is_empty() {
+    let known = vault.damage.with(&store.damage);
+    let stores = job.lease.vault.stores.iter();
+    let suspects = known.with(&stores.flat_map(|other| corrupt_frames(&other.damage)).collect());
+    if suspects.is_empty() {
         return Ok(verifying::done(&vault, &for_log, false));
     }
-    let for_caller = Box::pin(examine(job, &vault, store, damage)).await?;
+    let for_caller = Box::pin(examine(job, &vault, store, suspects)).await?;
+    report_new_corruption(job, store, &known, &for_caller).await?;
     let mut success = verifying::done(&vault, &for_log, false);
     if let AttemptSuccess::Report { report, .. } = &mut success {
         *report = Some(verifying::details(&for_caller));
     }
     Ok(success)
+}
+
+/// The spans of single frames. The others mostly stand for missing packs, which the first pass finds.
+fn corrupt_frames(damage: &Damage) -> impl Iterator<Item = Span> {
+    damage.spans().iter().copied().filter(|span| span.first == span.last)
+}
+
+/// ◆ The log may know this corruption only from the leaving store, and forgets that store's damage. Later backups would then inherit it.
+async fn report_new_corruption(job: &Job, store: &VaultStore, known: &Damage, report: &Report) -> Result<(), JobError> {
+    let damage = found(&report.marks);
+    let new: Damage = corrupt_frames(&damage).filter(|span| !known.has(span.first)).collect();
+    if new.is_empty() {
+        return Ok(());
+    }
+    let why = "a check found corrupt data there";
+    job.ask("report corrupt data", || {
+        job.coordinator.doubt_store(job.lease.id, store.number, why, &new)
+    })
+    .await
 }
 
 /// ◆ Fails unless some other store needs nothing from the store that will be emptied. Hours may have passed since the removal was checked.

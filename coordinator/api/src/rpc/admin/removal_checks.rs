@@ -130,7 +130,7 @@ impl Services {
                 .await?;
         }
         // A verify finds the lost packs, so that backups store their data again.
-        let finding = StoreFinding::Suspicion(String::from("no remaining store has an intact copy of some data"), None);
+        let finding = StoreFinding::Suspicion(String::from("some points are complete in no remaining store"), None);
         self.handle
             .change_if_due(Actor::Cluster, Command::NoteStore { vault, store, finding })
             .await?;

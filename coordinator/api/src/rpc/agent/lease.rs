@@ -97,8 +97,8 @@ fn damage(state: &State, job: &Job) -> Damage {
 /// In a replica that the backup does not write to, only corrupt frames count. If it has lost all its packs, backups must not upload everything again.
 fn unrepaired(row: &Stores) -> Damage {
     let writing = row.writing();
-    let spans = row.taking().flat_map(|(number, store)| {
-        let is_target = writing.contains(&number);
+    let spans = row.stores.iter().flat_map(|(number, store)| {
+        let is_target = writing.contains(number);
         let spans = store.damage.spans().iter().copied();
         spans.filter(move |span| is_target || span.first == span.last)
     });
