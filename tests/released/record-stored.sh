@@ -3,7 +3,7 @@
 #
 #   tests/released/record-stored.sh PROGRAM FOLDER      (FOLDER is tests/released/COMMIT/stored, and must not exist)
 #
-# It needs root for the key manager, and the MinIO of scripts/real-stores.sh.
+# It needs root for the key manager, and `scripts/install-deps.sh minio`.
 set -euo pipefail
 program=$(realpath "$1")
 mkdir "$2"
@@ -67,6 +67,16 @@ add_locked_tenant() {
     mc mirror --quiet owner/vaults/shop locked-store
 }
 
+add_backup_copy() {
+    local copy
+    tresor vault create archive --store "file://$work/archive-store" --format 2
+    tresor vault recovery-kit archive --out archive-kit.txt
+    tresor policy create archived --retention 'last 3' --copy-to archive --copy-retention 'yearly 7' --yes
+    tresor point copy db --vault main --to archive --keep-until 2099-12-31
+    copy=$(tresor --json point list --vault archive | jq -er '.points[0].point')
+    echo "$copy $(sha256sum <db.img | cut -d ' ' -f 1)" >archive-points.txt
+}
+
 tresor vault create main --store "file://$work/store" --region a
 for _ in 1 2 3 4 5 6 7 8; do
     head -c 20000 /dev/urandom >web.img
@@ -92,6 +102,11 @@ if tresor vault upgrade --help >/dev/null 2>&1; then
     add_locked_tenant
     tresor item protect vm-1 --machine 6695eb01-f6a4-8304-79aa-97f2502e193f --vault main
     tresor recovery apply "$plan" --yes
+fi
+if tresor point copy --help >/dev/null 2>&1; then
+    parts+=(archive-store archive-kit.txt archive-points.txt)
+    add_backup_copy
+    tresor item protect vm-2 --machine 6695eb01-f6a4-8304-79aa-97f2502e1940 --vault main --exclude-disk vdb
 fi
 tresor cluster backup cluster-backup
 
