@@ -1,7 +1,7 @@
 ---
 # This playbook installs a whole cluster. You can run it as often as you like: a service restarts only if its settings have changed.
 #
-#   ansible-playbook -i inventory/example.yml site.yml -e tresor_package=tresor_0.2.0-1_amd64.deb
+#   ansible-playbook -i inventory/example.yml site.yml -e tresor_package=tresor_0.3.0-1_amd64.deb
 #
 # A cluster changes one coordinator at a time. So they join one after the other, and the first one founds the cluster.
 - name: Coordinators

@@ -2,7 +2,7 @@
 # This playbook installs a newer version on every host, while the cluster goes on answering. It restarts the coordinators one after the other.
 # A leader first hands over the lead. Then it restarts the workers. The cluster tries stopped jobs again, and they use what was stored before.
 #
-#   ansible-playbook -i inventory/example.yml upgrade.yml -e tresor_package=tresor_0.2.0-1_amd64.deb
+#   ansible-playbook -i inventory/example.yml upgrade.yml -e tresor_package=tresor_0.3.0-1_amd64.deb
 - name: Coordinators
   hosts: tresor_coordinators
   become: true
