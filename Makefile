@@ -5,13 +5,13 @@ CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/tresor
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 # The compiler cache comes in by PATH and not by CC: a changed CC would make cargo build every C and C++ part again.
 # The second folder holds the tools that scripts/install-deps.sh installs for this project alone.
-export PATH := /usr/lib/ccache:$(CACHE)/bin:$(PATH):$(HOME)/.cargo/bin
+export PATH := /usr/lib/ccache:$(CACHE)/bin:$(PATH):$(HOME)/.cargo/bin:/usr/sbin:/sbin
 export CCACHE_MAXSIZE ?= 5G
 # RocksDB, compiled once for all target folders. `eval "$(make -s env)"` gives a shell the same settings.
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
-env test test-long: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
+env test test-long soak: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-far bench-space bench-fleet bench-failover
 $(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
 # The commit that `tresor --version` shows. Only the program's main file is compiled again when it changes.
@@ -22,13 +22,15 @@ SHELL := bash
 .DEFAULT_GOAL := help
 PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
+DEMO_PROGRAM := $(CARGO_TARGET_DIR)/demo/debug/tresor
 
-.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long suites soak fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
-	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or scripts, benches, docs, libraries, licences, dashboards, deployment."
+	@echo "  make test-long takes SUITES=name,name, FORCE=1 (repeat what has passed) and ONLY=pattern (a regular expression for tests and checks)."
+	@echo "  make soak takes MINUTES=30 and ONLY=pattern. With SEED=number it replays a failure."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
 	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
@@ -36,7 +38,7 @@ help: ## show this list
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
 
-$(OPTIMISED) test test-long fuzz: this-clone
+$(OPTIMISED) test test-long soak fuzz: this-clone
 this-clone: ## have cargo compile this clone again, if another one has used the target folder last
 	@scripts/this-clone.sh
 
@@ -66,26 +68,33 @@ files-image: ## build the package with which Tresor reads single files of recove
 
 demo: ## back up and restore a real disk, first on one host, then in a cluster that loses its leader and a worker
 	@scripts/install-deps.sh build demo
-	cargo build --release --locked -p tresor
+	@scripts/build-demo.sh
 	@scripts/demo.sh
 
 demo-cluster: ## run a cluster with schedules, the console and Prometheus on this host, until Ctrl-C
 	@scripts/install-deps.sh build demo monitoring
-	cargo build --release --locked -p tresor
-	@scripts/demo-cluster.sh keep $(PROGRAM) $(CACHE)/demo
+	@scripts/build-demo.sh
+	@scripts/demo-cluster.sh keep $(DEMO_PROGRAM) $(CACHE)/demo
 
 demo-failover: ## burn a site with real guests, fail over, fail back, and count lost writes; needs root
 	@scripts/install-deps.sh build machines
-	cargo build --release --locked -p tresor
-	@scripts/demo-failover.sh "$(CARGO_TARGET_DIR)/release/tresor"
+	@scripts/build-demo.sh
+	@scripts/demo-failover.sh $(DEMO_PROGRAM)
 
 test: ## run the gate, as CI does: format, lints and the deterministic tests
-	@scripts/install-deps.sh build
+	@scripts/install-deps.sh build test
 	@scripts/test.sh
 
-test-long: ## run all other checks, as root: real servers and guests, real time, new seeds, upgrades, deployment, documentation
-	@scripts/install-deps.sh build
-	@scripts/test.sh long "$$ONLY"
+test-long: ## run the suites that have not passed on this commit: real servers, guests and time; most need root
+	@scripts/install-deps.sh python
+	@scripts/long_tier.py run --suites="$$SUITES" --only="$$ONLY" $(if $(filter-out 0,$(FORCE)),--force)
+
+suites: ## show the suites of make test-long, each with its last result, commit and duration
+	@scripts/long_tier.py table
+
+soak: ## search new seeds in all simulations for MINUTES (30)
+	@scripts/install-deps.sh python
+	@scripts/soak.py --minutes="$${MINUTES:-30}" --only="$$ONLY" $${SEED:+--seed="$$SEED"}
 
 fuzz: ## run each fuzz target for FUZZ_SECONDS (60)
 	@scripts/install-deps.sh build fuzz
@@ -138,4 +147,4 @@ disks: ## only build the disks of the benchmark (SET=small or full)
 	@scripts/disks.sh --$(or $(SET),small)
 
 clean-disks: ## delete the disks of the benchmark and the demo from the cache
-	rm -rf $(CACHE)/disks $(CACHE)/bench $(CACHE)/demo $(CACHE)/demo-debian.raw
+	rm -rf $(CACHE)/disks $(CACHE)/bench $(CACHE)/demo

@@ -10,7 +10,7 @@ python=${TRESOR_TEST_SERVERS:-$cache/servers}/python/bin
 work=${WORK:-$cache/bench}
 
 disk=${DISK:-$(scripts/disks.sh --small)/day1/web.raw}
-scripts/test-servers.sh
+scripts/install-deps.sh moto
 mkdir -p "$work"
 
 port=$("$python/python" -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')

@@ -3,13 +3,12 @@
 #
 #   scripts/check-deploy.sh [BINARY]      (a tresor to make the Debian package of; without it the newest in the target folder)
 #
-# scripts/deploy-tools.sh installs most of the tools; systemd, dpkg-dev and promtool are used when the machine has them.
+# `scripts/install-deps.sh deployment` installs the tools.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
-tools=${TRESOR_DEPLOY_TOOLS:-$cache/deploy-tools}
-export PATH=$tools/python/bin:$PATH:$cache/release-tools/conda/bin
+export PATH=$cache/tools/deployment/bin:$PATH:$cache/release-tools/conda/bin
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Ansible keeps what it likes in the home, and nothing of it counts here.
@@ -230,3 +229,4 @@ echo
 for name in "${skipped[@]}"; do printf 'deploy: SKIPPED: %s\n' "$name"; done
 # What no check here can see: see deploy/README.md.
 [ ${#failed[@]} = 0 ] || { printf 'deploy: FAILED: %s\n' "${failed[@]}"; exit 1; }
+[ ${#skipped[@]} = 0 ] || [ -z "${TEST_TIER:-}" ] || { echo 'deploy: FAILED: the long tier may skip no check'; exit 1; }

@@ -9,7 +9,11 @@ shift
 mkdir -p "$folder"
 exec 9>"$folder/.lock"
 if command -v flock >/dev/null; then flock 9; fi
-[ "$(cat "$folder/conda.version" 2>/dev/null)" != "$*" ] || exit 0
+# Several suites add their packages to one folder. This file has a line for each installed one.
+stamp=$folder/conda/installed.txt
+missing=()
+for package in "$@"; do grep -qsxF "$package" "$stamp" || missing+=("$package"); done
+[ ${#missing[@]} != 0 ] || exit 0
 
 if ! micromamba=$(command -v micromamba); then
     micromamba=$folder/micromamba
@@ -18,8 +22,15 @@ if ! micromamba=$(command -v micromamba); then
     chmod +x "$micromamba"
 fi
 
-echo "conda: installing $*"
+echo "conda: installing ${missing[*]}"
+verb=install
+if [ ! -e "$stamp" ]; then
+    verb=create
+    rm -rf "$folder/conda"
+fi
+"$micromamba" $verb --quiet --yes --prefix "$folder/conda" --override-channels --channel conda-forge "${missing[@]}"
 # The stamp is written last, so that an interrupted installation is done again.
-rm -rf "$folder/conda" "$folder/conda.version"
-"$micromamba" create --quiet --yes --prefix "$folder/conda" --override-channels --channel conda-forge "$@"
-echo "$*" >"$folder/conda.version"
+for package in "${missing[@]}"; do
+    [ ! -e "$stamp" ] || sed -i "/^${package%%=*}=/d" "$stamp"
+    echo "$package" >>"$stamp"
+done

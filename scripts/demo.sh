@@ -2,14 +2,14 @@
 # Shows Tresor on a real disk: backs it up, backs it up unchanged, changes it, backs it up again, restores both points
 # and proves them equal. Then demo-cluster.sh shows a cluster. `make demo` builds and calls it. Ends with an error when anything differs.
 #
-#   DISK=path   a disk image of yours (raw, qcow2, vhdx, vhd, vmdk); it is copied first and only read. Without it, a
-#               Debian system is installed into an image of 2 GiB, once.
+#   DISK=path   a disk image of yours (raw, qcow2, vhdx, vhd, vmdk); it is copied first and only read. Without it, the
+#               demo fills an ext4 image of 2 GiB with some of this host's programs and libraries.
 #   KEEP=folder where the vault and the disks are left to look at (default ${XDG_CACHE_HOME:-~/.cache}/tresor/demo)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH=$PATH:/usr/sbin:/sbin
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
-tresor=${TRESOR:-${CARGO_TARGET_DIR:-target}/release/tresor}
+tresor=${TRESOR:-${CARGO_TARGET_DIR:-target}/demo/debug/tresor}
 keep=${KEEP:-$cache/demo}
 unset TRESOR_HOME TRESOR_CLUSTER
 
@@ -18,7 +18,6 @@ fail() {
     say "demo: FAILED: $*"
     exit 1
 }
-as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 human() { numfmt --to=iec-i --suffix=B "$1"; }
 
 [ -x "$tresor" ] || fail "no $tresor: run \`make demo\`, or set TRESOR"
@@ -28,38 +27,34 @@ work=$keep/work home=$keep/home
 
 # --- the disk ---------------------------------------------------------------------------------------------------------
 
-# A Debian system in an ext4 image; kept in the cache.
-debian_disk() {
-    local image=$cache/demo-debian.raw stage
-    if [ ! -f "$image" ]; then
-        say "demo: installing a Debian system to back up (once, a minute or two)"
-        stage=$(mktemp -d "$cache/demo-stage.XXXXXX")
-        if ! as_root mmdebstrap --quiet --variant=minbase --include=python3,openssh-server,nginx-light \
-            bookworm "$stage/root" >"$stage/log" 2>&1; then
-            tail -5 "$stage/log" >&2
-            as_root rm -rf --one-file-system "$stage"
-            fail "could not install Debian from a mirror; give a disk of yours: make demo DISK=path"
-        fi
-        truncate -s 2G "$stage/disk.raw"
-        as_root mke2fs -q -t ext4 -L demo -d "$stage/root" "$stage/disk.raw"
-        mv "$stage/disk.raw" "$image"
-        as_root rm -rf --one-file-system "$stage"
-    fi
-    cp --sparse=always --reflink=auto "$image" "$disk"
+# Lists files of this host that everybody may read, up to a total size. The places begin with those that each distribution has.
+local_files() { # mebibytes
+    local places=(/usr/bin /usr/sbin /usr/lib /usr/share "$(rustc --print sysroot 2>/dev/null || true)")
+    # find ends early, because awk has enough or a directory is private.
+    { find "${places[@]}" -type f -perm -o=r -size +0 -size -32M -regex '[A-Za-z0-9/._+-]*' -printf '%s %p\n' 2>/dev/null || true; } |
+        awk -v left=$(($1 << 20)) '{ print $2; left -= $1 } left <= 0 { exit }'
 }
 
-# A day passes in the Debian system: documentation goes, a release is copied, logs are written. Without mounting, so
-# that no root is needed: debugfs changes the file system in the image.
-change_debian() {
-    local script=$work/change.debugfs i file
+# mke2fs fills the image from a directory, so this needs neither root nor a network.
+system_disk() {
+    local root=$work/root
+    say "demo: making a disk from files of this host"
+    mkdir -p "$root"/{srv,var/log}
+    local_files 300 >"$work/files"
+    [ -s "$work/files" ] || fail "found no files for a disk; give a disk of yours: make demo DISK=path"
+    xargs cp --parents --no-preserve=mode -t "$root" <"$work/files"
+    truncate -s 2G "$disk"
+    mke2fs -q -t ext4 -L demo -d "$root" "$disk"
+    rm -rf "$root"
+}
+
+# A day passes on that disk: some files go, a release is copied, logs are written. debugfs changes the image without mounting it.
+change_system() {
+    local script=$work/change.debugfs i
     {
         echo "mkdir /srv/release-2"
-        for file in $(find /usr/lib/python3* -maxdepth 1 -name '*.py' | head -150); do
-            echo "write $file /srv/release-2/$(basename "$file")"
-        done
-        debugfs -R 'ls -p /usr/share/doc' "$disk" 2>/dev/null | awk -F/ '$3 ~ /^04/ && $6 ~ /^[a-l]/ { print $6 }' | while read -r file; do
-            echo "rm /usr/share/doc/$file/changelog.Debian.gz"
-        done
+        local_files 4 | awk '{ print "write " $1 " /srv/release-2/file-" NR }'
+        awk 'NR % 20 == 0 { print "rm " $1 }' "$work/files"
         echo "mkdir /var/log/app"
         for i in $(seq 20); do
             awk -v seed="$i" 'BEGIN { srand(seed); for (i = 0; i < 3000; i++)
@@ -93,8 +88,8 @@ if [ -n "${DISK:-}" ]; then
     say "demo: copying $DISK; the original is only read"
     cp --sparse=always --reflink=auto "$DISK" "$disk"
 else
-    disk=$work/debian.raw
-    debian_disk
+    disk=$work/system.raw
+    system_disk
 fi
 case $disk in
     *.qcow2) qemu_format=qcow2 ;;
@@ -107,6 +102,8 @@ before=$work/before-${disk##*/} # the disk as it was at the first backup
 cp --sparse=always --reflink=auto "$disk" "$before"
 
 # --- backup, change, backup, restore ----------------------------------------------------------------------------------
+
+say "demo: this is $("$tresor" --version)"
 
 # One command of Tresor; its JSON goes to work/NAME.json, its time to work/NAME.ms.
 timed() { # name command...
@@ -125,7 +122,7 @@ timed first backup "$disk" --item demo
 stored >"$work/first.stored"
 timed unchanged backup "$disk" --item demo
 stored >"$work/unchanged.stored"
-if [ -n "${DISK:-}" ]; then change_any; else change_debian; fi
+if [ -n "${DISK:-}" ]; then change_any; else change_system; fi
 timed changed backup "$disk" --item demo
 stored >"$work/changed.stored"
 
@@ -206,6 +203,8 @@ The vault of the first part is left for you to look into ($home):
   tresor console
 
 \`make demo-cluster\` keeps a cluster running, with the console and Prometheus.
+
+The demo's build optimises only the data path. For real backups and for measurements, use \`make install\`.
 
 All restored disks were equal to their originals.
 TEXT

@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
-export PATH=${TRESOR_DEPLOY_TOOLS:-$cache/deploy-tools}/python/bin:$PATH
+export PATH=$cache/tools/linters/bin:$PATH
 
 shell=() python=() typed=()
 while IFS= read -r file; do

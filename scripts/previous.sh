@@ -4,7 +4,8 @@
 #   released/COMMIT/tresor      each release. Every later version goes on with whatever it has made
 #   released/previous/tresor    the version before this tree: the newest tag v* before it, or the newest release while there is none
 #
-#   scripts/previous.sh [--which]      (prints the version before this tree, and builds nothing)
+#   scripts/previous.sh [COMMIT]    builds all of them, or only one release
+#   scripts/previous.sh --which     prints the version before this tree, and builds nothing
 #
 # Each is built in a target folder of its own, since cargo takes two checkouts of one workspace for the same one. It takes
 # this tree's lock file, settings and profiles, and hard links to what is compiled already: so only Tresor's own crates are
@@ -13,7 +14,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # The oldest first. tests/kit/src/released.rs names them, too.
-releases=(f72e8c1 ca403e05 2459f5ed)
+releases=(f72e8c1 ca403e05 2459f5ed 79ba9e7f)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 say() { echo "previous: $*" >&2; }
@@ -68,5 +69,9 @@ build() { # folder version
     echo "$commit" >"$place/commit"
 }
 
+if [ $# -gt 0 ]; then
+    build "$1" "$1"
+    exit
+fi
 for release in "${releases[@]}"; do build "$release" "$release"; done
 build previous "$previous"

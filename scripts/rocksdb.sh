@@ -24,9 +24,12 @@ place=$cache/rocksdb/$version-$(uname -m)-$(echo "${flags[*]} ${defines[*]}" | c
 # Debian's archive calls arc4random, which glibc has only from 2.36. getentropy gives the same, so glibc 2.34 is enough.
 static_cxx() {
     mkdir -p "$place"
-    local part
+    local part archive
+    archive=$(clang++ -print-file-name=libstdc++.a)
+    # Some distributions have only the shared library.
+    [ -f "$archive" ] || return 0
     part=$(mktemp -d "$place/part.XXXXXX")
-    cp "$(clang++ -print-file-name=libstdc++.a)" "$part"
+    cp "$archive" "$part"
     clang -O2 -fPIC -c -x c -o "$part/arc4random.o" - <<'C'
 #include <stdlib.h>
 #include <unistd.h>

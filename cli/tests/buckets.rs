@@ -1,4 +1,4 @@
-//! The life of a vault in a bucket. The gate uses moto. The long tests use MinIO, SeaweedFS, Garage and rclone, which `scripts/real-stores.sh` installs.
+//! The life of a vault in a bucket. The tests use moto, MinIO, SeaweedFS, Garage and rclone, which `scripts/install-deps.sh` installs.
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
@@ -39,7 +39,7 @@ fn ports<const N: usize>() -> [u16; N] {
     listeners.map(|listener| listener.local_addr().unwrap().port())
 }
 
-/// A program of `scripts/real-stores.sh`, with arguments that are separated by spaces.
+/// A program of `scripts/install-deps.sh`, with arguments that are separated by spaces.
 fn real(site: &Site, line: &str) -> Command {
     let mut words = line.split(' ');
     let mut command = Command::new(servers().join("conda/bin").join(words.next().unwrap()));
@@ -90,11 +90,7 @@ impl Server {
     fn moto() -> Option<Self> {
         let program = servers().join("python/bin/moto_server");
         if !program.exists() {
-            assert!(
-                std::env::var("TRESOR_REQUIRE_SERVERS").as_deref() != Ok("1"),
-                "moto is not installed"
-            );
-            eprintln!("skipped: buckets (no moto; scripts/test-servers.sh installs it)");
+            tresor_testkit::needs::missing("moto, which scripts/test-servers.sh installs");
             return None;
         }
         let [port] = ports();
@@ -255,6 +251,7 @@ fn a_full_bucket_is_freed(server: &Server, limit: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_nothing_is_called_freed_while_its_versions_stay() {
     let Some(server) = Server::moto() else { return };
     let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
@@ -266,6 +263,7 @@ fn long_nothing_is_called_freed_while_its_versions_stay() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_no_backup_relies_on_an_archived_pack_and_the_verdict_names_the_older_point() {
     let Some(server) = Server::moto() else { return };
     let site = &server.site;
@@ -295,11 +293,13 @@ fn long_no_backup_relies_on_an_archived_pack_and_the_verdict_names_the_older_poi
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_lives_on_minio() {
     life(&Server::minio());
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_minio_keeps_versions() {
     let server = Server::minio();
     server.mc("version enable m/vaults");
@@ -308,12 +308,14 @@ fn long_minio_keeps_versions() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_minio_is_freed_above_its_quota() {
     let server = Server::minio();
     a_full_bucket_is_freed(&server, || drop(server.mc("quota set m/vaults --size 15MiB")));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_expiry_rule_of_minio_is_noticed_and_costs_no_last_copy() {
     let server = Server::minio();
     let site = &server.site;
@@ -342,6 +344,7 @@ fn long_an_expiry_rule_of_minio_is_noticed_and_costs_no_last_copy() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_lives_on_seaweedfs() {
     let site = Site::new();
     let keys = format!(r#"[{{"accessKey":"{ID}","secretKey":"{SECRET}"}}]"#);
@@ -390,11 +393,13 @@ fn garage_does(server: &Server, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_lives_on_garage() {
     life(&garage());
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_garage_is_freed_above_its_quota() {
     let server = garage();
     a_full_bucket_is_freed(&server, || {
@@ -403,6 +408,7 @@ fn long_garage_is_freed_above_its_quota() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_lives_behind_rclone() {
     let (site, [port]) = (Site::new(), ports());
     std::fs::create_dir_all(site.path("data/vaults")).unwrap();

@@ -131,6 +131,7 @@ fn a_command_with_the_clock_a_year_ahead_changes_no_later_date() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_what_was_removed_goes_only_when_a_second_command_finds_that_its_time_is_over() {
     let machine = Machine::new();
     let first = machine.back_up(0);
@@ -149,6 +150,7 @@ fn long_what_was_removed_goes_only_when_a_second_command_finds_that_its_time_is_
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_what_is_kept_until_a_day_outlives_a_command_that_shows_a_later_one() {
     let machine = Machine::new();
     let last_day = (machine.began + (30 * 24).hours()).to_string();
@@ -168,6 +170,7 @@ fn long_what_is_kept_until_a_day_outlives_a_command_that_shows_a_later_one() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_points_that_the_first_release_dated_wrongly_get_the_dates_of_their_manifests() {
     let first = FIRST.program();
     // A home that rested, and one whose second command had a clock that was a year ahead.

@@ -148,6 +148,7 @@ fn a_passphrase_file_opens_its_vault_however_it_was_saved() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_that_another_process_writes_ends_with_6_and_can_be_read() {
     let site = Site::new();
     let image = site.file("web.img", noise(3, 50_000));

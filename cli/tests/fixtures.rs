@@ -9,7 +9,7 @@ use tresor_coordinator::state::entry::Entry;
 use tresor_coordinator::state::{State, archive};
 use tresor_coordinator::store::rocks::Rocks;
 use tresor_coordinator::store::{EntryKind, Stamp, Store};
-use tresor_testkit::released::{FIRST, Release, SECOND, THIRD};
+use tresor_testkit::released::{FIRST, FOURTH, Release, SECOND, THIRD};
 use tresor_vocabulary::ids::MemberId;
 
 use crate::common::Site;
@@ -203,12 +203,27 @@ fn the_stored_vault_and_log_of_the_third_release_open_whole() {
 }
 
 #[test]
+fn the_stored_vault_and_log_of_the_fourth_release_open_whole() {
+    assert!(FOURTH.path("stored/store/moved").is_dir(), "the vault was swept");
+    open_stored(FOURTH, &["store", "second-store"], &Totals { items: 6, points: 12 });
+}
+
+#[test]
 fn the_locked_vault_and_the_managed_key_of_the_third_release_open() {
-    let site = copy_stored(THIRD);
+    open_locked_vault_and_managed_key(THIRD);
+}
+
+#[test]
+fn the_locked_vault_and_the_managed_key_of_the_fourth_release_open() {
+    open_locked_vault_and_managed_key(FOURTH);
+}
+
+fn open_locked_vault_and_managed_key(release: Release) {
+    let site = copy_stored(release);
     let kit = ["--recovery-kit", "stored/locked-kit.txt"];
-    assert_restores(&site, "locked-store", kit, &THIRD.read("stored/locked-points.txt"));
+    assert_restores(&site, "locked-store", kit, &release.read("stored/locked-points.txt"));
     // Tresor runs only root's programs.
-    if rustix::process::geteuid().is_root() {
+    if tresor_testkit::needs::root() {
         site.file(
             "home/config.toml",
             format!("key_managers = {:?}", site.text("stored/key-managers")),
@@ -217,7 +232,7 @@ fn the_locked_vault_and_the_managed_key_of_the_third_release_open() {
             &site,
             "store",
             ["--key-manager", "test:backups"],
-            &THIRD.read("stored/points.txt"),
+            &release.read("stored/points.txt"),
         );
     }
 }
@@ -243,9 +258,18 @@ fn state_of(directory: &Path) -> State {
 
 #[test]
 fn the_state_of_the_third_release_keeps_its_key_manager_locks_tenant_and_plan() {
-    let site = copy_stored(THIRD);
+    assert_keeps_key_manager_locks_tenant_and_plan(THIRD);
+}
+
+#[test]
+fn the_state_of_the_fourth_release_keeps_its_key_manager_locks_tenant_and_plan() {
+    assert_keeps_key_manager_locks_tenant_and_plan(FOURTH);
+}
+
+fn assert_keeps_key_manager_locks_tenant_and_plan(release: Release) {
+    let site = copy_stored(release);
     let (_, rows) = archive::read(&std::fs::read(site.path("stored/cluster-backup")).unwrap()).unwrap();
-    let listed = THIRD.read("stored/locked-points.txt");
+    let listed = release.read("stored/locked-points.txt");
     let locked = listed.split_once(' ').unwrap().0.parse().unwrap();
     for state in [State::load(rows).unwrap(), state_of(&site.path("stored/coordinator"))] {
         let id_of = |name: &str| {
@@ -273,4 +297,46 @@ fn the_state_of_the_third_release_keeps_its_key_manager_locks_tenant_and_plan() 
         assert_eq!(state.token_access(*token).unwrap().scope.vaults, [shop].into());
         assert_eq!(state.quota(shop).unwrap().0, 1 << 40);
     }
+}
+
+#[test]
+fn the_fourth_release_keeps_its_backup_copy_and_its_excluded_disk() {
+    let site = copy_stored(FOURTH);
+    let listed = FOURTH.read("stored/archive-points.txt");
+    assert_restores(
+        &site,
+        "archive-store",
+        ["--recovery-kit", "stored/archive-kit.txt"],
+        &listed,
+    );
+
+    let copy = listed.split_once(' ').unwrap().0.parse().unwrap();
+    let (_, rows) = archive::read(&std::fs::read(site.path("stored/cluster-backup")).unwrap()).unwrap();
+    for state in [State::load(rows).unwrap(), state_of(&site.path("stored/coordinator"))] {
+        assert!(state.origin(copy).is_some());
+        let rule = state.policies().iter().find_map(|(id, _)| state.copy_rule(*id));
+        assert_eq!(rule.unwrap().retention, "yearly 7");
+        let excluded = state.items().iter().flat_map(|(id, _)| state.excluded_disks(*id));
+        assert_eq!(Vec::from_iter(excluded.map(ToString::to_string)), ["vdb"]);
+    }
+}
+
+#[test]
+fn a_takeover_finds_the_hold_in_an_overflow_object_of_the_fourth_release() {
+    let site = copy_stored(FOURTH);
+    let catalogues = site.path("stored/store/catalog");
+    std::fs::remove_dir_all(&catalogues).unwrap();
+    std::fs::rename(site.path("stored/overflow/catalog"), catalogues).unwrap();
+    let url = site.url("stored/store");
+    site.json(&[
+        "vault",
+        "take-over",
+        "main",
+        "--store",
+        &url,
+        "--recovery-kit",
+        "stored/kit.txt",
+    ]);
+    let points = site.json(&["point", "list"]).to_string();
+    assert!(points.contains("for the auditors"), "{points}");
 }

@@ -72,6 +72,7 @@ fn an_image_under_another_name_is_asked_about_until_somebody_says_what_it_is() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_disk_that_the_first_release_stored_as_a_raw_one_stays_one() {
     let first = FIRST.program();
     let mut site = Site::new();

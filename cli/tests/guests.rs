@@ -106,6 +106,7 @@ fn host(site: &Site) -> Child {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_guest_whose_host_is_killed_goes_on_as_the_node() {
     for wait in [0, 400, 1500] {
         let site = Site::new();
@@ -128,6 +129,7 @@ fn long_a_guest_whose_host_is_killed_goes_on_as_the_node() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_guest_restores_on_when_its_host_is_interrupted() {
     let site = Site::new();
     let bytes = noise(1, 96 << 20);
@@ -199,6 +201,7 @@ fn a_vault_whose_store_is_away_holds_up_no_other() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_node_that_is_served_has_a_vault_as_soon_as_its_store_is_back() {
     let site = Site::new();
     let image = site.file("web.img", disk(1));

@@ -237,11 +237,13 @@ fn kill_a_backup_before_every_eighth_call() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_backup_before_each_call_first_part() {
     kill_backups(0, 2);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_backup_before_each_call_second_part() {
     kill_backups(1, 2);
 }
@@ -278,26 +280,31 @@ fn kill_creations(part: usize, of: usize) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_creation_of_a_vault_before_each_call_first_part() {
     kill_creations(0, 4);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_creation_of_a_vault_before_each_call_second_part() {
     kill_creations(1, 4);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_creation_of_a_vault_before_each_call_third_part() {
     kill_creations(2, 4);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_creation_of_a_vault_before_each_call_fourth_part() {
     kill_creations(3, 4);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_removal_of_a_point_before_each_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -317,6 +324,7 @@ fn long_kill_the_removal_of_a_point_before_each_call() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_creation_of_a_vault_with_a_passphrase_before_every_sixth_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -345,6 +353,7 @@ fn long_kill_the_creation_of_a_vault_with_a_passphrase_before_every_sixth_call()
 
 /// It makes the node and the vault, too.
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_first_backup_of_a_home_before_every_eighth_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -360,6 +369,7 @@ fn long_kill_the_first_backup_of_a_home_before_every_eighth_call() {
 
 /// The same command finishes it, and the place and the name are free again.
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_deletion_of_a_vault_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -381,6 +391,7 @@ fn long_kill_the_deletion_of_a_vault_before_every_third_call() {
 
 /// The same command finishes it, and every point is there.
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_taking_over_of_a_vault_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -402,6 +413,7 @@ fn long_kill_the_taking_over_of_a_vault_before_every_third_call() {
 
 /// The vault opens with the old or the new key file at every moment, and the next command finds the right one.
 #[test]
+#[ignore = "long tier"]
 fn long_kill_the_change_of_the_homes_key_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
@@ -419,6 +431,7 @@ fn long_kill_the_change_of_the_homes_key_before_every_third_call() {
 
 /// Between any two writes the disk is old, or new, or says that it is unfinished: then it cannot boot, no backup takes it, and the same command completes it.
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_restore_in_place_before_each_write() {
     let _alone = alone();
     let stage = Stage::new();
@@ -545,16 +558,19 @@ fn kill_a_cycle_before_every_sixth_put_or_delete() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_cycle_before_each_put_and_delete_first_part() {
     kill_cycles(0, 3);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_cycle_before_each_put_and_delete_second_part() {
     kill_cycles(1, 3);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_a_cycle_before_each_put_and_delete_third_part() {
     kill_cycles(2, 3);
 }

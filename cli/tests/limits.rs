@@ -15,6 +15,7 @@ fn assert_slow(made: &Value) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_command_keeps_to_its_own_limits_whether_a_job_does_the_work_or_not() {
     for has_key_file in [true, false] {
         let site = Site::new();
@@ -42,6 +43,7 @@ fn long_a_command_keeps_to_its_own_limits_whether_a_job_does_the_work_or_not() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_restore_that_is_no_job_keeps_to_the_limits_of_the_node() {
     let site = Site::new();
     let images = [1, 2].map(|seed| site.file(&format!("vd{seed}.img"), noise(seed, BYTES / 2)));

@@ -20,13 +20,7 @@ fn python() -> Option<PathBuf> {
     if has_it.is_ok_and(|status| status.success()) {
         return Some(path);
     }
-    let required = std::env::var("TRESOR_REQUIRE_SERVERS").is_ok_and(|value| value == "1");
-    assert!(
-        !required,
-        "{} has no aiosmtpd; scripts/test-servers.sh installs it",
-        path.display()
-    );
-    eprintln!("skipped: mail (no aiosmtpd; scripts/test-servers.sh installs it)");
+    tresor_testkit::needs::missing("aiosmtpd, which scripts/test-servers.sh installs");
     None
 }
 
@@ -104,6 +98,7 @@ fn test(site: &Site, channel: &str) -> Ran {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_mail_goes_over_tls_and_with_a_password_and_not_at_all_where_either_is_wrong() {
     let Some(python) = python() else { return };
     let site = Site::new();

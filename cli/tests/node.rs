@@ -103,6 +103,7 @@ fn schedules_run_while_the_node_does_and_commands_begin_nothing_by_themselves() 
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_backup_that_is_interrupted_is_cancelled_and_the_next_one_uses_what_it_stored() {
     let site = Site::new();
     let bytes = noise(1, 192 << 20);
@@ -129,6 +130,7 @@ fn long_a_backup_that_is_interrupted_is_cancelled_and_the_next_one_uses_what_it_
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_command_that_is_killed_leaves_its_job_to_the_next_one_and_one_point_comes_of_it() {
     let site = Site::new();
     let bytes = noise(1, 192 << 20);

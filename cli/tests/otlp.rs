@@ -107,6 +107,7 @@ fn attribute(span: &Span, key: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_spans_of_a_backup_hang_together_from_the_command_to_the_store() {
     let collector = Collector::start();
     let site = Site::new();

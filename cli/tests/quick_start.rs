@@ -147,6 +147,7 @@ fn on_several_machines(page: &str, site: &Site, adapt: impl Fn(String) -> String
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_three_coordinators_and_a_worker_make_a_cluster() {
     let site = Site::new();
     let ran = on_several_machines(QUICK_START, &site, |lines| lines);
@@ -158,6 +159,7 @@ fn long_three_coordinators_and_a_worker_make_a_cluster() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_cluster_of_the_readme_backs_a_disk_up() {
     let site = Site::new();
     let ran = on_several_machines(README, &site, |lines| {

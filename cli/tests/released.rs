@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use serde_json::{Map, Value};
-use tresor_testkit::released::{FIRST, RELEASES, Release, SECOND, THIRD};
+use tresor_testkit::released::{FIRST, FOURTH, RELEASES, Release, SECOND, THIRD};
 use tresor_testkit::wait::Wait;
 
 use crate::common::node::{Node, jobs, until};
@@ -357,6 +357,11 @@ fn a_home_with_a_node_answers_all_that_the_third_release_answered() {
 }
 
 #[test]
+fn a_home_with_a_node_answers_all_that_the_fourth_release_answered() {
+    play_with_node(FOURTH);
+}
+
+#[test]
 fn a_home_without_a_node_answers_all_that_the_second_release_answered() {
     play_without_node(SECOND);
 }
@@ -364,6 +369,11 @@ fn a_home_without_a_node_answers_all_that_the_second_release_answered() {
 #[test]
 fn a_home_without_a_node_answers_all_that_the_third_release_answered() {
     play_without_node(THIRD);
+}
+
+#[test]
+fn a_home_without_a_node_answers_all_that_the_fourth_release_answered() {
+    play_without_node(FOURTH);
 }
 
 #[test]

@@ -42,6 +42,7 @@ fn end(mut child: Child) -> Option<i32> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_serves_a_point_until_somebody_ends_it() {
     let site = Site::new();
     let image = site.file("web.img", noise(4, 9 << 20));

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use crate::common::{Ran, Site, files, noise};
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_interrupted_backup_ends_with_130_and_the_next_one_uses_what_it_stored() {
     let site = Site::new();
     let bytes = noise(1, 192 << 20);

@@ -151,6 +151,7 @@ fn a_store_takes_the_place_of_the_only_one_and_the_home_follows() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_of_the_first_release_outlives_its_store_too() {
     let first = FIRST.program();
     let mut site = Site::new();

@@ -225,6 +225,7 @@ fn a_part_that_cannot_be_had_is_noted_and_the_bundle_is_made() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_node_that_serves_is_asked_for_its_state_and_who_is_named_for_metrics() {
     let site = Site::new();
     let image = site.file("web.img", noise(1, 50_000));

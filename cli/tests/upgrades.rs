@@ -5,7 +5,7 @@
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
-use tresor_testkit::released::{FIRST, Release, SECOND, THIRD};
+use tresor_testkit::released::{FIRST, FOURTH, Release, SECOND, THIRD};
 
 use crate::common::node::{Node, comes_back};
 use crate::common::{Site, files, noise, program};
@@ -42,21 +42,31 @@ fn sorted(points: &[&String]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_of_the_first_release_goes_on_with_all_that_it_had() {
     upgrade_home(FIRST);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_of_the_second_release_goes_on_with_all_that_it_had() {
     upgrade_home(SECOND);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_of_the_third_release_goes_on_with_all_that_it_had() {
     upgrade_home(THIRD);
 }
 
 #[test]
+#[ignore = "long tier"]
+fn long_a_home_of_the_fourth_release_goes_on_with_all_that_it_had() {
+    upgrade_home(FOURTH);
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_the_releases_before_format_2_refuse_an_upgraded_vault() {
     let mut site = Site::new();
     let (store, kit) = (site.url("store"), site.text("kit.txt"));
@@ -175,18 +185,27 @@ fn upgrade_home(release: Release) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_of_the_first_release_that_only_a_passphrase_opens_goes_on() {
     upgrade_vault_with_passphrase(FIRST);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_of_the_second_release_that_only_a_passphrase_opens_goes_on() {
     upgrade_vault_with_passphrase(SECOND);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_vault_of_the_third_release_that_only_a_passphrase_opens_goes_on() {
     upgrade_vault_with_passphrase(THIRD);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_vault_of_the_fourth_release_that_only_a_passphrase_opens_goes_on() {
+    upgrade_vault_with_passphrase(FOURTH);
 }
 
 fn upgrade_vault_with_passphrase(release: Release) {
@@ -231,6 +250,7 @@ fn upgrade_vault_with_passphrase(release: Release) {
 
 /// That program counts the fence as a claim above its own, and follows hints into packs that are gone.
 #[test]
+#[ignore = "long tier"]
 fn long_the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_was_not_moved() {
     let first = FIRST.program();
     let mut site = Site::new();
@@ -285,13 +305,21 @@ fn long_the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_swept_vault_in_two_stores_of_the_second_release_goes_on_and_outlives_its_main_store() {
     upgrade_swept_vault(SECOND);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_swept_vault_in_two_stores_of_the_third_release_goes_on_and_outlives_its_main_store() {
     upgrade_swept_vault(THIRD);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_swept_vault_in_two_stores_of_the_fourth_release_goes_on_and_outlives_its_main_store() {
+    upgrade_swept_vault(FOURTH);
 }
 
 fn upgrade_swept_vault(release: Release) {

@@ -436,6 +436,7 @@ async fn first_contact_needs_the_fingerprint_and_brings_the_authority() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_clients_that_say_nothing_block_nobody() {
     let authority = authority();
     let bounds = HandshakeBounds {
@@ -465,6 +466,7 @@ async fn long_clients_that_say_nothing_block_nobody() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_a_handshake_that_does_not_go_on_is_ended() {
     let authority = authority();
     let bounds = HandshakeBounds {

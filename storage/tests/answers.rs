@@ -10,6 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tresor_storage::backend::{BackendError, OpenStore, RetryPolicy, Secret, StoreConfig, open};
+use tresor_testkit::tier::Tier;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::BackoffBounds;
@@ -217,7 +218,7 @@ async fn each_status_becomes_its_kind_and_only_some_are_asked_again() {
         assert!(text.contains(told), "{told:?} is not in {text:?}");
         assert!(!text.contains("hunter2"), "{text}");
         // A request may reach its deadline before a busy machine has sent it.
-        if !hangs || tresor_testkit::tier::is_long() {
+        if !hangs || Tier::current() == Tier::Deadlines {
             assert_eq!(server.count(), tries, "{text}");
         }
         let traffic = store.counters.snapshot();

@@ -114,6 +114,7 @@ async fn the_suite_finds_a_store_that_lies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_s3_keeps_to_the_port() {
     let Some(server) = crate::servers::moto() else { return };
     let config = server.as_s3();
@@ -138,6 +139,7 @@ async fn long_s3_keeps_to_the_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_azure_keeps_to_the_port() {
     let Some(server) = crate::servers::azurite() else {
         return;
@@ -156,8 +158,7 @@ async fn long_azure_keeps_to_the_port() {
 #[tokio::test(flavor = "multi_thread")]
 async fn google_keeps_to_the_port() {
     // No stand-in speaks its XML dialect: a real bucket, with credentials in the environment.
-    let Ok(url) = std::env::var("TRESOR_TEST_GS_URL") else {
-        eprintln!("skipped: gcs (TRESOR_TEST_GS_URL is not set)");
+    let Some(url) = tresor_testkit::needs::cloud_resource("TRESOR_TEST_GS_URL") else {
         return;
     };
     let store = open(&url, &StoreConfig::default()).unwrap();

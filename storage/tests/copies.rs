@@ -58,6 +58,7 @@ async fn put(vault: &Arc<Vault>, writer: Writer, plain: &[u8]) -> (ChunkId, Loca
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_a_folder_and_two_clouds_have_the_same_vault_and_mend_each_other() {
     let (Some(s3), Some(azure)) = (crate::servers::moto(), crate::servers::azurite()) else {
         return;

@@ -73,7 +73,7 @@ fn serve(mut stream: TcpStream, noted: &Mutex<Vec<String>>) {
 /// Runs the child in an environment; what the proxy heard.
 fn asked(endpoint: &str, environment: &[(&str, &str)], proxy: &Proxy) -> (bool, Vec<String>) {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "proxy::the_child_puts_and_asks", "--ignored", "--nocapture"]);
+    command.args(["--exact", "proxy::child_puts_and_asks", "--ignored", "--nocapture"]);
     for name in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"] {
         command.env_remove(name).env_remove(name.to_ascii_lowercase());
     }
@@ -84,7 +84,7 @@ fn asked(endpoint: &str, environment: &[(&str, &str)], proxy: &Proxy) -> (bool, 
 
 #[tokio::test]
 #[ignore = "started by the other tests, in an environment of its own"]
-async fn the_child_puts_and_asks() {
+async fn child_puts_and_asks() {
     let config = StoreConfig {
         endpoint: Some(std::env::var(ENDPOINT).unwrap()),
         region: Some("us-east-1".into()),

@@ -61,6 +61,7 @@ async fn assert_flows_at(allowed: u64, window: impl AsyncFn() -> u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_eight_jobs_put_files_at_the_limit_and_follow_it_when_it_changes() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("file://{}", folder.path().display());
@@ -115,6 +116,7 @@ async fn a_put_that_nobody_waits_for_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_puts_and_reads_of_s3_flow_at_the_limit() {
     let Some(server) = crate::servers::moto() else { return };
     let store = open("s3://bucket/limited", &server.as_s3()).unwrap();

@@ -1,4 +1,4 @@
-"""What the tests of providers share. Each test program takes the path of `tresor` and the name of one case, and needs root."""
+"""What the tests of providers share. Each test program takes the path of `tresor` and the name of one case."""
 
 import json
 import os

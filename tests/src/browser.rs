@@ -18,8 +18,6 @@ use tresor_testkit::wait::{Wait, limit};
 
 /// Longest that a page may take before a test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Set where a missing browser is a failure, as in CI.
-const REQUIRED: &str = "TRESOR_REQUIRE_BROWSER";
 /// Between two looks at a page.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Messages of the browser that nobody has read yet. Beyond, it waits.
@@ -34,7 +32,7 @@ fn installed() -> Option<PathBuf> {
     programs.find(|path| path.is_file())
 }
 
-/// The script of axe-core, which `scripts/install-deps.sh long` installs.
+/// The script of axe-core, which `scripts/install-deps.sh browser` installs.
 fn accessibility_rules() -> String {
     tresor_testkit::tier::assert_long("the rules of accessibility");
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
@@ -75,12 +73,10 @@ pub enum Look {
 }
 
 impl Browser {
-    /// Starts one. Without a browser, the test names the story that it skips, unless one is required.
-    pub fn start_or_skipped(story: &str) -> Option<Self> {
+    /// Starts one. Without a browser, it reports the test as skipped.
+    pub fn start_or_skipped() -> Option<Self> {
         let Some(program) = installed() else {
-            let required = std::env::var(REQUIRED).is_ok_and(|value| value == "1");
-            assert!(!required, "there is no browser for {story}");
-            eprintln!("skipped: {story} (scripts/install-deps.sh test installs a browser)");
+            tresor_testkit::needs::missing("Chromium");
             return None;
         };
         Some(Self::start(&program))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tenants import CONSOLE, item, main, sh, start_cluster, start_console
 
-TOOLS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "tresor/deploy-tools/python/bin")
+TOOLS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "tresor/tools/api-clients/bin")
 CLIENT = f"""
 import os, time
 from tresor_client import AuthenticatedClient, models

@@ -122,28 +122,19 @@ fn every_metric_of_an_alert_or_a_dashboard_exists() {
     }
 }
 
-/// Of an answer whether the tool is there; what is skipped for want of it is said by name, and nothing is skipped where tests must be complete.
+/// Runs promtool, or reports that it is missing.
 fn promtool(args: &[&str]) -> Option<std::process::Output> {
     match Command::new("promtool").args(args).current_dir(root()).output() {
         Ok(output) => Some(output),
         Err(error) => {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "promtool is not there: {error}; scripts/install-deps.sh long installs it"
-            );
-            #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
-            {
-                eprintln!(
-                    "skipped: promtool {} (scripts/install-deps.sh long installs it)",
-                    args.join(" ")
-                );
-            }
+            tresor_testkit::needs::missing(format_args!("promtool ({error})"));
             None
         }
     }
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_promtool_reads_the_rules_and_each_alert_fires_where_it_should() {
     for args in [&["check", "rules", RULES][..], &["test", "rules", STORIES]] {
         if let Some(output) = promtool(args) {
@@ -233,12 +224,6 @@ fn dashboards_are_what_their_program_writes() {
             "run deploy/grafana/dashboards.py: {}",
             String::from_utf8_lossy(&ran.stderr)
         ),
-        Err(error) => {
-            assert!(std::env::var_os("CI").is_none(), "python3 is not there: {error}");
-            #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
-            {
-                eprintln!("skipped: dashboards.py --check (python3 is not there)");
-            }
-        }
+        Err(error) => tresor_testkit::needs::missing(format_args!("python3 ({error})")),
     }
 }

@@ -41,3 +41,12 @@ mod third_release {
     example!(vocabulary, "../released/2459f5ed/examples/vocabulary.rs");
     example!(worker, "../released/2459f5ed/examples/worker.rs");
 }
+
+mod fourth_release {
+    example!(console, "../released/79ba9e7f/examples/console.rs");
+    example!(coordinator, "../released/79ba9e7f/examples/coordinator.rs");
+    example!(proto, "../released/79ba9e7f/examples/proto.rs");
+    example!(storage, "../released/79ba9e7f/examples/storage.rs");
+    example!(vocabulary, "../released/79ba9e7f/examples/vocabulary.rs");
+    example!(worker, "../released/79ba9e7f/examples/worker.rs");
+}

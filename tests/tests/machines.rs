@@ -342,6 +342,7 @@ async fn a_machine_that_goes_on_writing_is_backed_up_as_it_was_at_one_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_backup_that_did_not_begin_costs_no_full_read_later() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(2);
@@ -375,6 +376,7 @@ async fn a_job_that_ends_before_the_first_connection_is_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_backup_whose_job_somebody_has_ended_makes_no_point() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(8);
@@ -396,6 +398,7 @@ async fn long_a_backup_whose_job_somebody_has_ended_makes_no_point() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -438,6 +441,7 @@ async fn long_a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_bitmap_that_cannot_be_removed_fails_no_backup() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     story.back_up("web").await;
@@ -471,6 +475,7 @@ async fn a_point_claims_no_more_than_the_guest_agent_did() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -490,6 +495,7 @@ async fn long_a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_rule_protects_a_new_machine_until_a_person_unprotects_it() {
     let story = Story::unprotected(Bitmaps::Memory, &[("web-1", &[SIZE]), ("db", &[SIZE])]).await;
     let spec = v1::PolicySpec {
@@ -597,6 +603,7 @@ fn content(image: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_guest_goes_on_when_its_worker_is_gone() {
     for pause in [0, 300] {
         let story = Story::new(&[("web", &[SIZE])]).await;
@@ -612,6 +619,7 @@ async fn long_a_guest_goes_on_when_its_worker_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_guest_goes_on_when_its_guard_is_gone() {
     for pause in [0, 300] {
         let story = Story::new(&[("web", &[SIZE])]).await;

@@ -338,7 +338,7 @@ fn live_all(format: u64) {
         .enable_all()
         .build()
         .unwrap();
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         runtime.block_on(Box::pin(live(seed, format)));
     }

@@ -175,7 +175,7 @@ async fn look(stage: &Stage, point: PointId, bytes: &[u8]) -> Result<(), String>
 
 #[tokio::test]
 async fn no_power_cut_takes_an_acknowledged_point_or_leaves_half_a_one() {
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         history(seed, false).await.unwrap();
     }
@@ -184,7 +184,7 @@ async fn no_power_cut_takes_an_acknowledged_point_or_leaves_half_a_one() {
 #[tokio::test]
 async fn a_put_that_is_not_waited_for_is_found_by_the_same_check() {
     let mut found = 0;
-    for seed in 0..share(SEEDS) {
+    for seed in 0..SEEDS / 4 {
         found += u32::from(history(seed, true).await.is_err());
     }
     assert!(found > 0, "nothing was found wrong with puts that return too early");

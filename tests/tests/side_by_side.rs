@@ -139,6 +139,7 @@ async fn a_disk_that_hangs_keeps_no_other_disk_of_the_item_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_clones_read_side_by_side_are_stored_once() {
     let stage = Stage::new().await;
     let disk = noise(&mut Random::seeded(2), 24);

@@ -1,8 +1,12 @@
 //! Rules about the project's own files that no compiler checks: the arrows between crates, sizes, links, commands.
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+#[path = "tidy/demo_build.rs"]
+mod demo_build;
 #[path = "tidy/real_time.rs"]
 mod real_time;
+#[path = "tidy/tooling.rs"]
+mod tooling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

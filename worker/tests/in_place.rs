@@ -47,8 +47,7 @@ async fn a_device_that_is_overwritten_cannot_boot_before_it_is_complete() {
     let bench = Bench::new();
     let (disk, file) = (bench.path("vda.raw"), bench.path("device"));
     std::fs::write(&file, noise(7, SIZE)).unwrap();
-    let test = "a device that is overwritten cannot boot before it is complete";
-    let Some(device) = Loop::or_skipped(&file, test) else {
+    let Some(device) = Loop::or_skipped(&file) else {
         return;
     };
     let device = Path::new(&device.0);
@@ -67,8 +66,7 @@ async fn a_device_that_is_overwritten_cannot_boot_before_it_is_complete() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_files_can_be_cloned_a_disk_is_old_until_a_complete_one_takes_its_place() {
     let bench = Bench::new();
-    let test = "a disk is old until a clone takes its place";
-    let Some(mounted) = SmallDisk::or_skipped_with_clones(bench.path("mounted"), test) else {
+    let Some(mounted) = SmallDisk::or_skipped_with_clones(bench.path("mounted")) else {
         return;
     };
     let (disk, target) = (bench.path("vda.raw"), mounted.0.join("vda.raw"));
@@ -110,8 +108,7 @@ async fn planned(bench: &Bench, point: &Manifest, to: &Path) -> (String, u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_promises_a_clone_only_if_there_is_room_for_all_that_differs() {
     let bench = Bench::new();
-    let test = "a plan promises a clone only if there is room";
-    let Some(mounted) = SmallDisk::or_skipped_with_clones(bench.path("mounted"), test) else {
+    let Some(mounted) = SmallDisk::or_skipped_with_clones(bench.path("mounted")) else {
         return;
     };
     // The disk is larger than the file system, and has little data in each segment.

@@ -353,7 +353,7 @@ async fn equal_disks_are_stored_once_even_within_one_session() {
 async fn a_restore_that_does_not_fit_is_refused_before_it_writes() {
     const MIB: usize = 1 << 20;
     let bench = Bench::new();
-    let Some(small) = SmallDisk::or_skipped(bench.path("small"), "a restore that does not fit is refused") else {
+    let Some(small) = SmallDisk::or_skipped(bench.path("small")) else {
         return;
     };
     // Both disks are larger than the file system, and the data of one fits.

@@ -242,6 +242,7 @@ async fn a_sink_that_is_given_up_writes_nothing_more_and_leaves_no_new_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_new_file_that_is_given_up_while_it_is_finished_is_whole_or_gone_by_then() {
     for extension in ["raw", "qcow2"] {
         for wait_ms in [0, 1, 3, 10, 30, 100] {
@@ -309,7 +310,7 @@ async fn a_backup_of_the_old_file_keeps_nobody_from_replacing_it() {
 
 #[tokio::test]
 async fn a_file_that_is_replaced_keeps_its_owner() {
-    if !rustix::process::geteuid().is_root() {
+    if !tresor_testkit::needs::root() {
         return;
     }
     let folder = folder();
@@ -561,7 +562,7 @@ async fn targets_that_cannot_be_are_refused_by_name() {
 #[tokio::test]
 async fn no_space_left_is_told_as_that() {
     let folder = folder();
-    let Some(small) = SmallDisk::or_skipped(folder.path().join("small"), "no space left is told as that") else {
+    let Some(small) = SmallDisk::or_skipped(folder.path().join("small")) else {
         return;
     };
     let mount = &small.0;
@@ -593,7 +594,7 @@ async fn a_block_device_is_written_and_read() {
     let folder = folder();
     let file = folder.path().join("device");
     fs::write(&file, noise(5, SIZE + 4096)).unwrap();
-    let Some(device) = Loop::or_skipped(&file, "a block device is written and read") else {
+    let Some(device) = Loop::or_skipped(&file) else {
         return;
     };
     let path = Path::new(&device.0);
@@ -649,10 +650,7 @@ async fn a_device_that_a_machine_has_open_under_a_name_of_its_own_is_not_written
     let folder = folder();
     let file = folder.path().join("device");
     fs::write(&file, noise(5, SIZE)).unwrap();
-    let Some(device) = Loop::or_skipped(
-        &file,
-        "a device that a machine has open under a name of its own is not written to",
-    ) else {
+    let Some(device) = Loop::or_skipped(&file) else {
         return;
     };
     let machine = Holder::of(&device.other_name(folder.path()), "raw");

@@ -88,7 +88,7 @@ async fn reading_keeps_what_was_cached_and_caches_nothing_else() {
     let file = File::open(&path).unwrap();
     rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap();
     if cached_pages(&path) > 0 {
-        // A file system in memory: nothing can be dropped there.
+        tresor_testkit::needs::missing("a temporary directory that is not in memory");
         return;
     }
     rustix::fs::fadvise(&file, 0, None, Advice::Random).unwrap();
@@ -577,7 +577,7 @@ const HOLD: &str = "TRESOR_TEST_HOLD_IMAGE";
 /// Run by the next test in a process of its own.
 #[tokio::test]
 #[ignore = "holds a source until it is killed"]
-async fn hold_a_source() {
+async fn child_holds_a_source() {
     let Some(path) = std::env::var_os(HOLD) else { return };
     let _source = source::open(&spec(Path::new(&path))).await.unwrap();
     tokio::time::sleep(Duration::from_secs(120)).await;
@@ -589,7 +589,7 @@ fn kill_a_holder(image: &Path, first: &Path, pauses: &[u64]) {
     let path = format!("{}:{}", first.display(), std::env::var("PATH").unwrap());
     for &pause in pauses {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "sources::hold_a_source", "--ignored", "--nocapture"])
+            .args(["--exact", "sources::child_holds_a_source", "--ignored", "--nocapture"])
             .env(HOLD, image)
             .env("PATH", &path)
             .stdout(Stdio::null())
@@ -608,6 +608,7 @@ fn kill_a_holder(image: &Path, first: &Path, pauses: &[u64]) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_no_server_outlives_a_killed_process() {
     let folder = folder();
     let image = image(folder.path());
@@ -615,6 +616,7 @@ fn long_no_server_outlives_a_killed_process() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_images_are_read_where_setpriv_is_too_old_to_bind_a_server_to_us() {
     let folder = folder();
     let image = image(folder.path());
@@ -634,10 +636,7 @@ async fn what_was_written_to_a_device_and_did_not_reach_it_yet_counts_as_a_chang
     let folder = folder();
     let file = folder.path().join("device");
     fs::write(&file, noise(5, 4 << 20)).unwrap();
-    let Some(device) = Loop::or_skipped(
-        &file,
-        "what was written to a device and did not reach it yet counts as a change",
-    ) else {
+    let Some(device) = Loop::or_skipped(&file) else {
         return;
     };
     let source = source::open(&spec(Path::new(&device.0))).await.unwrap();
@@ -655,10 +654,7 @@ async fn a_device_that_a_machine_has_open_under_a_name_of_its_own_is_refused_unl
     let folder = folder();
     let file = folder.path().join("device");
     fs::write(&file, noise(5, 4 << 20)).unwrap();
-    let Some(device) = Loop::or_skipped(
-        &file,
-        "a device that a machine has open under a name of its own is refused unless allowed",
-    ) else {
+    let Some(device) = Loop::or_skipped(&file) else {
         return;
     };
     let (path, node) = (Path::new(&device.0), device.other_name(folder.path()));

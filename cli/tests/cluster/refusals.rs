@@ -26,6 +26,7 @@ fn a_change_is_repeated_under_its_key_until_somebody_can_make_it() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_patience_with_a_cluster_ends_with_7() {
     let here = Here::new();
     here.refuse::<GetStatusRequest, StatusReport>("retry", "", "no leader is elected yet");

@@ -58,10 +58,7 @@ impl Site {
             .env("HOME", self.folder.path())
             .env("COLUMNS", "100");
         command.env_remove("XDG_DATA_HOME");
-        // With the seed, vaults of different processes share their chunking keys. The long tier must see different ones.
-        if tresor_testkit::tier::is_long() {
-            command.env_remove("TEST_SEED");
-        }
+        tresor_testkit::random::seed_child(&mut command);
         command
     }
 

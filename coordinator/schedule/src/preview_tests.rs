@@ -99,7 +99,7 @@ fn a_sparse_schedule_is_simulated_and_holds_fewer_than_the_sum_of_its_rules() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(tresor_testkit::tier::share(48)))]
+    #![proptest_config(ProptestConfig::with_cases(tresor_testkit::tier::cases(48)))]
 
     #[test]
     fn no_item_holds_more_than_was_shown(

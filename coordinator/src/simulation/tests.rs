@@ -3,7 +3,7 @@ use tresor_vocabulary::rule::Rule;
 
 use super::mutation::{Mutation, with_mutation};
 use super::world::{Report, World};
-use tresor_testkit::random::for_seeds;
+use tresor_testkit::random::{for_seeds, seeds_are_fixed};
 
 /// Fixed seeds of the long tier, and those of them that the gate runs.
 const SEEDS: u64 = 1000;
@@ -19,13 +19,10 @@ fn run(seed: u64) -> Report {
 }
 
 fn share(number: u64) {
-    let seeds = if tresor_testkit::tier::is_long() {
-        SEEDS
-    } else {
-        SEEDS_OF_GATE
-    };
+    let seeds = tresor_testkit::tier::split_at(SEEDS_OF_GATE, SEEDS);
+    let first_of = |share: u64| seeds.start + (seeds.end - seeds.start) * share / SHARES;
     let (mut completions, mut elections, mut moves, mut refused, mut runs) = (0, 0, 0, 0, 0usize);
-    for_seeds(seeds * number / SHARES..seeds * (number + 1) / SHARES, |seed| {
+    for_seeds(first_of(number)..first_of(number + 1), |seed| {
         let report = run(seed);
         completions += report.completions;
         elections += usize::try_from(report.elections).unwrap();
@@ -33,6 +30,9 @@ fn share(number: u64) {
         refused += report.refused_for_slots;
         runs += 1;
     });
+    if !seeds_are_fixed() {
+        return;
+    }
     // Runs in which nothing happens would show nothing.
     assert!(completions >= 5 * runs, "{completions} completions in {runs} runs");
     assert!(elections >= runs, "{elections} elections in {runs} runs");
@@ -65,8 +65,9 @@ fn nothing_acknowledged_is_lost_and_nothing_is_done_twice_fourth_share() {
 
 #[test]
 fn a_seed_repeats_exactly() {
-    assert_eq!(run(4711), run(4711));
-    assert_ne!(run(4711).trace, run(4712).trace);
+    let seed = tresor_testkit::random::seed(4711);
+    assert_eq!(run(seed), run(seed));
+    assert_ne!(run(seed).trace, run(seed + 1).trace);
 }
 
 /// The recorded seed shows that a rule is missing. After a change of the simulation, the failure names another seed that does.

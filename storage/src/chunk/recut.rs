@@ -248,7 +248,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(tresor_testkit::tier::share(400)))]
+        #![proptest_config(ProptestConfig::with_cases(tresor_testkit::tier::cases(400)))]
         #[test]
         fn cutting_what_changed_equals_cutting_all(
             old in prop::collection::vec(prop_oneof![Just(0_u8), any::<u8>(), any::<u8>()], 1..300),

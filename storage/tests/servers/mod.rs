@@ -1,7 +1,6 @@
 //! Stand-ins of cloud stores, started by the test that needs them and ended with it.
 //!
-//! `scripts/test-servers.sh` installs them; `TRESOR_TEST_SERVERS` names another folder than its own; with `TRESOR_REQUIRE_SERVERS=1` a missing one
-//! is a failure and not a skipped test.
+//! `scripts/test-servers.sh` installs them; `TRESOR_TEST_SERVERS` names another folder than its own.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -71,16 +70,9 @@ fn find(store: &str, program: &str) -> Option<PathBuf> {
     if path.is_file() {
         return Some(path);
     }
-    let required = std::env::var("TRESOR_REQUIRE_SERVERS").is_ok_and(|value| value == "1");
-    assert!(
-        !required,
-        "{} is not there; scripts/test-servers.sh installs it",
-        path.display()
-    );
-    eprintln!(
-        "skipped: {store} ({} is not there; scripts/test-servers.sh installs it)",
-        path.display()
-    );
+    tresor_testkit::needs::missing(format_args!(
+        "a server for {store}, which scripts/test-servers.sh installs"
+    ));
     None
 }
 

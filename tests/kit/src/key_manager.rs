@@ -15,14 +15,17 @@ pub struct TestKeyManager(PathBuf);
 impl TestKeyManager {
     /// `None` unless this is root, because Tresor runs only root's programs.
     pub fn install(directory: &Path) -> Option<Self> {
-        let script =
-            r#"mkdir -p "$1"; cd "$1"; echo "$2" >test; chmod 755 . test; touch calls fault; [ "$(id -u)" = 0 ]"#;
+        if !crate::needs::root() {
+            return None;
+        }
+        let script = r#"mkdir -p "$1"; cd "$1"; echo "$2" >test; chmod 755 . test; touch calls fault"#;
         let status = Command::new("sh")
             .args(["-ec", script, "sh"])
             .arg(directory)
             .arg(PROGRAM)
             .status();
-        status.unwrap().success().then(|| Self(directory.to_owned()))
+        assert!(status.unwrap().success());
+        Some(Self(directory.to_owned()))
     }
 
     /// From now on, each call first runs this shell text.

@@ -1,8 +1,10 @@
 //! Seeded randomness: a failing run names its seed, and `TRESOR_SEED` replays it.
 
 use std::ops::Range;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::tier::is_long;
+use crate::tier::Tier;
 
 /// Numbers that follow from a seed (splitmix64).
 #[derive(Debug, Clone)]
@@ -65,32 +67,43 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// The seed to replay: `TRESOR_SEED`, if it is set.
-pub fn replayed_seed() -> Option<u64> {
+fn replayed_seed() -> Option<u64> {
     number("TRESOR_SEED")
 }
 
-/// What a run adds to a fixed seed to get a new one. It is 0 in the gate.
+/// What a run adds to a fixed seed to get a new one. Only the soak test adds something.
 fn offset() -> u64 {
     number("TEST_SEED").unwrap_or(0).wrapping_mul(1_000_000)
 }
 
-/// The seed of a test that plays one story: `fixed` in the gate, and a new one in the long tier.
+/// The seed of a test that plays one story: `fixed`, or a new one in the soak test.
 pub fn seed(fixed: u64) -> u64 {
     replayed_seed().unwrap_or_else(|| offset().wrapping_add(fixed))
 }
 
-/// The seeds of a test: `fixed`, and in the long tier as many new ones. `TRESOR_SEEDS` asks for another number of new ones.
+/// The seeds of a test: `fixed`, or as many new ones in the soak test. `TRESOR_SEEDS` asks for another number.
 pub fn seeds(fixed: Range<u64>) -> Vec<u64> {
     if let Some(seed) = replayed_seed() {
         return vec![seed];
     }
-    let new = match is_long() {
-        true => number("TRESOR_SEEDS").unwrap_or(fixed.end - fixed.start),
-        false => 0,
-    };
-    // Tests that share a range of fixed seeds get different new ones, too.
-    let first = offset().wrapping_add(fixed.start << 40);
-    fixed.chain((0..new).map(|number| first.wrapping_add(number))).collect()
+    let end = number("TRESOR_SEEDS").map_or(fixed.end, |count| fixed.start + count);
+    (fixed.start..end).map(seed).collect()
+}
+
+/// Whether [`seeds`] returns exactly the fixed ones. Other seeds may be uneventful by chance, which is no failure.
+pub fn seeds_are_fixed() -> bool {
+    offset() == 0 && replayed_seed().is_none() && number("TRESOR_SEEDS").is_none()
+}
+
+/// Gives a child process chunking keys that differ from those of other children, and still follow from the seed.
+///
+/// In the gate, all children share their keys.
+pub fn seed_child(command: &mut Command) {
+    static CHILDREN: AtomicU64 = AtomicU64::new(0);
+    if Tier::current() != Tier::Gate {
+        let child = CHILDREN.fetch_add(1, Ordering::Relaxed);
+        command.env("TEST_SEED", offset().wrapping_add(child).to_string());
+    }
 }
 
 /// Runs `test` with each of the [`seeds`]. A panic says how to replay it.

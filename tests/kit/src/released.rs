@@ -12,8 +12,10 @@ pub const FIRST: Release = Release("f72e8c1");
 pub const SECOND: Release = Release("ca403e05");
 /// Adds vault format 2, key managers, locks, tenants, recovery plans, and log versions up to 15.
 pub const THIRD: Release = Release("2459f5ed");
+/// Version 0.2.0 adds backup copies, excluded disks, overflow objects, and log version 16.
+pub const FOURTH: Release = Release("79ba9e7f");
 /// All releases, the oldest first.
-pub const RELEASES: [Release; 3] = [FIRST, SECOND, THIRD];
+pub const RELEASES: [Release; 4] = [FIRST, SECOND, THIRD, FOURTH];
 
 impl Release {
     /// A path in this release's folder of `tests/released`.

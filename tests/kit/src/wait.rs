@@ -1,18 +1,21 @@
 //! The only place where tests of the gate use real time. `tests/tests/tidy/real_time.rs` enforces that.
 //!
-//! In the gate a time limit only catches a hang. Deadlines and periods of observation count in the long tier, which runs the same tests again.
+//! A time limit only catches a hang, except in the suite `deadlines`. `tests/suites.toml` lists the tests whose deadlines count there.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use crate::tier::is_long;
+use crate::tier::{Tier, is_long};
 
 /// A step that takes this long hangs. The steps of tests take seconds, also on a busy machine.
 pub const HANG: Duration = Duration::from_secs(180);
 
-/// A time limit: `deadline` in the long tier, and at least [`HANG`] in the gate.
+/// A time limit: `deadline` in the suite `deadlines`, and at least [`HANG`] elsewhere.
 pub fn limit(deadline: Duration) -> Duration {
-    if is_long() { deadline } else { deadline.max(HANG) }
+    match Tier::current() {
+        Tier::Deadlines => deadline,
+        Tier::Gate | Tier::Long | Tier::Soak => deadline.max(HANG),
+    }
 }
 
 /// The pauses and the time limit of a polling loop.
@@ -29,7 +32,7 @@ impl Wait {
         Self::within(HANG)
     }
 
-    /// Begins a wait that has a deadline in the long tier.
+    /// Begins a wait whose time limit is [`limit`] of `deadline`.
     pub fn within(deadline: Duration) -> Self {
         Self {
             begun: Instant::now(),

@@ -1,7 +1,6 @@
 //! Single files are read from the disks of a machine whose power was cut, with everything that they had.
 //!
-//! The image that reads files makes the disks, too (`files-image/make`). `tree` has the files. Without QEMU or the image, the stories are skipped by name, or fail
-//! with `TRESOR_REQUIRE_MACHINES=1`.
+//! The image that reads files makes the disks, too (`files-image/make`). `tree` has the files. Without QEMU or the image, the stories are skipped by name.
 
 mod tree;
 
@@ -39,20 +38,15 @@ pub(crate) fn image_folder() -> Option<PathBuf> {
 }
 
 /// The same, where QEMU can run it. Otherwise the story is named.
-pub(crate) fn image_or_skipped(story: &str) -> Option<PathBuf> {
+pub(crate) fn image_or_skipped() -> Option<PathBuf> {
     tresor_testkit::tier::assert_long("the image that reads files");
     let has_qemu = Command::new("qemu-system-x86_64").arg("--version").output().is_ok();
     let why = match image_folder() {
         Some(folder) if has_qemu => return Some(folder),
         Some(_) => "there is no qemu-system-x86_64",
-        None => "`scripts/install-deps.sh machines` makes the image",
+        None => "`scripts/install-deps.sh files-image` makes the image",
     };
-    let required = std::env::var("TRESOR_REQUIRE_MACHINES").is_ok_and(|value| value == "1");
-    assert!(!required, "files cannot be read here: {why}");
-    #[expect(clippy::print_stderr, reason = "a story that is not told is named")]
-    {
-        eprintln!("skipped: {story} ({why})");
-    }
+    tresor_testkit::needs::missing(format_args!("the image that reads files ({why})"));
     None
 }
 
@@ -251,8 +245,9 @@ async fn assert_windows(point: &OpenPoint) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn long_a_machine_whose_power_was_cut_gives_all_files_as_they_were() {
-    let Some(image) = image_or_skipped("files of a machine whose power was cut") else {
+    let Some(image) = image_or_skipped() else {
         return;
     };
     let making = image.clone();

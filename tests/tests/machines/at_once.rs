@@ -189,6 +189,7 @@ impl Story {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_works_before_its_disks_are_there() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
@@ -216,6 +217,7 @@ async fn long_a_machine_works_before_its_disks_are_there() {
 
 /// The process that serves the point may die just when QEMU connects to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_that_does_not_start_is_started_again_by_the_same_attempt() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     write(&story.host, "web", &[SIZE], &mut Random::seeded(16)).await;
@@ -231,6 +233,7 @@ async fn long_a_machine_that_does_not_start_is_started_again_by_the_same_attempt
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_guest_loses_nothing_whoever_dies() {
     let (mut story, point, _) = Story::with_point().await;
     for victim in VICTIMS {
@@ -242,6 +245,7 @@ async fn long_a_guest_loses_nothing_whoever_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_guest_loses_nothing_whoever_dies_at_any_moment() {
     const ROUNDS: usize = 40;
     let (mut story, point, _) = Story::with_point().await;
@@ -259,6 +263,7 @@ async fn long_a_guest_loses_nothing_whoever_dies_at_any_moment() {
 
 /// At the end QEMU has moved all data, and has in memory where they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_that_dies_at_the_end_of_the_move_can_be_started_at_once() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
@@ -274,6 +279,7 @@ async fn long_a_machine_that_dies_at_the_end_of_the_move_can_be_started_at_once(
 
 /// `virsh blockpull` has QEMU forget what an image stands on, before it has written where the image's data are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_disks_that_have_let_their_point_go_too_early_get_it_again() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
@@ -307,6 +313,7 @@ async fn long_disks_that_have_let_their_point_go_too_early_get_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_the_same_restore_goes_on_with_a_machine_whose_job_was_given_up() {
     let (mut story, point, _) = Story::with_point().await;
     let given_up = story.start_at_once("copy", &point).await;
@@ -374,6 +381,7 @@ fn traced(folder: &Path) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_without_libvirt_loses_no_write_while_its_job_says_how_far_its_disk_is() {
     /// The guest reads so much here and there, as machines do when they boot.
     const READ: usize = 100 << 10;

@@ -1,7 +1,5 @@
-//! Hooks of a host: they speak to applications before a guest is frozen, and after it goes on. A hook counts only if it belongs to root, so the tests do nothing
-//! for other users.
+//! Hooks of a host: they speak to applications before a guest is frozen, and after it goes on. A hook counts only if it belongs to root, so the tests need root.
 
-use rustix::process::geteuid;
 use tresor_proto::v1;
 use tresor_tests::random::Random;
 use tresor_worker::live::Bitmaps;
@@ -28,7 +26,7 @@ fn hooked() -> v1::MachineSpec {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hook_runs_before_the_guest_is_frozen_and_after_it_goes_on() {
-    if !geteuid().is_root() {
+    if !tresor_testkit::needs::root() {
         return;
     }
     let story = Story::unprotected(Bitmaps::Memory, &[("web", &[SIZE])]).await;
@@ -47,8 +45,9 @@ async fn a_hook_runs_before_the_guest_is_frozen_and_after_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_hook_that_fails_prevents_the_backup_unless_it_may_fail() {
-    if !geteuid().is_root() {
+    if !tresor_testkit::needs::root() {
         return;
     }
     let story = Story::unprotected(Bitmaps::Memory, &[("web", &[SIZE])]).await;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use tresor_proto::v1;
+use tresor_testkit::wait::limit;
 use tresor_tests::machine::Host;
 use tresor_tests::random::Random;
 use tresor_worker::live::Bitmaps;
@@ -19,6 +20,7 @@ fn workers(job: &v1::Job) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_backup_waits_for_a_migration_and_never_ends_it() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -28,7 +30,7 @@ async fn long_a_backup_waits_for_a_migration_and_never_ends_it() {
     // The backup looks once, waits, and looks again.
     while host.other_job_seen("web").await < 2 {
         assert!(
-            begun.elapsed() < PATIENCE,
+            begun.elapsed() < limit(PATIENCE),
             "nobody asks whether the migration has ended"
         );
         tokio::time::sleep(PAUSE).await;
@@ -48,6 +50,7 @@ async fn long_a_backup_waits_for_a_migration_and_never_ends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_that_has_moved_is_backed_up_on_its_new_host() {
     let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(24);
@@ -65,7 +68,10 @@ async fn long_a_machine_that_has_moved_is_backed_up_on_its_new_host() {
     let second = story.cluster.start_beside("w2", &membership, Some(other.config()));
     let begun = Instant::now();
     while story.item("web").await.machine_at != "w2" {
-        assert!(begun.elapsed() < PATIENCE, "nobody sees the machine on its new host");
+        assert!(
+            begun.elapsed() < limit(PATIENCE),
+            "nobody sees the machine on its new host"
+        );
         tokio::time::sleep(PAUSE).await;
     }
     let made = story.back_up("web").await;

@@ -12,6 +12,7 @@ use crate::in_process::key;
 const PAGE: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_machine_that_is_off_keeps_its_record_of_changes() {
     let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -69,6 +70,7 @@ async fn a_write_between_any_two_steps_of_a_backup_is_in_this_point_or_in_the_ne
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
     let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -91,6 +93,7 @@ async fn long_a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_broken_record_is_removed() {
     let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -108,6 +111,7 @@ async fn long_a_broken_record_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_useless_record_is_removed() {
     let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
@@ -194,6 +198,7 @@ async fn a_disk_that_lost_its_end_is_read_in_full_although_qemu_says_that_it_has
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_an_item_that_names_its_disks_becomes_a_machine_and_keeps_what_it_has() {
     let story = Story::unprotected(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;

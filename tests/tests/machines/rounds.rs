@@ -103,16 +103,19 @@ async fn play(bitmaps: Bitmaps, disks: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_whatever_happens_every_point_has_the_disk_of_its_moment() {
     Box::pin(play(Bitmaps::Images, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_whatever_happens_every_point_has_all_eight_disks_of_its_moment() {
     Box::pin(play(Bitmaps::Images, 8)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_whatever_happens_bitmaps_in_memory_miss_no_change() {
     Box::pin(play(Bitmaps::Memory, 2)).await;
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::task::AbortOnDropHandle;
 use tresor_proto::v1;
+use tresor_testkit::wait::limit;
 use tresor_tests::machine::{Agent, Host};
 use tresor_worker::live::Bitmaps;
 
@@ -45,6 +46,7 @@ impl Story {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
     let story = Story::unprotected(Bitmaps::Memory, &[("app", &[SIZE]), ("web", &[SIZE]), ("old", &[SIZE])]).await;
     story.host.power_off("old").await;
@@ -77,7 +79,7 @@ async fn long_machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
         if let Some(points) = story.of_one_moment().await {
             break points;
         }
-        assert!(begun.elapsed() < PATIENCE, "there are no points of one moment");
+        assert!(begun.elapsed() < limit(PATIENCE), "there are no points of one moment");
         tokio::time::sleep(PAUSE).await;
     };
     let mut numbers = Vec::new();
@@ -108,7 +110,10 @@ async fn long_machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
         .zip(&before)
         .any(|(now, before)| now == before)
     {
-        assert!(begun.elapsed() < PATIENCE, "there are no points without a moment");
+        assert!(
+            begun.elapsed() < limit(PATIENCE),
+            "there are no points without a moment"
+        );
         tokio::time::sleep(PAUSE).await;
     }
     drop(writing);

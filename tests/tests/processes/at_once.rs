@@ -40,8 +40,9 @@ fn file_of(disk: &Path, file: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_starts_before_its_disks_are_there() {
-    let Some(host) = Host::or_skipped("a real guest starts before its disks are there") else {
+    let Some(host) = Host::or_skipped() else {
         return;
     };
     host.start_guest();

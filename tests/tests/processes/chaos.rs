@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use tresor_testkit::wait::limit;
 use tresor_tests::random::Random;
 
 use super::cluster::{Cluster, Pace};
@@ -217,7 +218,7 @@ impl Chaos {
                 assert!(job.state != "failed" && job.state != "cancelled", "{item}: {job:?}");
                 job.state != "done"
             });
-            assert!(begun.elapsed() < ROUND, "these backups did not end: {open:?}");
+            assert!(begun.elapsed() < limit(ROUND), "these backups did not end: {open:?}");
             // Real time: only long tests play rounds.
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -367,6 +368,7 @@ fn tell(mut chaos: Chaos, seed: u64, rounds: u64, all: &[Fault]) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_everything_that_counts_restores_whatever_happens_to_workers_and_leaders() {
     let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
@@ -383,10 +385,11 @@ fn long_everything_that_counts_restores_whatever_happens_to_workers_and_leaders(
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_everything_that_counts_restores_whichever_links_are_cut() {
     let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
-    let Some(network) = Network::or_skipped(COORDINATORS + WORKERS, "links that are cut while backups go on") else {
+    let Some(network) = Network::or_skipped(COORDINATORS + WORKERS) else {
         return;
     };
     let coordinators = Cluster::start_at(&network.places()[..COORDINATORS], Pace::Short);

@@ -167,6 +167,7 @@ fn cut(folder: &Path, is_meant: impl Fn(&str) -> bool) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_index_that_is_damaged_or_old_costs_duplicates_until_it_is_made_anew() {
     let mut story = Story::begin(Pace::Quick);
     story.clone_on("w1");
@@ -233,6 +234,7 @@ fn long_an_index_that_is_damaged_or_old_costs_duplicates_until_it_is_made_anew()
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_wrong() {
     let mut story = Story::begin(Pace::Quick);
     story.clone_on("w1");
@@ -294,6 +296,7 @@ fn long_checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_owner_that_believes_that_it_still_owns_is_asked_again_elsewhere() {
     const BIG: usize = 192 << 20;
     let mut story = Story::begin(Pace::Short);

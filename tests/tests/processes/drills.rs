@@ -78,8 +78,9 @@ fn until_nothing_is_left(host: &Host) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_passes_beside_its_production_twin_and_no_frame_reaches_the_host() {
-    let Some(host) = Host::in_namespaces("drills", &["--net"]) else {
+    let Some(host) = Host::in_namespaces(&["--net"]) else {
         return;
     };
     host.sh("ip link set lo up; ip link add lan up type bridge; ip address add 10.1.0.1/24 dev lan");
@@ -152,8 +153,9 @@ fn long_a_real_guest_passes_beside_its_production_twin_and_no_frame_reaches_the_
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_fails_on_a_damaged_chunk_and_kills_leave_nothing() {
-    let Some(host) = Host::in_namespaces("drills", &["--net"]) else {
+    let Some(host) = Host::in_namespaces(&["--net"]) else {
         return;
     };
     host.sh("ip link set lo up");
@@ -203,8 +205,9 @@ fn long_a_real_guest_fails_on_a_damaged_chunk_and_kills_leave_nothing() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_qemu_with_uefi_and_a_tpm_gets_its_own_copies_of_both() {
-    let Some(host) = Host::or_skipped("drills") else { return };
+    let Some(host) = Host::or_skipped() else { return };
     host.sh(&format!(
         r#"truncate -s 8M uefi.raw; echo "<domain type='qemu'><name>uefi</name><memory unit='MiB'>192</memory>
 <os firmware='efi'><type arch='x86_64' machine='q35'>hvm</type></os><features><acpi/></features><devices>
@@ -224,8 +227,9 @@ fn long_a_real_qemu_with_uefi_and_a_tpm_gets_its_own_copies_of_both() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_reaches_another_on_a_second_host_and_the_schedule_drills_it() {
-    let Some((first, second)) = Host::or_skipped("drills").zip(Host::or_skipped("drills")) else {
+    let Some((first, second)) = Host::or_skipped().zip(Host::or_skipped()) else {
         return;
     };
     let cluster = Cluster::start(1);
@@ -295,8 +299,9 @@ fn long_a_real_guest_reaches_another_on_a_second_host_and_the_schedule_drills_it
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_drill_adds_at_most_five_seconds_to_a_boot_and_reads_only_what_that_needs() {
-    let Some(host) = Host::in_namespaces("drills", &["--net"]) else {
+    let Some(host) = Host::in_namespaces(&["--net"]) else {
         return;
     };
     host.sh(

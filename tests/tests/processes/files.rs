@@ -27,8 +27,9 @@ pub(super) fn disk(cluster: &Cluster, files: &[(&str, &str)]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_worker_hands_single_files_over_also_after_it_was_killed() {
-    if image_or_skipped("files in a cluster").is_none() {
+    if image_or_skipped().is_none() {
         return;
     }
     let mut cluster = Cluster::start(1);
@@ -75,8 +76,9 @@ fn long_a_worker_hands_single_files_over_also_after_it_was_killed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_paths_follow_bind_mounts_and_need_no_name_of_the_only_file_system() {
-    if image_or_skipped("paths of files").is_none() {
+    if image_or_skipped().is_none() {
         return;
     }
     let mut cluster = Cluster::start(1);

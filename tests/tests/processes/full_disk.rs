@@ -28,7 +28,7 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// One for a story, or none where none can be mounted: then the story is named as one that was not told.
-    fn or_skipped(folder: PathBuf, size: &str, story: &str) -> Option<Self> {
+    fn or_skipped(folder: PathBuf, size: &str) -> Option<Self> {
         std::fs::create_dir_all(&folder).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(&folder);
@@ -37,12 +37,7 @@ impl SmallDisk {
             Ok(ran) => String::from_utf8_lossy(&ran.stderr).into_owned(),
             Err(error) => error.to_string(),
         };
-        let required = std::env::var("TRESOR_REQUIRE_NAMESPACES").is_ok_and(|value| value == "1");
-        assert!(!required, "nothing can be mounted here: {why}");
-        #[expect(clippy::print_stderr, reason = "a story that is not told is named")]
-        {
-            eprintln!("skipped: {story} (nothing can be mounted here: {})", why.trim());
-        }
+        tresor_testkit::needs::missing(format_args!("the right to mount ({})", why.trim()));
         None
     }
 
@@ -88,9 +83,10 @@ fn times_whole(cluster: &Cluster, worker: &str) -> usize {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_worker_that_is_started_on_a_full_disk_holds_up_nobody_and_finds_what_it_did_not_keep() {
     let mut cluster = Cluster::start(1);
-    let Some(disk) = SmallDisk::or_skipped(cluster.path("w2"), SMALL, "a worker whose disk is full") else {
+    let Some(disk) = SmallDisk::or_skipped(cluster.path("w2"), SMALL) else {
         return;
     };
     let here = Place {
@@ -173,9 +169,10 @@ impl Home<'_> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_store_without_a_free_byte_is_freed() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store without a free byte") else {
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL) else {
         return;
     };
     let home = Home {
@@ -203,9 +200,10 @@ fn long_a_store_without_a_free_byte_is_freed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_store_that_takes_no_more_backups_frees_itself() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store that is full") else {
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL) else {
         return;
     };
     let home = Home {
@@ -228,9 +226,10 @@ fn long_a_store_that_takes_no_more_backups_frees_itself() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_home_on_a_disk_without_a_byte_left_frees_its_space() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::or_skipped(folder.path().join("disk"), HOME, "a home whose disk is full") else {
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("disk"), HOME) else {
         return;
     };
     let home = Home {
@@ -251,12 +250,10 @@ fn long_a_home_on_a_disk_without_a_byte_left_frees_its_space() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_store_that_fills_in_the_last_step_of_a_daily_run_is_freed() {
-    let (folder, story) = (
-        tempfile::tempdir().unwrap(),
-        "a store that fills during garbage collection",
-    );
-    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, story) else {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL) else {
         return;
     };
     let home = Home {
@@ -275,7 +272,7 @@ fn long_a_store_that_fills_in_the_last_step_of_a_daily_run_is_freed() {
     home.forget(&made[..1]);
 
     // The store accepts the run's list, but not the catalogue that must precede the deletion.
-    let catalogues = SmallDisk::or_skipped(vault.join("catalog"), "size=64k", story).unwrap();
+    let catalogues = SmallDisk::or_skipped(vault.join("catalog"), "size=64k").unwrap();
     catalogues.fill();
     assert_eq!(home.run(&["vault", "sweep", "main"]).code, FULL);
     drop(catalogues);

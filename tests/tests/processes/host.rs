@@ -1,7 +1,7 @@
 //! A host with a real libvirt and a real guest, played in namespaces of its own: `scripts/machines/host.sh`. Programs run there with the rights that the shipped units
 //! give.
 //!
-//! Without root, or without the packages of `scripts/install-deps.sh machines`, stories on it are skipped by name, or fail with `TRESOR_REQUIRE_MACHINES=1`.
+//! Without root, or without the packages of `scripts/install-deps.sh machines`, stories on it are skipped by name.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -118,25 +118,19 @@ pub(super) fn said(command: &mut Command) -> String {
 }
 
 impl Host {
-    pub(super) fn or_skipped(story: &str) -> Option<Self> {
-        Self::in_namespaces(story, &[])
+    pub(super) fn or_skipped() -> Option<Self> {
+        Self::in_namespaces(&[])
     }
 
     /// `more` are further options of `unshare`.
-    pub(super) fn in_namespaces(story: &str, more: &[&str]) -> Option<Self> {
-        let guest = match guest() {
-            Ok(_) if !rustix::process::geteuid().is_root() => Err(String::from("only root can play a host")),
-            found => found,
-        };
-        match guest {
+    pub(super) fn in_namespaces(more: &[&str]) -> Option<Self> {
+        if !tresor_testkit::needs::root() {
+            return None;
+        }
+        match guest() {
             Ok(guest) => Some(Self::start(&guest, more)),
             Err(why) => {
-                let required = std::env::var("TRESOR_REQUIRE_MACHINES").is_ok_and(|value| value == "1");
-                assert!(!required, "machines cannot run here: {why}");
-                #[expect(clippy::print_stderr, reason = "a story that is not told is named")]
-                {
-                    eprintln!("skipped: {story} (machines cannot run here: {why})");
-                }
+                tresor_testkit::needs::missing(format_args!("a host for VMs ({why})"));
                 None
             }
         }

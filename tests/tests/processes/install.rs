@@ -19,21 +19,25 @@ fn passes(scenario: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_is_protected_by_five_commands_and_the_doctor_names_each_undone_step() {
     assert!(passes("cluster"));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_hosts_that_were_set_up_by_hand_are_upgraded_and_adopted() {
     assert!(passes("upgrade"));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_rpm_and_the_tarball_make_a_standalone_host_and_leave_nothing() {
     assert!(passes("packages"));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_release_has_four_files_with_checksums_and_its_image_restores_a_disk() {
     let folder = tempfile::tempdir().unwrap();
     let mut dist = script("scripts/dist.sh");
@@ -54,6 +58,7 @@ fn long_a_release_has_four_files_with_checksums_and_its_image_restores_a_disk() 
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_demo_cluster_survives_its_kills() {
     let folder = tempfile::tempdir().unwrap();
     let mut demo = script("scripts/demo-cluster.sh");

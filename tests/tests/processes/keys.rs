@@ -14,7 +14,7 @@ use super::program::{Ran, command, program};
 
 struct Keyed {
     cluster: Cluster,
-    manager: TestKeyManager,
+    manager: Option<TestKeyManager>,
 }
 
 impl Keyed {
@@ -25,9 +25,20 @@ impl Keyed {
     fn with(mut cluster: Cluster, worker: &str) -> Option<Self> {
         cluster.add_worker(worker);
         Some(Self {
-            manager: TestKeyManager::install(&cluster.path("key-managers"))?,
+            manager: Some(TestKeyManager::install(&cluster.path("key-managers"))?),
             cluster,
         })
+    }
+
+    /// This needs no root.
+    fn without_manager() -> Self {
+        let mut cluster = Cluster::start_paced(1, Pace::Endless);
+        cluster.add_worker("w1");
+        Self { cluster, manager: None }
+    }
+
+    fn manager(&self) -> &TestKeyManager {
+        self.manager.as_ref().unwrap()
     }
 
     /// Runs a command line, in which `@` is the test's directory. `alone` or `home` at its start leaves the cluster out.
@@ -100,13 +111,13 @@ fn a_managed_vault_needs_a_second_key_and_a_faulty_manager_changes_none() {
         ("head -c 32 /dev/zero; exit", "not the secret"),
         ("exec cat", "not a wrapped secret"),
     ] {
-        it.manager.set_fault(fault);
+        it.manager().set_fault(fault);
         it.fails("vault key rotate", why);
         it.sh("diff -r before/keys store/keys");
     }
     it.fails("vault key check", "WARNING");
     it.cluster.assert_restores("web", "w1", &bytes);
-    it.manager.set_fault("");
+    it.manager().set_fault("");
     it.ok("vault key rotate --key-manager test:second");
     it.sh("diff -r before/packs store/packs; rm -r key-managers/first");
     it.ok("alone point list --key-manager test:second");
@@ -114,10 +125,10 @@ fn a_managed_vault_needs_a_second_key_and_a_faulty_manager_changes_none() {
     // The store names the right key, but only the command may choose one.
     it.cluster.kill("c1");
     it.cluster.kill("c2");
-    let calls = it.manager.calls().len();
+    let calls = it.manager().calls().len();
     it.fails("alone point list --key-manager test:other", "test:other");
     it.fails("alone point list", "key");
-    assert!(!it.manager.calls()[calls..].contains("second"));
+    assert!(!it.manager().calls()[calls..].contains("second"));
     it.fails(
         "home cluster vault-key --store file://@store --cluster-key @c1/cluster.key @platform.key",
         "key",
@@ -166,7 +177,7 @@ fn a_home_opens_its_vault_through_a_key_manager() {
     it.ok("home vault recovery-kit --out @kit");
     it.ok("home backup @disk.raw --item web");
     it.ok("home vault key rotate");
-    it.manager.set_fault("echo denied >&2; exit 1");
+    it.manager().set_fault("echo denied >&2; exit 1");
     for line in [
         "home restore web --to @back.raw",
         "home backup @disk.raw --item web",
@@ -174,7 +185,7 @@ fn a_home_opens_its_vault_through_a_key_manager() {
     ] {
         it.fails(line, "denied");
     }
-    it.manager.set_fault("");
+    it.manager().set_fault("");
     it.ok("home restore web --to @back.raw");
     it.sh("cmp disk.raw back.raw");
 }
@@ -203,7 +214,7 @@ fn a_standby_warns_of_a_rotation_and_imports_only_a_key_that_works() {
 
 #[test]
 fn a_cluster_is_restored_from_a_catalogue_that_is_older_than_a_rotation() {
-    let Some(mut it) = Keyed::start(1) else { return };
+    let mut it = Keyed::without_manager();
     it.cluster.make_vault();
     it.ok("vault recovery-kit main --out @kit");
     let is_done = |job: &serde_json::Value| job["kind"] == "catalogue" && job["state"] == "done";
@@ -253,6 +264,7 @@ fn a_key_manager_that_hangs_is_killed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_test_fails_without_each_rule() {
     for (rule, test, cause) in [
         ("Unwrap", "a_managed_vault_needs", "vault key rotate"),
@@ -280,21 +292,25 @@ fn passes(script: &str, arguments: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_vault_holds_the_key() {
     assert!(passes("test-key-manager.sh", &["transit"]));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_motos_kms_holds_the_key() {
     assert!(passes("test-key-manager.sh", &["aws-kms"]));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_softhsm_holds_the_key_and_killed_rotations_lock_nobody_out() {
     assert!(passes("test-key-manager.sh", &["pkcs11"]));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_with_luks_and_an_encrypted_tpm_boots_on_a_second_libvirt() {
     assert!(passes("test-encrypted-vm.sh", &[]));
 }

@@ -102,6 +102,7 @@ fn bring_back(cluster: &mut Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_of_the_leader_before_anything_is_reported_costs_no_attempt() {
     let mut cluster = a_cluster();
 
@@ -142,6 +143,7 @@ fn long_kill_of_the_leader_before_anything_is_reported_costs_no_attempt() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_of_the_leader_around_the_report_of_a_backup_leaves_one_point() {
     let mut cluster = a_cluster();
 

@@ -25,6 +25,7 @@ fn kill_in_the_middle(cluster: &mut Cluster, item: &str) -> (u64, String) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_of_a_worker_has_its_backup_made_again_and_ends_nothing_that_it_serves() {
     let mut cluster = Cluster::start_paced(3, Pace::Real);
     cluster.add_worker("w1");

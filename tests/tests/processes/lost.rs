@@ -53,6 +53,7 @@ pub(super) fn assert_held(cluster: &Cluster, point: &str) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_is_lost_three_times_and_founded_again_from_a_folder_from_its_backup_and_from_its_store() {
     let mut cluster = Cluster::start(3);
     cluster.add_worker("w1");

@@ -32,8 +32,9 @@ fn ask_qemu(socket: &Path, command: &str) -> String {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point() {
-    let Some(host) = Host::or_skipped("a real guest is backed up while it runs") else {
+    let Some(host) = Host::or_skipped() else {
         return;
     };
     // Only bitmaps in images go on above a snapshot.
@@ -132,9 +133,10 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_qemu_without_libvirt_is_backed_up_while_it_runs() {
     const MIB: usize = 1 << 20;
-    let Some(host) = Host::or_skipped("a QEMU without libvirt is backed up while it runs") else {
+    let Some(host) = Host::or_skipped() else {
         return;
     };
     // QEMU's group may change what is in this folder, and the user tresor belongs to it.
@@ -201,6 +203,7 @@ fn long_a_real_qemu_without_libvirt_is_backed_up_while_it_runs() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_the_first_release_restores_a_point_with_files() {
     let first = FIRST.program();
     let mut stage = Stage::new().await;

@@ -9,6 +9,7 @@ const DISK: usize = 72 << 20;
 const UNANSWERED: i32 = 7;
 
 #[test]
+#[ignore = "long tier"]
 fn long_kill_of_two_of_three_coordinators_stops_every_answer_and_loses_nothing() {
     // The majority is away for longer than a lease lasts.
     let mut cluster = Cluster::start_paced(3, Pace::Short);

@@ -93,6 +93,7 @@ fn load(cluster: &Cluster, folder: &Path, vault: VaultId) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_coordinators_come_and_go_under_load_with_a_hundred_thousand_points() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");

@@ -1,6 +1,6 @@
 //! Machines with links between them that can be cut: a network namespace for each, and one for the switch between them, in which the test itself sits.
 //!
-//! It needs rights that only root has; without them a story is skipped by name, or fails with `TRESOR_REQUIRE_NAMESPACES=1`.
+//! It needs rights that only root has; without them a story is skipped by name.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -82,16 +82,11 @@ impl Network {
     }
 
     /// A network for a story, or none where none can be made: then the story is named as one that was not told.
-    pub(crate) fn or_skipped(machines: usize, story: &str) -> Option<Self> {
+    pub(crate) fn or_skipped(machines: usize) -> Option<Self> {
         match Self::build(machines) {
             Ok(network) => Some(network),
             Err(why) => {
-                let required = std::env::var("TRESOR_REQUIRE_NAMESPACES").is_ok_and(|value| value == "1");
-                assert!(!required, "network namespaces cannot be made here: {why}");
-                #[expect(clippy::print_stderr, reason = "a story that is not told is named")]
-                {
-                    eprintln!("skipped: {story} (network namespaces cannot be made here: {why})");
-                }
+                tresor_testkit::needs::missing(format_args!("network namespaces ({why})"));
                 None
             }
         }

@@ -10,6 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tresor_testkit::wait::limit;
 use tresor_tests::random::Random;
 
 use super::bundle::assert_tells_no_secret;
@@ -167,6 +168,7 @@ fn empty_disk(cluster: &Cluster, item: &str) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
     let mut cluster = Cluster::start(1);
     prepare(&mut cluster, &["w1"]);
@@ -264,20 +266,13 @@ impl Drop for Prometheus {
     }
 }
 
-/// Whether there is a Prometheus; says by name what is skipped where there is none, which is nowhere that tests must be complete.
+/// Whether Prometheus is installed. Otherwise it is reported as missing.
 fn is_there() -> bool {
     let found = Command::new("prometheus").arg("--version").output();
     if found.is_ok_and(|ran| ran.status.success()) {
         return true;
     }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "prometheus is not there: scripts/install-deps.sh long"
-    );
-    #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
-    {
-        eprintln!("skipped: alerts and dashboards on a real Prometheus (scripts/install-deps.sh long installs it)");
-    }
+    tresor_testkit::needs::missing("Prometheus");
     false
 }
 
@@ -529,7 +524,10 @@ fn panels_show_something(cluster: &Cluster, prometheus: &Prometheus, questions: 
     // Some numbers are there only while a job runs, or within a minute of its end.
     let (began, mut seed, mut running) = (Instant::now(), 100, None);
     while !silent.is_empty() {
-        assert!(began.elapsed() < PATIENCE, "nothing but the zero behind: {silent:#?}");
+        assert!(
+            began.elapsed() < limit(PATIENCE),
+            "nothing but the zero behind: {silent:#?}"
+        );
         let job = *running.get_or_insert_with(|| {
             seed += 1;
             cluster.fill("mail", seed, 64 << 20);
@@ -543,6 +541,7 @@ fn panels_show_something(cluster: &Cluster, prometheus: &Prometheus, questions: 
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_prometheus_raises_the_alerts_that_it_should_and_every_panel_shows_something() {
     if !is_there() {
         return;

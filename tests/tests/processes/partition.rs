@@ -78,8 +78,9 @@ fn keep_asking(
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_leader_that_is_cut_off_answers_nothing_and_takes_nothing() {
-    let Some(network) = Network::or_skipped(3, "a leader that is cut off") else {
+    let Some(network) = Network::or_skipped(3) else {
         return;
     };
     let cluster = Cluster::start_at(&network.places(), Pace::Quick);
@@ -94,7 +95,7 @@ fn long_a_leader_that_is_cut_off_answers_nothing_and_takes_nothing() {
     let (heard, changes, cut, acknowledged, mended) = std::thread::scope(|scope| {
         let asking = scope.spawn(|| keep_asking(&cluster, &old, &is_over, &is_cut, &answered));
         let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            let answer = first_answer.recv_timeout(Duration::from_secs(60));
+            let answer = first_answer.recv_timeout(tresor_testkit::wait::limit(Duration::from_secs(60)));
             answer.expect("the leader answers before it is cut off");
             network.cut(&machine);
             let cut = Instant::now();

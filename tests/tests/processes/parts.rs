@@ -67,6 +67,7 @@ fn writers(cluster: &Cluster) -> BTreeSet<(SessionId, PartId)> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_large_disk_is_read_by_several_workers_for_one_point() {
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2", "w3"]);

@@ -24,6 +24,7 @@ fn asked<T>(cluster: &Cluster, message: T) -> Request<T> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_leader_that_stood_still_answers_nothing_old() {
     let cluster = Cluster::start(3);
     let mut answered = 0;

@@ -94,10 +94,7 @@ pub(crate) fn command(home: &Path, namespace: Option<&str>, args: &[&str]) -> Co
         .env("HOME", home)
         .env("COLUMNS", "100")
         .env_remove("XDG_DATA_HOME");
-    // With the seed, vaults of different processes share their chunking keys. The long tier must see different ones.
-    if tresor_testkit::tier::is_long() {
-        command.env_remove("TEST_SEED");
-    }
+    tresor_testkit::random::seed_child(&mut command);
     if let Some(image) = image_folder() {
         command.env("TRESOR_FILES_IMAGE", image);
     }

@@ -1,13 +1,17 @@
 //! Providers and offers, with the real program. The cases are in `tests/providers`, in the language of the shipped providers.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
+
+use tresor_testkit::needs;
 
 use super::program::program;
 
 fn run(file: &str, case: &str) {
-    run_case(&format!("providers/{file}.py"), case);
+    // Tresor runs only root's providers.
+    if needs::root() {
+        run_case(&format!("providers/{file}.py"), case);
+    }
 }
 
 pub(super) fn run_case(script: &str, case: &str) {
@@ -15,8 +19,8 @@ pub(super) fn run_case(script: &str, case: &str) {
 }
 
 pub(super) fn run_case_with(script: &str, case: &str, arguments: &[&Path]) {
-    // Tresor runs only root's providers.
-    if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
+    // A long case creates namespaces.
+    if case.starts_with("long_") && !needs::root() {
         return;
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
@@ -60,7 +64,7 @@ fn the_example_passes_the_check() {
 
 #[test]
 fn an_nbd_address_is_a_disk() {
-    run("example", "nbd");
+    run_case("providers/example.py", "nbd");
 }
 
 #[test]
@@ -74,56 +78,67 @@ fn an_offered_vhdx_finds_its_parent_on_another_volume_and_keeps_its_attributes()
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_each_liar_fails_the_check() {
     run("example", "long_liars");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_hanging_provider_holds_no_guest() {
     run("example", "long_hang");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_any_worker_with_the_provider_takes_its_jobs() {
     run("example", "long_cluster");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_ceph_passes_the_check() {
     run("ceph", "long_check");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_ceph_gives_no_wrong_point_and_blocklists_no_guest() {
     run("ceph", "long_rules");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_random_schedules_on_ceph_give_right_points() {
     run("ceph", "long_schedules");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_backup_of_ceph_reads_little_more_than_the_changes() {
     run("ceph", "long_reads");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_stopped_vm_on_ceph_is_restored_to_ceph() {
     run("ceph", "long_libvirt");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_hyper_v_passes_the_check() {
     run("hyperv", "long_check");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_hyper_v_keeps_its_rules() {
     run("hyperv", "long_rules");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_proxmox_nodes_share_a_cluster_and_read_only_dirty_ranges() {
     run("proxmox", "long_cluster");
 }

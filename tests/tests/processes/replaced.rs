@@ -7,6 +7,7 @@ use super::program::until;
 const REMOVED: i32 = 5;
 
 #[test]
+#[ignore = "long tier"]
 fn long_coordinators_are_replaced_one_by_one_and_workers_and_people_find_the_new_ones() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");

@@ -31,6 +31,7 @@ fn now() -> i64 {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_whose_certificates_have_all_ended_works_again_once_it_is_switched_on() {
     let mut cluster = Cluster::start(3);
     cluster.add_workers(&["w1", "w2"]);

@@ -19,6 +19,7 @@ const DISK: usize = 208 << 20;
 const PACKS: usize = 4;
 
 #[test]
+#[ignore = "long tier"]
 fn long_what_was_indexed_before_a_worker_was_killed_is_not_stored_again() {
     let mut cluster = Cluster::start(1);
     // One that answers for all slots and reads no disk, two that read disks and answer for none.

@@ -10,6 +10,7 @@ const ITEMS: [&str; 2] = ["web", "db"];
 const DISK: usize = 40 << 20;
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_rolling_restart_fails_no_backup() {
     let mut cluster = Cluster::start(3);
     cluster.add_worker("w1");

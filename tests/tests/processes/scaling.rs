@@ -11,6 +11,7 @@ const HERE: Place = Place {
 };
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_terminated_worker_hands_its_slots_over_and_an_interrupted_one_keeps_them() {
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2"]);

@@ -78,6 +78,7 @@ fn packs(cluster: &Cluster, store: &str) -> BTreeMap<PathBuf, (u64, i64)> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_region_burns_at_any_moment_and_its_store_gets_only_what_it_missed() {
     let seed = tresor_testkit::random::seed(1);
     let mut random = Random::seeded(seed);
@@ -128,6 +129,7 @@ fn long_a_region_burns_at_any_moment_and_its_store_gets_only_what_it_missed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_where_no_worker_reaches_both_stores_workers_pass_packs_on() {
     let mut cluster = Cluster::start(1);
     let near = format!("file://{}", cluster.text("store"));
@@ -149,6 +151,7 @@ fn long_where_no_worker_reaches_both_stores_workers_pass_packs_on() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_first_release_outlives_its_first_store() {
     let first = FIRST.program();
     start_from_now_on(Some(&first));
@@ -183,6 +186,7 @@ fn long_a_cluster_of_the_first_release_outlives_its_first_store() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_people_are_told_of_a_lost_store_and_a_lost_worker() {
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2"]);

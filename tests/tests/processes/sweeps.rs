@@ -94,6 +94,7 @@ fn forget(chaos: &mut Chaos, made: &mut BTreeMap<String, Vec<String>>, new: Vec<
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_what_is_shown_restores_while_space_is_freed_and_everything_fails() {
     let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
@@ -156,6 +157,7 @@ fn long_what_is_shown_restores_while_space_is_freed_and_everything_fails() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_store_and_its_key_are_enough_after_packs_were_moved() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");

@@ -13,36 +13,43 @@ fn previews_name_expiring_points_and_the_real_secret_files() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_export_fills_an_empty_cluster() {
     run_case("teams/config.py", "long_round_trip");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_tenant_finds_no_foreign_name() {
     run_case("teams/tenants.py", "long_names");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_people_sign_in_at_a_real_provider() {
     run_case("teams/sign_in.py", "long_vault");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_generated_client_backs_up_and_restores() {
     run_case("teams/openapi.py", "long_client");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_schemathesis_finds_no_server_error() {
     run_case("teams/openapi.py", "long_schemathesis");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_chart_installs_upgrades_and_rolls_back() {
     run_case("teams/kubernetes.py", "long_chart");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_consoles_forms_change_the_settings() {
     run_case("teams/tenants.py", "long_forms");
 }
@@ -53,6 +60,7 @@ fn a_pipeline_applies_directories_and_standard_input_and_sees_drift() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_configuration_may_exceed_an_ordinary_request() {
     run_case("teams/config.py", "long_large");
 }

@@ -29,6 +29,7 @@ fn assert_stored_once(bytes: u64, when: &str) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_clones_that_are_backed_up_together_are_stored_once_however_young_the_cluster_is() {
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2", "w3"]);

@@ -16,16 +16,19 @@ fn passes(scenario: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_no_backup_reads_the_image_that_a_migration_has_left() {
     assert!(passes("local_disks"));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_migration_on_shared_storage_needs_no_command() {
     assert!(passes("shared_storage"));
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_restored_vm_keeps_its_owner_and_a_cloned_worker_is_refused() {
     assert!(passes("ownership"));
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use tresor_testkit::released::{FIRST, Release, SECOND, THIRD, previous_program};
+use tresor_testkit::released::{FIRST, FOURTH, Release, SECOND, THIRD, previous_program};
 
 use super::cluster::Cluster;
 use super::lost::{REASON, assert_held, moves_over};
@@ -57,22 +57,32 @@ fn assert_new_things_wait_for(cluster: &Cluster, leader: &str, behind: &[String]
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_first_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
     upgrade_one_by_one(&FIRST.program());
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_second_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
     upgrade_one_by_one(&SECOND.program());
 }
 
 #[test]
+#[ignore = "long tier"]
+fn long_a_cluster_of_the_third_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
+    upgrade_one_by_one(&THIRD.program());
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_previous_version_is_upgraded_one_process_at_a_time_and_no_job_fails() {
     upgrade_one_by_one(&previous_program());
 }
 
 /// A released coordinator does not know the call that hands slots over.
 #[test]
+#[ignore = "long tier"]
 fn long_a_worker_of_this_version_stops_on_sigterm_under_a_released_coordinator() {
     start_from_now_on(Some(&THIRD.program()));
     let mut cluster = Cluster::start(1);
@@ -141,18 +151,27 @@ fn upgrade_one_by_one(previous: &Path) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_first_release_is_started_and_founded_again_by_this_version() {
     start_and_found_again(FIRST);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_second_release_is_started_and_founded_again_by_this_version() {
     start_and_found_again(SECOND);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_cluster_of_the_third_release_is_started_and_founded_again_by_this_version() {
     start_and_found_again(THIRD);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_cluster_of_the_fourth_release_is_started_and_founded_again_by_this_version() {
+    start_and_found_again(FOURTH);
 }
 
 fn start_and_found_again(release: Release) {
@@ -240,6 +259,7 @@ fn start_and_found_again(release: Release) {
 
 /// Their indexes would answer with packs that are about to go.
 #[test]
+#[ignore = "long tier"]
 fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothing_to_do_then() {
     let first = FIRST.program();
     start_from_now_on(Some(&first));
@@ -291,13 +311,21 @@ fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothin
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_swept_vault_in_two_stores_of_the_second_release_is_upgraded_with_its_cluster() {
     upgrade_swept_vault(SECOND);
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_swept_vault_in_two_stores_of_the_third_release_is_upgraded_with_its_cluster() {
     upgrade_swept_vault(THIRD);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_swept_vault_in_two_stores_of_the_fourth_release_is_upgraded_with_its_cluster() {
+    upgrade_swept_vault(FOURTH);
 }
 
 fn upgrade_swept_vault(release: Release) {

@@ -1,6 +1,6 @@
 //! Recovery points are served by a worker's process, and real clients read them.
 //!
-//! What a host lacks of these clients is skipped by name, or fails with `TRESOR_REQUIRE_CLIENTS=1`.
+//! What a host lacks of these clients is skipped by name.
 
 mod over_tls;
 
@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use serde_json::json;
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
-use tresor_testkit::wait::Wait;
+use tresor_testkit::wait::{Wait, limit};
 use tresor_tests::machine::Daemon;
 use tresor_tests::random::Random;
 use tresor_tests::servers::{Servers, is_served};
@@ -77,6 +77,7 @@ pub(crate) async fn connect(address: &str) -> NbdClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_point_is_served_until_its_job_ends_whatever_its_worker_does() {
     let (cluster, servers) = (Cluster::found().await, Servers::start());
     let membership = cluster.join("w1").await;
@@ -109,7 +110,7 @@ async fn long_a_point_is_served_until_its_job_ends_whatever_its_worker_does() {
     cluster.admin.clone().cancel_job(request).await.unwrap();
     let begun = Instant::now();
     while job(&cluster, id).await.state != "cancelled" || is_served(socket(&found.address)) {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < limit(PATIENCE));
         tokio::time::sleep(PAUSE).await;
     }
     worker.stop().await;
@@ -131,6 +132,7 @@ fn mirror(address: &str, to: &Path) -> Daemon {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_qemu_mirrors_a_served_disk_whoever_dies_meanwhile() {
     let (cluster, servers) = (Cluster::found().await, Servers::start());
     let membership = cluster.join("w1").await;
@@ -154,7 +156,7 @@ async fn long_qemu_mirrors_a_served_disk_whoever_dies_meanwhile() {
         if jobs[0]["ready"] == true {
             break;
         }
-        assert!(jobs[0].is_object() && begun.elapsed() < PATIENCE, "{jobs}");
+        assert!(jobs[0].is_object() && begun.elapsed() < limit(PATIENCE), "{jobs}");
         tokio::time::sleep(PAUSE).await;
     }
     daemon.ask("quit", &json!({})).unwrap();
@@ -210,13 +212,7 @@ fn ran(words: &[&str]) -> Option<Output> {
     match Command::new(words[0]).args(&words[1..]).output() {
         Ok(output) => Some(output),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let required = std::env::var("TRESOR_REQUIRE_CLIENTS").is_ok_and(|value| value == "1");
-            let why = format!("{} is not installed; `scripts/install-deps.sh long` does it", words[0]);
-            assert!(!required, "{why}");
-            #[expect(clippy::print_stderr, reason = "a client that does not read is named")]
-            {
-                eprintln!("skipped: {why}");
-            }
+            tresor_testkit::needs::missing(words[0]);
             None
         }
         Err(error) => panic!("{words:?}: {error}"),

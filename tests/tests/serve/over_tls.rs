@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 
+use tresor_testkit::wait::limit;
 use tresor_worker::agent::Membership;
 
 use super::*;
@@ -28,6 +29,7 @@ fn credentials(identity: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_point_is_served_over_tls_with_the_newest_certificate_whoever_else_connects() {
     if ran(&["nbdinfo", "--version"]).is_none() {
         return;
@@ -61,7 +63,7 @@ async fn long_a_point_is_served_over_tls_with_the_newest_certificate_whoever_els
         if renewed.status.success() {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "{renewed:?}");
+        assert!(begun.elapsed() < limit(PATIENCE), "{renewed:?}");
         tokio::time::sleep(LOOK).await;
     }
 

@@ -134,6 +134,9 @@ fn only_the_term_keeps_a_late_job_from_the_live_vm() {
 
 #[tokio::test]
 async fn a_hook_gets_all_vms_of_the_largest_plan() {
+    if !tresor_testkit::needs::root() {
+        return;
+    }
     let host = Host::new(Bitmaps::Memory, &[]).await;
     host.install_hook(
         "count",

@@ -60,6 +60,7 @@ async fn add_points(primary: &Site, standby: &Site) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_the_first_vm_runs_within_15_seconds_with_100_000_points() {
     let mut world = Box::pin(World::paired_slowly(false, &[], "")).await;
     world.sites[A].cut_power().await;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use tresor_proto::v1;
-use tresor_tests::random::{Random, Replay, seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_worker::live::hypervisor::{Hypervisor as _, VmAction};
 
 use super::protections::{change_keys, give_standby_its_slot};
@@ -98,13 +98,15 @@ async fn a_fault_since_the_last_report_halts_a_move_before_any_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_deleted_vm_halts_a_move_before_any_shutdown() {
     assert!(moves_after(&[Event::DeletedVm]).await.unwrap_err().contains(OTHER));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_random_events_keep_the_promise_of_the_preflight() {
-    for seed in (1..=4).map(seed) {
+    for seed in seeds(1..5) {
         let (_replay, mut random) = (Replay(seed), Random::seeded(seed));
         let mut events = vec![Event::KeyRotation, Event::FullQuota, Event::TwoPersonRule];
         events.retain(|_| random.one_in(2));

@@ -1,7 +1,7 @@
 //! Seeded schedules with cuts, late requests, kills and garbage collection. The seed chooses the events, and the threads choose their timing.
 
 use tresor_proto::v1;
-use tresor_tests::random::{Random, Replay, seed};
+use tresor_tests::random::{Random, Replay, seeds};
 
 use super::site::VM;
 use super::world::{A, Verdict, World, now};
@@ -115,8 +115,11 @@ async fn play(seed: u64) {
 macro_rules! seeds {
     ($($test:ident: $seed:literal),*) => {
         $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        #[ignore = "long tier"]
         async fn $test() {
-            Box::pin(play(seed($seed))).await;
+            for seed in seeds($seed..$seed + 1) {
+                Box::pin(play(seed)).await;
+            }
         })*
     };
 }

@@ -91,6 +91,7 @@ async fn a_move_can_change_its_direction_any_number_of_times() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_move_goes_back_neither_without_its_host_nor_without_the_other_store() {
     let mut world = halted_at_its_start(false).await;
     let b = &mut world.sites[B];

@@ -132,6 +132,7 @@ async fn a_due_point_outlasts_its_retention_while_the_target_is_away() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_each_vault_has_exactly_its_points_after_two_years() {
     let (vaults, last) = (
         TwoVaults::new("daily 14", "monthly 12, yearly 7").await,

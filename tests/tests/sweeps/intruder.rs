@@ -3,7 +3,7 @@
 use tresor_coordinator::lead::capabilities::Capabilities;
 use tresor_coordinator::state::locks::LockTask;
 use tresor_storage::vault::names::{PACKS, POINTS};
-use tresor_tests::random::{Random, Replay, seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::sweeps::{Cluster, How, Locked, PERIOD_DAYS, STILL};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::Rule;
@@ -205,7 +205,7 @@ fn a_repair_undoes_foreign_changes() {
 
 #[test]
 fn promised_points_survive_random_months() {
-    for seed in (0..4).map(seed) {
+    for seed in seeds(0..4) {
         let (_replay, mut random) = (Replay(seed), Random::seeded(seed));
         run(Box::pin(async {
             let mut store = locked().await;

@@ -1,6 +1,6 @@
 //! Seeded stories that mix all features of a cluster. `tresor_tests::sweeps::MixedLife` has the events and the oracle.
 
-use tresor_tests::random::{Replay, seed};
+use tresor_tests::random::{Replay, seeds};
 use tresor_tests::sweeps::MixedLife;
 use tresor_vocabulary::rule::{Rule, without};
 
@@ -13,7 +13,7 @@ fn play(seed: u64) -> Result<(), String> {
 }
 
 fn keeps_promises(numbers: std::ops::Range<u64>) {
-    for seed in numbers.map(seed) {
+    for seed in seeds(numbers) {
         let _replay = Replay(seed);
         assert_eq!(play(seed), Ok(()));
     }
@@ -33,11 +33,10 @@ fn mixed_features_keep_their_promises() {
     keeps_promises(0..4);
 }
 
-/// `TEST_MIXED_SEEDS` asks for more stories.
 #[test]
+#[ignore = "long tier"]
 fn long_mixed_features_keep_their_promises() {
-    let count = std::env::var("TEST_MIXED_SEEDS").map_or(40, |count| count.parse().unwrap());
-    keeps_promises(100..100 + count);
+    keeps_promises(100..140);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use tresor_coordinator::state::command::FIRST_STORE;
 use tresor_storage::ids::PackId;
 use tresor_storage::vault::names;
 use tresor_tests::disk::Disk;
-use tresor_tests::random::{Random, Replay, replayed_seed, seeds};
+use tresor_tests::random::{Random, Replay, seeds, seeds_are_fixed};
 use tresor_tests::sweeps::{Cluster, How};
 use tresor_vocabulary::ids::{ItemId, PointId};
 
@@ -201,11 +201,10 @@ async fn live(seed: u64) -> u64 {
 
 #[test]
 fn whatever_a_store_restores_another_one_restores_when_it_is_out() {
-    let replayed = replayed_seed();
     let mut taken_out = 0;
     for seed in seeds(0..SEEDS) {
         let _replay = Replay(seed);
         taken_out += run(Box::pin(live(seed)));
     }
-    assert!(taken_out > 0 || replayed.is_some(), "no store was ever taken out");
+    assert!(taken_out > 0 || !seeds_are_fixed(), "no store was ever taken out");
 }

@@ -401,7 +401,7 @@ async fn live_in(mut world: World) {
 }
 
 fn live_all(is_damaged: bool, format: u64) {
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         run(Box::pin(live(seed, is_damaged, format)));
     }
@@ -430,7 +430,7 @@ fn a_part_that_outlives_its_cycle_does_not_block_the_next_one() {
 
 #[test]
 fn what_counts_stays_when_moves_have_many_shares_and_batches() {
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         run(Box::pin(async move {
             let world = World::new(seed, seed % 2 == 1, 1).await;

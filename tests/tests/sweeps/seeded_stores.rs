@@ -508,7 +508,7 @@ async fn live_in(mut world: World) {
 
 #[test]
 fn each_store_alone_restores_what_it_shows_whatever_happens() {
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         run_at_once(Box::pin(live(seed)));
     }
@@ -531,7 +531,7 @@ async fn live_with_helpers(seed: u64) {
 
 #[test]
 fn each_store_alone_restores_what_it_shows_with_late_and_killed_helpers() {
-    for seed in seeds(0..share(SEEDS)) {
+    for seed in seeds(share(SEEDS)) {
         let _replay = Replay(seed);
         run_at_once(Box::pin(live_with_helpers(seed)));
     }

@@ -169,3 +169,33 @@ fn the_seeds_of_the_gate_are_fixed() {
         assert!(config.contains(&format!("\n{variable} = \"0\"\n")), "{variable}");
     }
 }
+
+#[test]
+fn each_test_of_the_gate_that_sets_a_deadline_is_in_the_serial_suite() {
+    let calls = [
+        "Wait::within(",
+        "(limit(Duration",
+        "observation(",
+        "observe(Duration",
+        "observe_blocking(",
+    ];
+    let suites = read(Path::new("tests/suites.toml"));
+    let serial = suites
+        .split("\n[suite.")
+        .find(|suite| suite.starts_with("deadlines]"))
+        .unwrap();
+    let mut found = Vec::new();
+    for path in files(&[".rs"])
+        .iter()
+        .filter(|path| !path.starts_with("tests/tests/tidy"))
+    {
+        for function in functions(&read(path), is_all_test_code(path)) {
+            let is_of_gate = function.is_test && !function.name.starts_with("long_");
+            let has_deadline = calls.iter().any(|call| function.text.contains(call));
+            if is_of_gate && has_deadline && !serial.contains(&function.name) {
+                found.push(format!("{}: {}", path.display(), function.name));
+            }
+        }
+    }
+    assert_none(&found, "name it in the suite `deadlines` of tests/suites.toml");
+}

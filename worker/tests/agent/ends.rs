@@ -183,6 +183,7 @@ async fn an_acknowledged_point_stays_even_if_nobody_remembers_having_acknowledge
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_what_was_refused_after_an_unclear_answer_stays_when_the_log_cannot_be_asked() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
@@ -263,6 +264,7 @@ async fn a_worker_that_stops_gives_its_jobs_back_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_worker_that_is_given_time_finishes_what_runs_and_begins_nothing() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     worker.stop().await;

@@ -49,6 +49,7 @@ fn upload(of: String, rate: u64) -> BTreeMap<String, Rates> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_eight_backups_write_to_their_store_what_is_allowed_and_follow_a_change() {
     let cluster = Cluster::new();
     let worker = cluster.start_with("worker", |config| config.permits = 8);
@@ -81,6 +82,7 @@ async fn long_eight_backups_write_to_their_store_what_is_allowed_and_follow_a_ch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_job_that_begins_with_a_limit_keeps_to_it_from_its_first_transfer_on() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, 16 << 20);
@@ -102,6 +104,7 @@ async fn long_a_job_that_begins_with_a_limit_keeps_to_it_from_its_first_transfer
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_disks_of_a_host_are_read_and_written_no_faster_than_its_limit() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, 16 << 20);
@@ -123,6 +126,7 @@ async fn long_disks_of_a_host_are_read_and_written_no_faster_than_its_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_worker_that_nobody_answers_stops_using_what_is_shared_and_goes_on_afterwards() {
     let (cluster, worker) = Cluster::with_vault(SHORT).await;
     let of = format!("store {}", cluster.fake.vault().url);

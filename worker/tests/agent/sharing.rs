@@ -321,6 +321,7 @@ async fn a_state_too_large_for_one_object_is_in_parts_that_come_and_go_with_thei
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn long_a_drained_worker_asks_for_nothing_and_works_again_later() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);

@@ -200,22 +200,12 @@ impl Drop for Holder {
     }
 }
 
-/// Names a test that cannot run here; with `TRESOR_REQUIRE_DEVICES=1` it fails instead.
-pub(crate) fn skip(test: &str, why: &str) {
-    let required = std::env::var("TRESOR_REQUIRE_DEVICES").is_ok_and(|value| value == "1");
-    assert!(!required, "{why}");
-    #[expect(clippy::print_stderr, reason = "a test that does not run is named")]
-    {
-        eprintln!("skipped: {test} ({why})");
-    }
-}
-
 /// A file system of its own, gone when dropped.
 pub(crate) struct SmallDisk(pub(crate) PathBuf);
 
 impl SmallDisk {
     /// One of 256 MiB that can clone files; none as below.
-    pub(crate) fn or_skipped_with_clones(folder: PathBuf, test: &str) -> Option<Self> {
+    pub(crate) fn or_skipped_with_clones(folder: PathBuf) -> Option<Self> {
         let image = folder.with_extension("btrfs");
         fs::File::create(&image).unwrap().set_len(256 << 20).unwrap();
         fs::create_dir(&folder).unwrap();
@@ -226,7 +216,7 @@ impl SmallDisk {
         for command in commands {
             let ran = Command::new(command[0]).args(&command[1..]).output();
             if !ran.is_ok_and(|output| output.status.success()) {
-                skip(test, &format!("{} failed", command[0]));
+                tresor_testkit::needs::missing(format_args!("a mounted Btrfs ({} failed)", command[0]));
                 return None;
             }
         }
@@ -234,7 +224,7 @@ impl SmallDisk {
     }
 
     /// One of 4 MiB for a test, or none where nothing can be mounted: then the test is named as one that did not run.
-    pub(crate) fn or_skipped(folder: PathBuf, test: &str) -> Option<Self> {
+    pub(crate) fn or_skipped(folder: PathBuf) -> Option<Self> {
         fs::create_dir(&folder).unwrap();
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=4m", "tresor", text(&folder)])
@@ -242,7 +232,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self(folder));
         }
-        skip(test, "only root may mount");
+        tresor_testkit::needs::missing("the right to mount");
         None
     }
 }
@@ -270,7 +260,7 @@ pub(crate) struct Loop(pub(crate) String);
 
 impl Loop {
     /// One for a test, or none where there are no loop devices, or not for us: then the test is named as one that did not run.
-    pub(crate) fn or_skipped(path: &Path, test: &str) -> Option<Self> {
+    pub(crate) fn or_skipped(path: &Path) -> Option<Self> {
         let made = Command::new("losetup").args(["--find", "--show", text(path)]).output();
         let why = match made {
             Ok(made) if made.status.success() => {
@@ -279,7 +269,7 @@ impl Loop {
             Ok(made) => String::from_utf8_lossy(&made.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        skip(test, &format!("loop devices cannot be made here: {why}"));
+        tresor_testkit::needs::missing(format_args!("a loop device ({why})"));
         None
     }
 

@@ -365,6 +365,7 @@ fn frequent_points_reach_no_bound() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_ten_days_of_1100_vms_reach_no_bound() {
     replicate_for(10, 1000);
 }

@@ -236,7 +236,7 @@ fn nobody_gets_more_than_a_share_because_others_are_not_heard_of_yet() {
 /// Workers come, go, drain, fall silent and restart by the hundred.
 #[test]
 fn whatever_comes_and_goes_loads_are_even_and_nothing_moves_that_need_not() {
-    for_seeds(0..tresor_testkit::tier::share(60), |seed| {
+    for_seeds(tresor_testkit::tier::share(60), |seed| {
         let mut random = Random::seeded(seed);
         let mut board = Board::new(1 + random.below(if seed % 10 == 0 { 1000 } else { 30 }));
         let mut next = 2000;

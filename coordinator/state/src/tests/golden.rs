@@ -3,7 +3,7 @@
 //!
 //! The fixtures are never edited once something was released with them. A test that fails here says that logs or rows of an older program would be
 //! read as something else, or that members of two versions would part. Then the change needs a new form ([`LOG_VERSION`](crate::entry::LOG_VERSION),
-//! or the form of rows), which keeps reading the old one, and fixtures of its own. Log versions up to 15 are released.
+//! or the form of rows), which keeps reading the old one, and fixtures of its own. Log versions up to 16 are released, so the next change is version 17.
 //! `TRESOR_WRITE_FIXTURES=1` writes missing fixtures, so delete those of an unreleased version to renew them.
 
 use super::samples::KINDS;

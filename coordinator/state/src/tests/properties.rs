@@ -25,7 +25,7 @@ fn check_rows(bench: &Bench) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: tresor_testkit::tier::share(40), max_shrink_iters: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tresor_testkit::tier::cases(40), max_shrink_iters: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_is_asked_what_always_holds_does(seed: u64, steps in 1..2500usize) {

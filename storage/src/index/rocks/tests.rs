@@ -425,9 +425,10 @@ async fn destroying_leaves_files_of_others() {
 
 #[tokio::test]
 async fn a_folder_that_may_not_be_read_is_denied() {
-    if rustix_is_root() {
-        return;
-    }
+    // File modes bind root only without its capabilities. The runtime's later threads inherit that.
+    let mut capabilities = rustix::thread::capabilities(None).unwrap();
+    capabilities.effective = rustix::thread::CapabilitySet::empty();
+    rustix::thread::set_capabilities(None, capabilities).unwrap();
     use std::os::unix::fs::PermissionsExt;
     let (dir, index) = fresh().await;
     let path = dir.path().join("index");
@@ -435,14 +436,6 @@ async fn a_folder_that_may_not_be_read_is_denied() {
     fs::set_permissions(path.join("LOCK"), fs::Permissions::from_mode(0o000)).unwrap();
     let error = RocksIndex::open(&path, STAMP).await.err().unwrap();
     assert_eq!(error.kind(), Kind::Denied, "{error:?}");
-}
-
-fn rustix_is_root() -> bool {
-    // Permissions do not bind root: whoever can read a file without read permission is root.
-    let file = tempfile::NamedTempFile::new().unwrap();
-    use std::os::unix::fs::PermissionsExt;
-    fs::set_permissions(file.path(), fs::Permissions::from_mode(0o000)).unwrap();
-    fs::read(file.path()).is_ok()
 }
 
 #[tokio::test]

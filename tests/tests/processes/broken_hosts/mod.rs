@@ -40,6 +40,7 @@ enum Fault {
 macro_rules! cells {
     ($($name:ident: $role:ident, $fault:ident;)*) => {
         $(#[test]
+        #[ignore = "long tier"]
         fn $name() {
             run_cell(Role::$role, Fault::$fault);
         })*
@@ -97,7 +98,7 @@ struct Cell {
 
 impl Cell {
     fn start(role: Role, fault: Fault) -> Option<Self> {
-        let network = Network::or_skipped(6, "a broken host")?;
+        let network = Network::or_skipped(6)?;
         let places = network.places();
         let mut cluster = Cluster::start_at(&places[..1], Pace::Real);
         let is_worker = matches!(role, Role::Worker | Role::Owner);
@@ -321,6 +322,7 @@ fn run_cell(role: Role, fault: Fault) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_worker_without_the_mount_of_a_replica_is_named_and_the_replica_stays_safe() {
     let Some(cell) = Cell::start(Role::Owner, Fault::MissingMount) else {
         return;

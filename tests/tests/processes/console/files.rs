@@ -14,9 +14,9 @@ use crate::processes::files::disk;
 const BOOT_MAX: Duration = Duration::from_secs(6 * 60);
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_file_is_found_and_saved_by_clicks() {
-    let story = "files of a point in the console";
-    let (Some(_), Some(mut browser)) = (image_or_skipped(story), Browser::start_or_skipped(story)) else {
+    let (Some(_), Some(mut browser)) = (image_or_skipped(), Browser::start_or_skipped()) else {
         return;
     };
     let mut cluster = Cluster::start(1);

@@ -20,7 +20,7 @@ fn tresor(home: &Path, args: &[&str]) -> Ran {
 
 #[test]
 fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
-    let Some(mut browser) = Browser::start_or_skipped("the console of a home") else {
+    let Some(mut browser) = Browser::start_or_skipped() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
@@ -90,8 +90,9 @@ fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
-    let Some(mut browser) = Browser::start_or_skipped("pages that everybody can use") else {
+    let Some(mut browser) = Browser::start_or_skipped() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
@@ -129,8 +130,9 @@ fn long_whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_node_that_starts_takes_over_from_the_console() {
-    let Some(mut browser) = Browser::start_or_skipped("a console whose node goes to another process") else {
+    let Some(mut browser) = Browser::start_or_skipped() else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();

@@ -77,6 +77,7 @@ fn fetched(address: &str, cookie: &str) -> (f64, usize) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_pages_of_100_000_items_are_small_and_quick() {
     start_from_now_on(Some(&optimised()));
     let mut cluster = Cluster::start_paced(1, Pace::Real);
@@ -136,12 +137,14 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_file_of_10_000_items_is_applied_quickly() {
     start_from_now_on(Some(&optimised()));
     crate::processes::providers::run_case("teams/config.py", "long_benchmark");
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_oversized_input_is_refused_quickly_and_in_little_memory() {
     start_from_now_on(Some(&optimised()));
     crate::processes::providers::run_case("teams/oversized.py", "long_refusals");

@@ -1,6 +1,6 @@
 //! The web console as people use it: with a browser that clicks, against a real home and a real cluster. Backups and restores really run.
 //!
-//! Without a browser the stories are skipped by name, or fail with `TRESOR_REQUIRE_BROWSER=1`.
+//! Without a browser the stories are skipped by name.
 
 mod files;
 mod home;

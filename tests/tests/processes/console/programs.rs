@@ -39,6 +39,7 @@ fn every_method_is_on_the_page() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_commands_of_the_page_work() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");

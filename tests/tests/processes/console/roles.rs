@@ -49,6 +49,7 @@ fn status(verb: &str, address: &str, token: &str, site: &str) -> String {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_each_role_opens_what_it_may_and_nothing_else() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");

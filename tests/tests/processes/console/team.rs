@@ -42,8 +42,9 @@ pub(super) fn sign_in(browser: &mut Browser, token: &str) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
-    let Some(mut browser) = Browser::start_or_skipped("the console of a cluster whose host dies") else {
+    let Some(mut browser) = Browser::start_or_skipped() else {
         return;
     };
     let mut cluster = Cluster::start_paced(1, Pace::Short);
@@ -158,8 +159,9 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_people_may_do_what_their_role_allows_until_their_session_ends() {
-    let Some(mut browser) = Browser::start_or_skipped("roles and sessions in the console") else {
+    let Some(mut browser) = Browser::start_or_skipped() else {
         return;
     };
     let mut cluster = Cluster::start(1);

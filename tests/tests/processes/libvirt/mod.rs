@@ -137,22 +137,25 @@ fn play_the_table(mut site: Site, in_cluster: bool) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_qemu_keeps_every_operation_after_backups_in_a_cluster() {
-    if let Some(site) = Site::new("the table of machines, in a cluster") {
+    if let Some(site) = Site::new() {
         play_the_table(site, true);
     }
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_real_qemu_keeps_every_operation_with_the_hook_and_bitmaps_in_images() {
-    if let Some(site) = Site::new("the table of machines, with the hook") {
+    if let Some(site) = Site::new() {
         play_the_table(site, false);
     }
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_disk_that_only_qemu_can_read_is_backed_up_while_it_runs_and_refused_otherwise() {
-    let Some(site) = Site::new("disks that only QEMU reads") else {
+    let Some(site) = Site::new() else {
         return;
     };
     for (kind, why) in [
@@ -195,8 +198,9 @@ fn long_a_disk_that_only_qemu_can_read_is_backed_up_while_it_runs_and_refused_ot
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_an_encrypted_disk_is_restored_for_its_own_vm_with_its_own_secret() {
-    let Some(mut site) = Site::new("encrypted disks") else {
+    let Some(mut site) = Site::new() else {
         return;
     };
     let defined = site.define("safe", &[LuksRaw, LuksQcow2], NOTHING_MORE);
@@ -240,8 +244,9 @@ fn long_an_encrypted_disk_is_restored_for_its_own_vm_with_its_own_secret() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_raw_disk_is_read_by_its_changes_and_samples_find_another_writer() {
-    let Some(site) = Site::new("a large raw disk") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let defined = site.define("big", &[Raw], NOTHING_MORE);
@@ -269,8 +274,9 @@ fn long_a_raw_disk_is_read_by_its_changes_and_samples_find_another_writer() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_raw_disk_that_was_shrunk_and_grown_while_it_ran_loses_its_end_in_the_point_too() {
-    let Some(site) = Site::new("a raw disk that is shrunk") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let mut machine = site.start(site.define("web", &[Raw], NOTHING_MORE));
@@ -281,8 +287,9 @@ fn long_a_raw_disk_that_was_shrunk_and_grown_while_it_ran_loses_its_end_in_the_p
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_machine_with_copy_on_read_starts_at_once_and_leaves_no_socket() {
-    let Some(site) = Site::new("a start at once with copy_on_read") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let defined = site.define("web", &[Qcow2], NOTHING_MORE);
@@ -296,8 +303,9 @@ fn long_a_machine_with_copy_on_read_starts_at_once_and_leaves_no_socket() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_machine_that_stays_off_is_read_in_full_once_and_after_each_write() {
-    let Some(site) = Site::new("a machine that stays off") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let mut machine = site.start(site.define("idle", &[Raw, Overlay], NOTHING_MORE));
@@ -314,8 +322,9 @@ fn long_a_machine_that_stays_off_is_read_in_full_once_and_after_each_write() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_new_snapshot_with_the_name_of_a_committed_one_hides_no_change() {
-    let Some(site) = Site::new("a rotated snapshot") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let defined = site.define("web", &[Qcow2], NOTHING_MORE);
@@ -331,8 +340,9 @@ fn long_a_new_snapshot_with_the_name_of_a_committed_one_hides_no_change() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_what_the_second_release_left_on_a_machine_is_used_once_and_removed() {
-    let Some(site) = Site::new("checkpoints of the second release") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let cases = [
@@ -378,8 +388,9 @@ fn long_what_the_second_release_left_on_a_machine_is_used_once_and_removed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_the_bitmaps_of_the_third_release_are_used_and_removed() {
-    let Some(site) = Site::new("bitmaps of the third release") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let mut machine = site.start(site.define("web", &[Qcow2, Overlay], NOTHING_MORE));
@@ -395,8 +406,9 @@ fn long_the_bitmaps_of_the_third_release_are_used_and_removed() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_restored_machine_shares_nothing_with_the_old_one_and_replaces_no_saved_one() {
-    let Some(site) = Site::new("what a restored machine shares") else {
+    let Some(site) = Site::new() else {
         return;
     };
     site.sh("truncate -s 32M pmem medium; chmod 666 pmem");
@@ -469,8 +481,9 @@ fn long_a_restored_machine_shares_nothing_with_the_old_one_and_replaces_no_saved
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_a_host_without_bitmaps_taints_no_machine() {
-    let Some(site) = Site::new("bitmaps turned off") else {
+    let Some(site) = Site::new() else {
         return;
     };
     let machine = site.start(site.define("web", &[Qcow2], NOTHING_MORE));

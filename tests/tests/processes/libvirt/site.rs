@@ -50,8 +50,8 @@ pub(super) struct Machine<'a> {
 
 impl Site {
     /// Root runs Tresor in a home that has no settings.
-    pub(super) fn new(story: &str) -> Option<Self> {
-        let host = Host::or_skipped(story)?;
+    pub(super) fn new() -> Option<Self> {
+        let host = Host::or_skipped()?;
         let site = Self { cluster: None, host };
         let secret = format!("<secret ephemeral='no' private='yes'><uuid>{SECRET}</uuid></secret>");
         std::fs::write(site.host.path("/run/secret.xml"), secret).unwrap();

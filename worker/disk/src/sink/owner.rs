@@ -127,13 +127,16 @@ mod tests {
         let new = File::create(&new_path).unwrap();
         old.set_permissions(Permissions::from_mode(0o640)).unwrap();
         // Only root may change a file's owner.
-        let is_root = rustix::process::geteuid().is_root();
+        let is_root = tresor_testkit::needs::root();
         if is_root {
             rustix::fs::fchown(&old, Some(Uid::from_raw(107)), Some(Gid::from_raw(108))).unwrap();
         }
         let set = |name: &str, value: &[u8]| rustix::fs::fsetxattr(&old, name, value, XattrFlags::empty());
         let has_lists = set(ACCESS_LIST, &access_list()).is_ok();
         let has_labels = set("user.label", b"svirt_image_t:s0:c1,c2").is_ok();
+        if !has_lists || !has_labels {
+            tresor_testkit::needs::missing("a file system with ACLs and extended attributes");
+        }
         assert_eq!(keep(&old_path, &new), None);
         let (old, now) = (old.metadata().unwrap(), new.metadata().unwrap());
         assert_eq!(now.mode() & 0o777, old.mode() & 0o777);
@@ -155,6 +158,7 @@ mod tests {
         File::create(&old_path).unwrap();
         let new = File::create(&new_path).unwrap();
         if rustix::fs::fsetxattr(&new, ACCESS_LIST, &access_list(), XattrFlags::empty()).is_err() {
+            tresor_testkit::needs::missing("a file system with ACLs");
             return;
         }
         assert_eq!(keep(&old_path, &new), None);

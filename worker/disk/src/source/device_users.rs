@@ -252,7 +252,7 @@ mod tests {
         let this = std::env::current_exe().unwrap();
         let this = this.to_str().unwrap();
         if !run(&[this, "--list"]).status.success() {
-            // Only root can grant capabilities, and not in every container.
+            tresor_testkit::needs::missing("the right to grant capabilities");
             return;
         }
         let name = "source::device_users::tests::who_may_only_list_the_open_files_of_others_does_not_know";

@@ -369,7 +369,7 @@ mod tests {
         // A look for what is cached brings in some of it, so this one is at another file.
         let (other, file, _) = written("other.raw");
         if is_cached(&other) || open_past_cache(&file).is_err() {
-            eprintln!("skipped: the file system of this program cannot read past its cache");
+            tresor_testkit::needs::missing("a file system with direct I/O");
             return;
         }
         let (watched, file, path) = written("disk.raw");

@@ -127,7 +127,7 @@ mod tests {
         install(&path, "[ \"$1\" = before ] || { echo \"$1 $2$HOME\" >&2; exit 3; }");
         let machine = MachineId([0x11; 16]);
         let run = |phase| run(folder.path(), "database", phase, machine, LIMIT);
-        if !rustix::process::geteuid().is_root() {
+        if !tresor_testkit::needs::root() {
             // Then the folder is not root's.
             assert!(run("before").await.unwrap_err().contains("other than root"));
             return;
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_link_to_a_good_program_counts_only_where_nobody_else_can_change_it() {
-        if !rustix::process::geteuid().is_root() {
+        if !tresor_testkit::needs::root() {
             return;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -182,6 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "long tier"]
     async fn long_a_hook_that_takes_too_long_is_killed_with_all_that_it_began() {
         let (ended, left) = leave("sleep 60 & echo $! >\"$1\"; wait", Duration::from_secs(2)).await;
         assert!(ended.is_none());

@@ -174,6 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "long tier"]
     async fn long_the_installed_qemu_passes_the_trial_unless_it_is_the_version_that_aborts() {
         let printed = tool::output(DAEMON, ["--version"], TRIAL_TIMEOUT).await.unwrap().said;
         let aborts = String::from_utf8_lossy(&printed).contains("version 7.2.");

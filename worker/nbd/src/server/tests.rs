@@ -241,6 +241,7 @@ async fn what_was_asked_for_before_a_goodbye_is_answered() {
 
 /// A client that takes nothing, one that says nothing, and one that talks nonsense.
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_bad_clients_cost_nobody_else_anything() {
     let disk = vec![7; 8 << 20];
     let limits = ServerLimits {

@@ -436,6 +436,7 @@ async fn a_call_that_was_handed_on_is_not_handed_on_again() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_a_leader_that_is_gone_is_to_be_asked_again_and_one_that_comes_is_waited_for() {
     let mut pair = Pair::new().await;
     let token = pair.cluster.token(&mut pair.leader, "admin", None);

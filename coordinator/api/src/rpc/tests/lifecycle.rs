@@ -117,6 +117,7 @@ async fn the_pages_say_whether_a_member_lives_is_of_use_and_how_much_it_does() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn long_a_stop_is_bounded_whoever_still_waits_for_something() {
     let cluster = Cluster::new();
     let (network, address) = listener().await;

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::simulation::{ClientError, Register, Report, Settings, run};
 use crate::store::faulty::SilentFault;
-use tresor_testkit::random::for_seeds;
+use tresor_testkit::random::{for_seeds, seeds_are_fixed};
 use tresor_testkit::tier::share;
 
 /// Seeds until which each lie and each careless caller must have been noticed. The slowest takes a dozen.
@@ -29,8 +29,7 @@ fn check(seeds: std::ops::Range<u64>, settings: &Settings) -> (u64, Report) {
 
 /// That a run of rough seeds was rough, and did something all the same.
 fn assert_eventful((runs, sum): (u64, Report)) {
-    // A single seed that is replayed may be a quiet one.
-    if runs < 25 {
+    if !seeds_are_fixed() {
         return;
     }
     let each = [
@@ -61,12 +60,12 @@ fn a_calm_cluster_does_its_work() {
 
 #[test]
 fn three_members_agree_whatever_happens() {
-    assert_eventful(check(0..share(100), &Settings::rough(3)));
+    assert_eventful(check(share(100), &Settings::rough(3)));
 }
 
 #[test]
 fn five_members_agree_whatever_happens() {
-    assert_eventful(check(0..share(100), &Settings::rough(5)));
+    assert_eventful(check(share(100), &Settings::rough(5)));
 }
 
 #[test]
@@ -75,8 +74,11 @@ fn members_that_come_and_go_agree_whatever_happens() {
         changes: 10,
         ..Settings::rough(3)
     };
-    let (runs, sum) = check(0..share(100), &settings);
-    assert!(runs < 25 || (sum.changes > 5 * runs && sum.joint > runs), "{sum:?}");
+    let (runs, sum) = check(share(100), &settings);
+    assert!(
+        !seeds_are_fixed() || (sum.changes > 5 * runs && sum.joint > runs),
+        "{sum:?}"
+    );
     assert_eventful((runs, sum));
 }
 

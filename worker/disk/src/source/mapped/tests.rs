@@ -197,6 +197,7 @@ fn random_images_read_as_qemu_converts_them() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn long_many_random_images_read_as_qemu_converts_them() {
     compare_random_images(150);
 }

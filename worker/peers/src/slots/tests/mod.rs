@@ -30,6 +30,7 @@ use super::wire::{ChangeOutcome, GrantedChunkId};
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "long tier"]
 async fn long_eight_first_backups_of_clones_on_four_workers_store_little_more_than_one() {
     let fleet = Fleet::new(4).await;
     let disk = fleet.disk("clone.img", 96, 1);
