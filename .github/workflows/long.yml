@@ -6,7 +6,13 @@ on:
 permissions:
   contents: read
 jobs:
-  test:
+  suites:
+    uses: ./.github/workflows/suites.yml
+  soak:
     uses: ./.github/workflows/debian.yml
     with:
-      command: make test-long
+      command: make soak MINUTES=30
+  soak-with-servers:
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: make soak MINUTES=10 ONLY='schedules_on_ceph|schemathesis'

@@ -10,9 +10,15 @@ jobs:
     with:
       command: |
         grep -x -F "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-        make test test-long dist
+        make test dist
+  suites:
+    uses: ./.github/workflows/suites.yml
+  soak:
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: make soak MINUTES=30
   draft:
-    needs: build
+    needs: [build, suites, soak]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
