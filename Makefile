@@ -18,6 +18,9 @@ $(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
 $(OPTIMISED) test-long: export TRESOR_COMMIT ?= $(shell git describe --always --abbrev=8 --exclude='*' --dirty 2>/dev/null)
 SETTINGS := CARGO_TARGET_DIR PATH CCACHE_MAXSIZE ROCKSDB_LIB_DIR ROCKSDB_STATIC RUSTC_WORKSPACE_WRAPPER
 SHELL := bash
+# A regular expression keeps its dollar signs.
+override ONLY := $(value ONLY)
+export ONLY
 
 .DEFAULT_GOAL := help
 PREFIX ?= /usr/local
@@ -87,7 +90,7 @@ test: ## run the gate, as CI does: format, lints and the deterministic tests
 
 test-long: ## run the suites that have not passed on this commit: real servers, guests and time; most need root
 	@scripts/install-deps.sh python
-	@scripts/long_tier.py run --suites="$$SUITES" --only="$$ONLY" $(if $(filter-out 0,$(FORCE)),--force)
+	@scripts/long_tier.py run --suites="$$SUITES" --only="$$ONLY" $(if $(filter-out 0 no false,$(FORCE)),--force)
 
 suites: ## show the suites of make test-long, each with its last result, commit and duration
 	@scripts/long_tier.py table

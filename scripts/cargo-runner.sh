@@ -16,7 +16,10 @@ selection=() runs_ignored='' shows_output='' quiet=''
 arguments=("$@")
 while [ $# -gt 0 ]; do
     case $1 in
-        --list | --bench | --help | -h | --format*) exec "$program" "${arguments[@]}" ;;
+        --list | --bench | --help | -h) exec "$program" "${arguments[@]}" ;;
+        # This script has only one format.
+        --format) shift ;;
+        --format=*) ;;
         --test-threads) threads=${2:-} && shift ;;
         --test-threads=*) threads=${1#*=} ;;
         --nocapture | --no-capture | --show-output) shows_output=yes ;;
@@ -31,21 +34,22 @@ done
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 touch "$work"/{ignored,passed,skips}
-list() { "$program" --list --format terse "${selection[@]}" "$@" | sed -n 's/: test$//p' | sort; }
+list() { "$program" --list --format terse "$@" "${selection[@]}" | sed -n 's/: test$//p' | sort; }
 list >"$work/all"
 [ -n "$runs_ignored" ] || list --ignored >"$work/ignored"
 comm -23 "$work/all" "$work/ignored" >"$work/chosen"
 
 run_one() { # test
     local log=$work/$$.log
-    if NEXTEST_TEST_NAME=$1 TEST_SKIPS=$work/skips "$program" --exact "$1" --include-ignored --nocapture >"$log" 2>&1; then
+    if [ -n "$shows_output" ]; then exec 3>&1; else exec 3>"$log"; fi
+    trap 'echo "test $1 was interrupted"; exit 130' INT
+    if NEXTEST_TEST_NAME=$1 TEST_SKIPS=$work/skips "$program" --exact "$1" --include-ignored --nocapture >&3 2>&3 3>&-; then
         echo "$1" >>"$work/passed"
         [ -n "$quiet" ] || echo "test $1 ... ok"
-        [ -n "$shows_output" ] || return 0
     else
         echo "test $1 ... FAILED"
+        [ -n "$shows_output" ] || sed '/^test result: /d; s/^/    /' "$log"
     fi
-    sed '/^test result: /d; s/^/    /' "$log"
 }
 
 printf '\nrunning %d tests\n' "$(wc -l <"$work/all")"

@@ -43,6 +43,9 @@ def execute(suite: Suite, tests: Sequence[Test], only: re.Pattern[str]) -> bool:
     if tests:
         chosen = " | ".join(f"(binary_id(={test.binary_id}) & test(={test.name}))" for test in tests)
         command = ["scripts/nextest.sh", tier, *suite.targets, "--run-ignored", "all", "-E", chosen]
+        if only.pattern:
+            # Some tests print measurements.
+            command += ["--success-output", "final"]
         outcomes["tests"] = subprocess.run(command, env=environment).returncode == 0
     for name, check in suite.checks.items():
         if only.search(name):
@@ -83,7 +86,9 @@ def named(all_suites: Sequence[Suite], text: str) -> list[Suite]:
 
 
 def matching(chosen: Sequence[Suite], all_suites: Sequence[Suite], only: re.Pattern[str]) -> list[Suite]:
-    """The chosen suites in which a test or a check matches."""
+    """The chosen suites in which a test or a check matches. The exact name of a check needs no list of tests."""
+    if with_check := [suite for suite in chosen if only.pattern in suite.checks]:
+        return with_check
     subprocess.run(["scripts/install-deps.sh", "build", "test-runner"], check=True)
     suites.build_tests(suites.GATE_TARGETS)
     tests = [test for test in suites.list_tests(suites.GATE_TARGETS) if only.search(test.name)]

@@ -145,6 +145,7 @@ def search(shares: Sequence[Share], minutes: float, seed: int | None) -> list[Tr
     finally:
         for trial in running:
             trial.kill()
+            trial.log.unlink()
 
 
 def main() -> int:
@@ -157,9 +158,12 @@ def main() -> int:
         parser.error("MINUTES must be above 0")
     if arguments.seed is not None and not (arguments.only.pattern and 0 <= arguments.seed < 2**64):
         parser.error("SEED replays a failure: give it with ONLY, as the failure has printed them")
+    if arguments.seed is None and "TRESOR_SEED" in os.environ:
+        parser.error("TRESOR_SEED would make each trial play the same story; unset it")
 
     os.chdir(suites.ROOT)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for stop in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(stop, signal.default_int_handler)
     subprocess.run(["scripts/install-deps.sh", "build", "test", "namespaces"], check=True)
     suites.build_tests(suites.GATE_TARGETS)
     tests = suites.list_tests(suites.GATE_TARGETS)

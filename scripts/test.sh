@@ -2,7 +2,8 @@
 # Runs the gate, and stops at the first step that fails. The Makefile calls this; docs/internals/testing.md describes the tiers.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-unset TEST_TIER TEST_SEED PROPTEST_RNG_SEED TRESOR_SEEDS
+# The gate has its own seeds, whatever a replay has left in the shell.
+unset TEST_TIER TEST_SEED PROPTEST_RNG_SEED TRESOR_SEED TRESOR_SEEDS
 
 timings=()
 step() { # title command...
