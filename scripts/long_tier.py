@@ -5,6 +5,7 @@ import argparse
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -16,8 +17,15 @@ from suite_results import Result
 from suites import Suite, Test
 
 
-def succeeds(command: str, environment: dict[str, str]) -> bool:
-    return subprocess.run(["bash", "-c", command], env=environment).returncode == 0
+def succeeds(command: Sequence[str], environment: dict[str, str]) -> bool:
+    """Runs tests or a check. A signal to this program also stops their children, which would disturb the next run."""
+    process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+    try:
+        return process.wait() == 0
+    finally:
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGTERM)
+            process.wait()
 
 
 def prepare(suite: Suite, all_suites: Sequence[Suite], only: re.Pattern[str]) -> list[Test]:
@@ -46,11 +54,11 @@ def execute(suite: Suite, tests: Sequence[Test], only: re.Pattern[str]) -> bool:
         if only.pattern:
             # Some tests print measurements.
             command += ["--success-output", "final"]
-        outcomes["tests"] = subprocess.run(command, env=environment).returncode == 0
+        outcomes["tests"] = succeeds(command, environment)
     for name, check in suite.checks.items():
         if only.search(name):
             print(f"\n==> check {name}", flush=True)
-            outcomes[name] = succeeds(check, environment)
+            outcomes[name] = succeeds(["bash", "-c", check], environment)
     for name, has_passed in outcomes.items():
         print(f"suite {suite.name}: {name} {'passed' if has_passed else 'FAILED'}", flush=True)
     return bool(outcomes) and all(outcomes.values())

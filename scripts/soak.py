@@ -45,11 +45,14 @@ class Share:
 class Trial:
     """A running test."""
 
-    def __init__(self, share: Share, seed: int) -> None:
+    def __init__(self, share: Share, replayed_seed: int | None) -> None:
+        seed = random.randrange(1, 10**12) if replayed_seed is None else replayed_seed
         self.share = share
         self.seed = seed
         self.test = share.tests[share.trials % len(share.tests)]
-        self.log = LOGS / f"{seed}-{self.test.name.replace('::', '.')}.log"
+        # A replay may pass, and must not take the log of the failure with it.
+        suffix = "log" if replayed_seed is None else "replay.log"
+        self.log = LOGS / f"{seed}-{self.test.name.replace('::', '.')}.{suffix}"
         self.skips = self.log.with_suffix(".skips")
         self.begun = time.monotonic()
         variables = {
@@ -137,7 +140,7 @@ def search(shares: Sequence[Share], minutes: float, seed: int | None) -> list[Tr
             has_time = time.monotonic() < end
             share = next_share([share for share in shares if has_time or share.trials == 0])
             if share and len(running) < parallel:
-                running.append(Trial(share, random.randrange(1, 10**12) if seed is None else seed))
+                running.append(Trial(share, seed))
             elif running:
                 time.sleep(0.02)
             else:
@@ -162,8 +165,6 @@ def main() -> int:
         parser.error("TRESOR_SEED would make each trial play the same story; unset it")
 
     os.chdir(suites.ROOT)
-    for stop in signal.SIGTERM, signal.SIGHUP:
-        signal.signal(stop, signal.default_int_handler)
     subprocess.run(["scripts/install-deps.sh", "build", "test", "namespaces"], check=True)
     suites.build_tests(suites.GATE_TARGETS)
     tests = suites.list_tests(suites.GATE_TARGETS)

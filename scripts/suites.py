@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import re
+import signal
 import subprocess
 import tomllib
 from collections.abc import Callable, Sequence
@@ -16,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tresor"
 GATE_TARGETS = ["--lib", "--test", "*"]
 # A caller's shell must not change what a seed means.
-SEED_VARIABLES = ("TRESOR_SEED", "TRESOR_SEEDS", "TRESOR_ROUNDS", "TRESOR_CHAOS_ROUNDS")
+SEED_VARIABLES = ("TRESOR_SEED", "TRESOR_SEEDS", "TRESOR_ROUNDS", "TRESOR_CHAOS_ROUNDS", "PROPTEST_CASES")
 
 
 @dataclass(frozen=True)
@@ -151,7 +152,11 @@ def pattern(text: str) -> re.Pattern[str]:
 
 
 def run_main(main: Callable[[], int]) -> None:
-    """Ends the program without a backtrace after Ctrl-C or a failed command."""
+    """Ends the program without a backtrace after a signal or a failed command."""
+    for stop in signal.SIGTERM, signal.SIGHUP:
+        # nohup has its reason to ignore a signal.
+        if signal.getsignal(stop) != signal.SIG_IGN:
+            signal.signal(stop, signal.default_int_handler)
     try:
         raise SystemExit(main())
     except subprocess.CalledProcessError as error:

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # The gate has its own seeds, whatever a replay has left in the shell.
-unset TEST_TIER TEST_SEED PROPTEST_RNG_SEED TRESOR_SEED TRESOR_SEEDS
+unset TEST_TIER TEST_SEED PROPTEST_RNG_SEED PROPTEST_CASES TRESOR_SEED TRESOR_SEEDS
 
 timings=()
 step() { # title command...

@@ -145,6 +145,13 @@ class Runners(unittest.TestCase):
         only, seed = re.search(r"make soak ONLY=(\S+) SEED=(\d+)", said).groups()
         self.call("soak.py", f"--only={only}", f"--seed={seed}", code=1)
         self.assertEqual(self.ran, failed)
+        self.write("failing", "")
+        self.call("soak.py", f"--only={only}", f"--seed={seed}")
+        self.assertTrue(Path(re.search(r"its log is (\S+)", said).group(1)).exists())
+
+    def test_a_signal_to_the_runner_stops_its_tests(self):
+        self.write("meanwhile", "sleep 1; (kill $PPID; sleep 30; echo survived)")
+        self.assertNotIn("survived", self.call("long_tier.py", "run", "--suites=disks", code=130))
 
 
 unittest.main()
