@@ -9,5 +9,6 @@ mod direct_qcow2;
 mod in_place;
 mod live;
 mod pipeline;
+mod shared_devices;
 mod sinks;
 mod sources;

@@ -15,6 +15,7 @@
 //! A new file takes its owner and labels from the file that it replaces (`sink/owner`).
 #![allow(missing_docs, reason = "inner crate")]
 
+mod device;
 mod huge_pages;
 #[doc(hidden)]
 pub mod qcow2;

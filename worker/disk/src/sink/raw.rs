@@ -19,6 +19,7 @@ use super::new_file::NewFile;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
+use crate::device;
 use crate::source::{DiskFormat, in_use};
 
 /// Buffers per `pwritev` call; the kernel allows 1024.
@@ -176,6 +177,8 @@ impl RawSink {
         let warnings = Warnings::default();
         if is_device {
             look_for_users(spec, &file, &warnings)?;
+            // ◆ A restore in place skips equal data. It must not compare with pages from before another host's writes.
+            device::drop_cache(&file).map_err(failed)?;
         } else {
             dependent_images::refuse(spec)?;
         }

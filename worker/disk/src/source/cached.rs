@@ -2,7 +2,7 @@
 
 use std::io::IoSliceMut;
 
-use rustix::fs::{Advice, SeekFrom};
+use rustix::fs::{Advice, FileType, SeekFrom};
 use rustix::io::ReadWriteFlags;
 use tresor_vocabulary::ids::random_bytes;
 
@@ -12,6 +12,10 @@ const CACHE_SAMPLES: u64 = 64;
 
 /// Samples whether most of the file is cached. Sampling makes the kernel load these pages, so each call uses other offsets.
 pub(super) fn is_cached(watched: &WatchedFile) -> bool {
+    // ◆ The cache of a shared device may be stale.
+    if watched.kind == FileType::BlockDevice {
+        return false;
+    }
     let file = &watched.file;
     let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
     let (mut asked, mut cached) = (0, 0);

@@ -9,6 +9,7 @@ use rustix::fs::{FileType, Stat};
 
 use super::device_users::{self, Users};
 use super::{ReadStability, SourceError, in_use};
+use crate::device;
 
 /// A snapshot of the metadata of a file or device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,8 +65,8 @@ impl WatchedFile {
             });
         }
         if kind == FileType::BlockDevice {
-            // Earlier writes must not look like writes during the backup. Devices that cannot be synced have nothing to sync.
-            let _ = rustix::fs::fsync(&file);
+            // This also syncs earlier writes, which must not look like writes during the backup.
+            device::drop_cache(&file).map_err(failed("drop the page cache of"))?;
         }
         let size = size_of(&file, &stat).map_err(failed("find the size of"))?;
         let first = look(&stat, size);

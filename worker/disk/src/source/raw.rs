@@ -3,16 +3,16 @@
 //! A backup must not evict guests' data from the host's page cache. So a mostly uncached disk is read with direct I/O, which also takes
 //! a fifth less work. For other disks, or without direct I/O, each read first takes the cached data and leaves them cached. It reads the rest
 //! from the disk and drops it from the cache. Kernel readahead is off, because nothing here would drop the pages that it adds.
+//! Block devices are never read from the cache (`device`).
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{Advice, FileType, OFlags, SeekFrom};
+use rustix::fs::{Advice, FileType, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags};
 use tresor_storage::bounds::DISK_SIZE_MAX;
 
@@ -22,12 +22,11 @@ use super::{
     BlockingDisk, BlockingDiskSource, DiskFormat, DiskSource, Extent, FormatHint, ReadStability, SourceDescription,
     SourceError, SourceSpec,
 };
+use crate::device::{is_aligned, open_past_cache, read_direct};
 
 /// Bytes per non-blocking cache read. Such a read may start I/O for missing pages, so a larger piece would make the next one look cached.
 /// Smaller pieces need more calls.
 const PIECE: usize = 256 << 10;
-/// Alignment of direct I/O, in the file and in memory. No disk has larger blocks.
-const BLOCK: u64 = 4096;
 
 /// A file or device that is read without polluting the page cache. It may contain an image.
 #[derive(Debug)]
@@ -117,8 +116,7 @@ impl RawFile {
         else {
             return false;
         };
-        let numbers = [offset, buffer.len() as u64, buffer.as_ptr().addr() as u64];
-        if !numbers.iter().all(|number| number.is_multiple_of(BLOCK)) {
+        if !is_aligned(offset, buffer) {
             return false;
         }
         let is_read = direct.read_exact_at(buffer, offset).is_ok();
@@ -128,13 +126,6 @@ impl RawFile {
         }
         is_read
     }
-}
-
-/// Reopens the file with `O_DIRECT` through its descriptor, because its path may name another file by now.
-fn open_past_cache(file: &File) -> io::Result<File> {
-    let flags = OFlags::DIRECT | OFlags::NONBLOCK;
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    File::options().read(true).custom_flags(flags.bits() as i32).open(path)
 }
 
 impl BlockingDisk for RawFile {
@@ -179,7 +170,13 @@ impl BlockingDisk for RawFile {
             return Ok(());
         }
         let file = &self.watched.file;
-        let result = if self.tells_cached.load(Ordering::Relaxed) {
+        let result = if self.watched.kind == FileType::BlockDevice {
+            match &self.direct {
+                Some(direct) => read_direct(direct, offset, buffer),
+                // Without /proc, the device cannot be reopened. Its cache was dropped when it was opened.
+                None => read_and_drop(file, offset, buffer),
+            }
+        } else if self.tells_cached.load(Ordering::Relaxed) {
             match read_politely(file, offset, buffer, read_cached) {
                 Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
                     self.tells_cached.store(false, Ordering::Relaxed);
@@ -305,6 +302,7 @@ fn length(start: usize, end: usize) -> Option<std::num::NonZeroU64> {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+    use crate::device::BLOCK;
 
     #[test]
     fn what_is_not_cached_is_read_also_where_the_system_calls_it_the_end() {
