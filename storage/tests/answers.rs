@@ -512,6 +512,51 @@ async fn a_listing_that_cannot_go_on_says_so() {
     );
 }
 
+fn plain(status: u16, body: &str) -> Reply {
+    Reply::Say(status, String::new(), body.into())
+}
+
+#[tokio::test]
+async fn a_wrong_page_never_ends_a_listing() {
+    let truncated = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+    for (wrong, kind) in [
+        (plain(200, truncated), Kind::Retry),
+        (page(&["p/2"], Some("")), Kind::Retry),
+        (plain(404, "404 page not found"), Kind::Retry),
+        (code(404, "NoSuchKey"), Kind::Retry),
+        (plain(200, "<html><body>maintenance</body></html>"), Kind::Invalid),
+        (code(200, "InternalError"), Kind::Invalid),
+    ] {
+        let server = Server::start(vec![wrong.clone()]).await;
+        let listed: Result<Vec<_>, _> = server.store(2).backend.list("p/").try_collect().await;
+        assert_eq!(listed.unwrap_err().kind(), kind);
+        if kind == Kind::Retry {
+            let server = Server::start(vec![page(&["p/1"], Some("next")), wrong, page(&["p/2", "p/3"], None)]).await;
+            let listed: Vec<_> = server.store(2).backend.list("p/").try_collect().await.unwrap();
+            assert_eq!(listed.len(), 3);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_404_of_a_proxy_is_an_outage_and_no_missing_object() {
+    for body in ["404 page not found", "<html><h1>Not Found</h1></html>", ""] {
+        let server = Server::start(vec![plain(404, body), object(b"xyz")]).await;
+        assert_eq!(server.store(2).backend.read("a", 9).await.unwrap(), "xyz");
+
+        let server = Server::start(vec![plain(404, body)]).await;
+        let store = server.store(2).backend;
+        for error in [
+            store.read_range("a", 0..1).await.unwrap_err(),
+            store.length("a").await.unwrap_err(),
+            store.create("a", &[]).await.unwrap_err(),
+            store.delete("a").await.unwrap_err(),
+        ] {
+            assert_eq!(error.kind(), Kind::Retry, "{}", chain(&error));
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_thousand_objects_are_deleted_by_one_request() {
     let done = |inside: &str| {

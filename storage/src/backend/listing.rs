@@ -1,8 +1,29 @@
-//! Removes foreign objects from a page of a listing before object_store parses it.
+//! Checks a page of a listing and removes its foreign objects, before object_store parses it.
 //!
 //! object_store fails the whole page if one key is no valid path, such as `points//x`. Anybody who can write to the bucket can make such a key.
 
 use object_store::path::Path;
+
+use super::response_class::element;
+
+/// Why a page must not end a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PageFault {
+    #[error("the listing is truncated, and has no continuation token")]
+    Truncated,
+    #[error("the response is not a listing")]
+    Foreign,
+}
+
+/// ◆ object_store takes any XML without a continuation token for the last page. Garbage collection would delete the data of omitted points.
+pub(super) fn check_page(page: &str) -> Result<(), PageFault> {
+    let has_token = element(page, "NextContinuationToken").is_some_and(|token| !token.trim().is_empty());
+    match element(page, "IsTruncated") {
+        Some(flag) if flag.trim().eq_ignore_ascii_case("true") && !has_token => Err(PageFault::Truncated),
+        None if !page.contains("ListBucketResult") && !page.contains("EnumerationResults") => Err(PageFault::Foreign),
+        _ => Ok(()),
+    }
+}
 
 /// XML tags of an object and of its name: first for S3 and Google, then for Azure.
 const ELEMENTS: [[&str; 4]; 2] = [

@@ -20,7 +20,7 @@ use object_store::client::{
 };
 use tresor_vocabulary::causes::{innermost, sources};
 
-use super::listing::without_invalid_names;
+use super::listing::{PageFault, check_page, without_invalid_names};
 use super::tls::{self, ExtraRoots};
 use super::transport::{PacedBody, Transport};
 use super::version_client::PutLock;
@@ -53,6 +53,19 @@ impl fmt::Display for ErrorResponse {
 }
 
 impl Error for ErrorResponse {}
+
+impl From<PageFault> for ErrorResponse {
+    fn from(fault: PageFault) -> Self {
+        Self {
+            verdict: match fault {
+                PageFault::Truncated => ResponseClass::Later,
+                PageFault::Foreign => ResponseClass::Refused,
+            },
+            reason: None,
+            text: fault.to_string(),
+        }
+    }
+}
 
 /// Maximum bytes to read of an error response's body.
 const BODY_MAX: usize = 64 << 10;
@@ -100,6 +113,17 @@ fn judge(status: u16, code: &str) -> ResponseClass {
         (501 | 505, _) => ResponseClass::Refused,
         (500.., _) => ResponseClass::Later,
         _ => ResponseClass::Refused,
+    }
+}
+
+/// ◆ Whether a 404 shows that an object is missing. A proxy also answers 404 while its backend restarts, but without the store's error code.
+fn proves_absence(method: &Method, is_listing: bool, body: &str) -> bool {
+    match *method {
+        // This response has no body, so the caller confirms it with a GET.
+        Method::HEAD => true,
+        // A store without batch deletes answers so. The caller then deletes each object alone.
+        Method::POST => true,
+        _ => !is_listing && element(body, "Code").is_some_and(|code| !code.is_empty()),
     }
 }
 
@@ -273,8 +297,9 @@ impl ClassifyingService {
             .unwrap_or_default();
         let is_http = uri.scheme_str() == Some("http");
         let for_store = is_for_store(&host, uri.path(), &self.bucket, self.host.as_deref());
-        let is_put = request.method() == Method::PUT;
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let method = request.method().clone();
+        let is_put = method == Method::PUT;
+        let is_read = matches!(method, Method::GET | Method::HEAD);
         let is_conditional = is_put && request.headers().contains_key(header::IF_NONE_MATCH);
         let is_listing = uri
             .query()
@@ -305,11 +330,18 @@ impl ClassifyingService {
             return Ok(response);
         }
         let (parts, body) = response.into_parts();
+        let body = text(body).await;
         let mut answer = read_answer(
             parts.status.as_u16(),
             parts.status.canonical_reason().unwrap_or_default(),
-            &text(body).await,
+            &body,
         );
+        if for_store && answer.verdict == ResponseClass::Missing && !proves_absence(&method, is_listing, &body) {
+            answer.verdict = ResponseClass::Later;
+            answer
+                .text
+                .push_str(" (not a store's answer; check the endpoint and its proxy)");
+        }
         if is_conditional && parts.status == StatusCode::NOT_IMPLEMENTED {
             answer.reason = Some(RefusalCause::NoConditionalPuts);
         }
@@ -363,7 +395,7 @@ impl HttpService for ClassifyingService {
     }
 }
 
-/// Fixes a successful response that object_store would reject.
+/// Fixes a successful response that object_store would reject, and rejects a page that it would take for a listing's end.
 async fn normalized(mut response: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
     // `rclone serve s3` sends the right range with status 200. object_store still compares the range with the one it asked for.
     if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
@@ -374,6 +406,7 @@ async fn normalized(mut response: HttpResponse, is_listing: bool) -> Result<Http
     }
     let (parts, body) = response.into_parts();
     let page = without_invalid_names(&String::from_utf8_lossy(&body.bytes().await?));
+    check_page(&page).map_err(|fault| HttpError::new(HttpErrorKind::Unknown, ErrorResponse::from(fault)))?;
     Ok(HttpResponse::from_parts(parts, page.into()))
 }
 

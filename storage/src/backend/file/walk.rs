@@ -1,6 +1,8 @@
 //! Lists a directory recursively.
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode};
+use std::os::fd::OwnedFd;
+
+use rustix::fs::{AtFlags, FileType, Mode, RawDir};
 use rustix::io::Errno;
 use tokio::sync::mpsc;
 
@@ -12,6 +14,8 @@ const DEPTH_MAX: usize = 16;
 /// Objects per batch, and batches queued for the caller.
 pub(super) const LIST_BATCH: usize = 512;
 pub(super) const LIST_BATCHES: usize = 2;
+/// Bytes of directory entries per system call.
+const ENTRIES_BYTES: usize = 32 << 10;
 
 impl Root {
     /// Sends all objects below `prefix`. Stops when the receiver is dropped.
@@ -22,6 +26,12 @@ impl Root {
         if let Err(error) = walked {
             let _ = out.blocking_send(Err(error));
         }
+    }
+
+    /// Whether an open directory was removed, as happens with the deletion of its last object.
+    fn was_unlinked(&self, folder: &OwnedFd, path: &str) -> bool {
+        rustix::fs::fstat(folder).is_ok_and(|stat| stat.st_nlink == 0)
+            || matches!(rustix::fs::statat(&self.fd, path, AtFlags::empty()), Err(Errno::NOENT))
     }
 
     /// Returns `false` if the receiver was dropped.
@@ -40,8 +50,17 @@ impl Root {
             Err(Errno::NOENT) if !self.is_removed() => return Ok(true),
             Err(errno) => return Err(fail(errno)),
         };
-        for entry in Dir::read_from(&fd).map_err(fail)? {
-            let entry = entry.map_err(fail)?;
+        // ◆ `Dir` would take ENOENT for the directory's end. SMB mounts have answered so in the middle of a directory.
+        let mut buffer = Vec::with_capacity(ENTRIES_BYTES);
+        let mut entries = RawDir::new(&fd, buffer.spare_capacity_mut());
+        while let Some(entry) = entries.next() {
+            let entry = match entry {
+                Ok(entry) => entry,
+                Err(Errno::INTR) => continue,
+                Err(Errno::NOENT) if self.was_unlinked(&fd, path) && !self.is_removed() => break,
+                Err(Errno::NOENT) => return Err(BackendError::unavailable("list", folder, "the listing is truncated")),
+                Err(errno) => return Err(fail(errno)),
+            };
             // Staged files and foreign names are not objects. Foreign directories may not even be readable.
             let name = entry.file_name().to_str().ok();
             let Some(name) = name.filter(|name| is_name(&format!("{folder}{name}"))) else {
