@@ -4,6 +4,7 @@
 mod common;
 
 mod backup_restore;
+mod bad_media;
 mod buckets;
 mod clocks;
 mod cluster;

@@ -170,7 +170,9 @@ impl Counters {
         let (word, count) = match error {
             BackendError::NotFound(..) => ("missing", &mut errors.missing),
             BackendError::Exists(..) => ("exists", &mut errors.exists),
-            BackendError::Range(..) | BackendError::TooLarge(..) => ("malformed", &mut errors.malformed),
+            BackendError::Range(..) | BackendError::TooLarge(..) | BackendError::Unreadable(..) => {
+                ("malformed", &mut errors.malformed)
+            }
             BackendError::Denied(..) => ("denied", &mut errors.denied),
             BackendError::Full(..) => ("full", &mut errors.full),
             BackendError::Unavailable(..) | BackendError::Unseen(..) => ("unavailable", &mut errors.unavailable),

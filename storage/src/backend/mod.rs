@@ -33,6 +33,7 @@ mod remote;
 mod renewal;
 mod response_class;
 mod retry;
+mod salvage;
 mod tls;
 mod transport;
 mod version_client;
@@ -61,6 +62,7 @@ pub use reason::RefusalCause;
 pub use relay::{Relay, RelayRead, RelayedBody};
 pub use renewal::Renewal;
 pub use retry::{RetryPolicy, Retrying, plan_retry};
+pub(crate) use salvage::{salvage, salvage_range};
 #[cfg(any(test, feature = "testing"))]
 pub use version_dialect::parse_version_listing;
 pub use versions::{History, Lock, PageToken, Version, Versions};
@@ -113,6 +115,9 @@ pub enum BackendError {
     /// The store's URL or configuration is invalid: the URL, and the reason.
     #[error("store {0}: {1}")]
     Configuration(String, String),
+    /// The medium repeatedly fails to read this object, although it reads others. A bad sector does that, and so does bit rot on btrfs or ZFS.
+    #[error("the store's disk cannot read object {0}")]
+    Unreadable(String, #[source] Cause),
 }
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
@@ -140,7 +145,7 @@ impl BackendError {
             Self::NotFound(..) | Self::NoFolder(..) => Kind::Missing,
             // Names are never used twice. So this is a defect or a repeated put, and the caller decides which.
             Self::Exists(..) => Kind::Invalid,
-            Self::Range(..) | Self::TooLarge(..) => Kind::Corrupt,
+            Self::Range(..) | Self::TooLarge(..) | Self::Unreadable(..) => Kind::Corrupt,
             Self::Denied(..) => Kind::Denied,
             Self::Full(..) => Kind::Full,
             Self::Unavailable(..) | Self::Unseen(..) => Kind::Retry,

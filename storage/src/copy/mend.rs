@@ -39,11 +39,11 @@ pub async fn mend_object(
 
 impl Sources<'_> {
     pub(super) async fn mend(&self, to: &dyn Backend, wanted: &ObjectToCopy) -> Result<CopyOutcome> {
-        let there = match to.read(&wanted.name, wanted.length_max()).await {
+        let there = match wanted.read_from(to).await {
             Ok(bytes) => Some(bytes),
             Err(BackendError::NotFound(..)) => None,
-            // An oversized object is not a usable copy.
-            Err(BackendError::TooLarge(..)) => None,
+            // An oversized or unreadable object is not a usable copy.
+            Err(BackendError::TooLarge(..) | BackendError::Unreadable(..)) => None,
             Err(error) => return Err(error).doing(|| format!("repair {}", wanted.name)),
         };
         if let (Some(_), Some(bytes)) = (wanted.pack(), &there)

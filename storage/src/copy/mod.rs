@@ -24,7 +24,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::rule::{Rule, holds};
 
-use crate::backend::{Backend, BackendError};
+use crate::backend::{Backend, BackendError, salvage};
 use crate::bounds::PACK_MAX;
 use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::PackId;
@@ -157,7 +157,7 @@ impl Sources<'_> {
     async fn read(&self, wanted: &ObjectToCopy) -> Result<SourceLookup> {
         let (mut silent, mut damaged) = (None, None::<Vec<Bytes>>);
         for store in self.stores {
-            match store.read(&wanted.name, wanted.length_max()).await {
+            match wanted.read_from(store.as_ref()).await {
                 Ok(bytes) => match wanted.check(&bytes).await {
                     Ok(()) => return Ok(SourceLookup::Whole(bytes)),
                     Err(error) if error.kind() == Kind::Unsupported => return Err(error).doing(|| wanted.doing()),
@@ -198,6 +198,14 @@ impl ObjectToCopy {
         match self.pack() {
             Some(_) => PACK_MAX,
             None => small::LENGTH_MAX,
+        }
+    }
+
+    /// Reads a store's copy. A pack with bad sectors still has frames that a repair can use.
+    async fn read_from(&self, store: &dyn Backend) -> Result<Bytes, BackendError> {
+        match self.pack() {
+            Some(_) => salvage(store, &self.name, self.length_max()).await,
+            None => store.read(&self.name, self.length_max()).await,
         }
     }
 

@@ -69,7 +69,7 @@ impl FindingKind {
             Error::Backend(BackendError::NotFound(..)) => Some(Self::Missing),
             Error::Backend(error) if error.is_archived() => Some(Self::Missing),
             Error::Backend(BackendError::Range(..)) => Some(Self::Truncated),
-            Error::Backend(BackendError::TooLarge(..)) => Some(Self::Corrupt),
+            Error::Backend(BackendError::TooLarge(..) | BackendError::Unreadable(..)) => Some(Self::Corrupt),
             Error::Backend(BackendError::Unavailable(..) | BackendError::Refused(..)) => Some(Self::Unreadable),
             // No revision has the generation that this object names. The header is damaged, or a revision is lost.
             Error::Key(KeyError::None(..)) => Some(Self::Unreadable),

@@ -14,7 +14,7 @@ use super::finding::{DamageSite, Fault, FindingCollector, FindingKind};
 use super::names::{CollectedPacks, IndexedPacks, Names, cut_pack};
 use super::progress::{Phase, Progress};
 use super::{Target, VerifyTotals, small};
-use crate::backend::{Backend, BackendError, ListedObject};
+use crate::backend::{Backend, BackendError, ListedObject, salvage_range};
 use crate::batches::Divider;
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::error::{Error, FormatError, Result};
@@ -597,7 +597,7 @@ async fn read_pack(backend: &dyn Backend, pack: PackId, length: u64) -> Result<B
         .step_by(READ_REQUEST_MAX as usize)
         .map(|start| start..(start + READ_REQUEST_MAX).min(length));
     let mut reads = futures::stream::iter(ranges)
-        .map(|range| backend.read_range(name, range))
+        .map(|range| salvage_range(backend, name, range))
         .buffered(REQUESTS_OF_PACK);
     let mut bytes = BytesMut::with_capacity(length as usize);
     while let Some(read) = reads.next().await {

@@ -382,7 +382,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
     let (name, store) = (human::plain(&of.name), human::url(&of.store));
     if args.delete_data {
         let question = format!(
-            "This deletes all data of vault {name} in store {store} for ever. The other stores are checked for missing objects first; only `tresor vault verify` finds changed bytes there. Go on?"
+            "This deletes all data of vault {name} in store {store} for ever. A remaining directory is read whole first. A bucket is checked for missing objects; only `tresor vault verify` finds changed bytes there. Go on?"
         );
         confirm(&app.screen, args.yes, &question)?;
     }

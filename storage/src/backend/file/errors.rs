@@ -30,7 +30,7 @@ pub(super) fn map_errno(operation: &'static str, name: &str, errno: Errno) -> Ba
         | Errno::HOSTUNREACH
         | Errno::NETDOWN
         | Errno::NETUNREACH => BackendError::unavailable(operation, name, source),
-        // This includes EIO: a retry does not make a bad sector readable.
+        // This includes EIO. For a read, `media` then decides whether it is damage.
         _ => BackendError::refused(operation, name, source),
     }
 }

@@ -15,6 +15,7 @@
 //! A throttled put or read releases its thread while it waits. If it is cancelled then, it leaves nothing behind. See `transfer`.
 
 mod errors;
+mod media;
 mod opening;
 mod put;
 mod threads;
@@ -290,7 +291,7 @@ impl Backend for FileBackend {
             BackendError::check_length(name, length, max)?;
             Ok((fd, 0..length))
         };
-        self.fetch(name, open).await
+        self.fetch_confirmed(name, open).await
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
@@ -302,7 +303,7 @@ impl Backend for FileBackend {
             }
             Ok((fd, range))
         };
-        self.fetch(name, open).await
+        self.fetch_confirmed(name, open).await
     }
 
     async fn length(&self, name: &str) -> Result<u64, BackendError> {

@@ -49,4 +49,6 @@ mod found {
     pub(crate) const MISSING: &str = "missing";
     pub(crate) const SHORT: &str = "short";
     pub(crate) const LARGE: &str = "large";
+    /// Released workers take this for an unreachable store.
+    pub(crate) const UNREADABLE: &str = "unreadable";
 }

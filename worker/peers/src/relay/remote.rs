@@ -102,6 +102,10 @@ fn length_of(name: &str, wanted: &RelayRead, first: &v1::ObjectPiece) -> Result<
         (found::LARGE, RelayRead::Whole(max)) => {
             Err(BackendError::TooLarge(name.to_owned(), first.length, *max as u64))
         }
+        (found::UNREADABLE, _) => Err(BackendError::Unreadable(
+            name.to_owned(),
+            "the relaying worker got an I/O error".into(),
+        )),
         (other, _) => Err(silent("read", name, format!("a worker answered {other:?}"))),
     }
 }

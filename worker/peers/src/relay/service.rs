@@ -136,6 +136,7 @@ fn answer_of(error: &BackendError) -> Result<v1::ObjectPiece, Status> {
         BackendError::NotFound(..) => (found::MISSING, 0),
         BackendError::Range(..) => (found::SHORT, 0),
         BackendError::TooLarge(_, length, _) => (found::LARGE, *length),
+        BackendError::Unreadable(..) => (found::UNREADABLE, 0),
         other => return Err(failed(other)),
     };
     Ok(v1::ObjectPiece {

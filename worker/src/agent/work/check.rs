@@ -2,12 +2,13 @@
 //!
 //! ◆ The log knows only what was written. Since then the store may have been emptied, thinned out by an expiry rule, or unmounted.
 //! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It writes nothing.
-//! It reads chunks only from packs with known damage.
+//! It reads chunks only from packs with known damage. Before another store is emptied, it reads all packs of a directory.
 
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use tresor_proto::damage::{Damage, Span};
+use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::bounds::PACK_MAX;
 use tresor_storage::ids::PackId;
@@ -42,14 +43,14 @@ use crate::agent::vaults::JobVault;
 pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
-    let for_log = examine(job, &vault, store, Damage::default()).await?;
+    let for_log = examine(job, &vault, store, PacksToRead::Within(Damage::default())).await?;
     let known = vault.damage.with(&store.damage);
     let stores = job.lease.vault.stores.iter();
     let suspects = known.with(&stores.flat_map(|other| corrupt_frames(&other.damage)).collect());
     if suspects.is_empty() {
         return Ok(verifying::done(&vault, &for_log, false));
     }
-    let for_caller = Box::pin(examine(job, &vault, store, suspects)).await?;
+    let for_caller = Box::pin(examine(job, &vault, store, PacksToRead::Within(suspects))).await?;
     report_new_corruption(job, store, &known, &for_caller).await?;
     let mut success = verifying::done(&vault, &for_log, false);
     if let AttemptSuccess::Report { report, .. } = &mut success {
@@ -64,17 +65,24 @@ fn corrupt_frames(damage: &Damage) -> impl Iterator<Item = Span> {
 }
 
 /// ◆ The log may know this corruption only from the leaving store, and forgets that store's damage. Later backups would then inherit it.
-async fn report_new_corruption(job: &Job, store: &VaultStore, known: &Damage, report: &Report) -> Result<(), JobError> {
+/// Returns whether there was any.
+async fn report_new_corruption(
+    job: &Job,
+    store: &VaultStore,
+    known: &Damage,
+    report: &Report,
+) -> Result<bool, JobError> {
     let damage = found(&report.marks);
     let new: Damage = corrupt_frames(&damage).filter(|span| !known.has(span.first)).collect();
     if new.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let why = "a check found corrupt data there";
     job.ask("report corrupt data", || {
         job.coordinator.doubt_store(job.lease.id, store.number, why, &new)
     })
-    .await
+    .await?;
+    Ok(true)
 }
 
 /// ◆ Fails unless some other store needs nothing from the store that will be emptied. Hours may have passed since the removal was checked.
@@ -89,12 +97,22 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     for other in stores.filter(|other| other.standing == LeaseStoreState::Counts) {
         let lacking = async {
             let vault = job.open_vault().await?;
-            let report = examine(job, &vault, other, Damage::default()).await?;
+            // A bucket may bill these reads, and the user has not agreed to that.
+            let packs = match other.url.starts_with("file:") {
+                true => PacksToRead::All,
+                false => PacksToRead::Within(Damage::default()),
+            };
+            let report = examine(job, &vault, other, packs).await?;
+            let known = vault.damage.with(&other.damage);
+            if report_new_corruption(job, other, &known, &report).await? {
+                let why = String::from("it has corrupt data, which a removed store may have intact");
+                job.reports().offer(&other.url, Finding::Suspicion(why)).await;
+            }
             let pair = StorePair {
                 vault: vault.vault.id,
                 staying: backend_of(&vault, other)?.as_ref(),
                 leaving: place.as_ref(),
-                damage: vault.damage.with(&other.damage),
+                damage: known.with(&found(&report.marks)),
             };
             job.unless_stopped(pair.first_lacking(&report)).await
         };
@@ -143,7 +161,7 @@ impl StorePair<'_> {
         Ok(repairable.map(|name| format!("an intact copy of {name}")))
     }
 
-    /// Compares both copies of each pack with known damage. The verify reads no chunks, so it misses most of that damage.
+    /// Compares both copies of each pack with known damage. The verify of a bucket reads no chunks, so it misses most of that damage.
     async fn first_repairable(&self) -> Result<Option<String>, Error> {
         if self.damage.is_empty() {
             return Ok(None);
@@ -169,6 +187,7 @@ impl StorePair<'_> {
         let staying = match self.staying.read(&name, PACK_MAX).await {
             // The verify has reported each missing pack that a point needs.
             Err(BackendError::NotFound(..)) => return Ok(false),
+            Err(BackendError::Unreadable(..)) => return Ok(true),
             read => read?,
         };
         let (vault, bytes) = (self.vault, staying.clone());
@@ -184,8 +203,13 @@ fn backend_of<'a>(vault: &'a JobVault, store: &VaultStore) -> Result<&'a Arc<dyn
     Ok(&member.backend)
 }
 
-/// Verifies the store's recipes, and the checksums of the packs in `suspects`.
-async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, suspects: Damage) -> Result<Report, JobError> {
+enum PacksToRead {
+    All,
+    Within(Damage),
+}
+
+/// Verifies the store's recipes, and the checksums of `packs`.
+async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, packs: PacksToRead) -> Result<Report, JobError> {
     let shared = backend_of(vault, store)?;
     let backend = shared.as_ref();
     let (_, hash) = job.unless_stopped(open_header(backend, &store.url)).await?;
@@ -211,7 +235,10 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, suspects: Dama
     };
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(shared)));
-    let target = Target::opened(there, None).with_suspect_packs(move |pack| is_in(&suspects, pack));
+    let target = Target::opened(there, None).with_suspect_packs(move |pack| match &packs {
+        PacksToRead::All => true,
+        PacksToRead::Within(damage) => is_in(damage, pack),
+    });
     let target = verifying::surveyed(job, target, &store.url).await?;
     // ◆ Batches read the job's own store. A job that empties a store examines the others.
     let is_own = matches!(job.lease.work, Work::Store(work) if work.store == store.number);

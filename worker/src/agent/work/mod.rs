@@ -6,6 +6,7 @@ mod batch;
 mod catalogue;
 mod check;
 mod claim;
+mod critical_objects;
 mod dates;
 mod delete;
 mod drill;

@@ -25,6 +25,7 @@ use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, Session};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
+use super::critical_objects::CriticalObjects;
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::attempt_client::AttemptClient;
@@ -250,13 +251,17 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
     let (mut target, progress) = (Target::opened(there, None), job.activity.count_verify());
-    if level.is_some() {
+    if let Some(level) = level {
+        target = verifying::rereading(target, level, &vault.damage);
         target = verifying::surveyed(job, target, &store.url)
             .await?
             .resumable(&store.url);
     }
     let verifying = verify::run(&target, level.unwrap_or(Level::Recipes), &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
+    let critical = CriticalObjects::of(&vault);
+    job.unless_stopped(critical.check(member.backend.as_ref(), &mut report))
+        .await?;
     verifying::check(&report)?;
     verifying::excuse_evicted(job, &mut report);
 
@@ -269,6 +274,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         },
         target: member.backend.as_ref(),
         hashes: &options.manifests,
+        critical: &critical,
     };
     let repaired;
     (report.findings, repaired) = job.unless_stopped(mender.mend(report.findings)).await?;
@@ -312,6 +318,7 @@ struct StoreRepairer<'a> {
     sources: Sources<'a>,
     target: &'a dyn Backend,
     hashes: &'a BTreeMap<PointId, [u8; 32]>,
+    critical: &'a CriticalObjects,
 }
 
 impl StoreRepairer<'_> {
@@ -347,7 +354,7 @@ impl StoreRepairer<'_> {
             None => {
                 let point = names::parse_point(name).map(|(_, point)| point);
                 let hash = point.and_then(|point| self.hashes.get(&point)).copied();
-                mend_object(&self.sources, self.target, name, hash).await
+                mend_object(&self.sources, self.target, name, hash.or(self.critical.hash(name))).await
             }
         };
         match mended {

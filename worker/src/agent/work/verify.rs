@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_storage::Error;
 use tresor_storage::backend::BackendError;
@@ -44,6 +45,7 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
     let mut lost_list = None;
     if work.point.is_none() {
         lost_list = job.unless_stopped(missing_list(&vault)).await?;
+        target = rereading(target, level, &vault.damage);
         target = surveyed(job, target, &job.lease.vault.url)
             .await?
             .resumable(&job.lease.vault.url);
@@ -57,6 +59,17 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
     report.findings.extend(lost_list);
     mark(job, &vault, &report).await;
     Ok(done(&vault, &report, work.point.is_none()))
+}
+
+/// Lets a verify of recipes also read the packs with known damage, so that it names their points.
+///
+/// ◆ The log schedules this level after a job's report. Without these reads, the verify would clear the suspicion and leave the points unmarked.
+pub(super) fn rereading(target: Target, level: Level, known: &Damage) -> Target {
+    if level != Level::Recipes || known.is_empty() {
+        return target;
+    }
+    let known = known.clone();
+    target.with_suspect_packs(move |pack| damage::is_in(&known, pack))
 }
 
 /// The finding that no store has the pack list in effect. Only the log knows which list that is.
