@@ -167,3 +167,54 @@ fn a_store_is_not_emptied_while_the_other_one_has_unknown_corruption() {
         assert_restores_alone(&site, "a", &point);
     }
 }
+
+#[test]
+fn corruption_that_garbage_collection_meets_changes_the_verdict() {
+    for fault in HIDDEN_FAULTS {
+        let site = home(&["a"]);
+        back_up(&site, 1);
+        fault.inject(&site, &first_in(&site, "a/packs"), 10);
+        // Four small packs are repacked together.
+        for seed in 2..5 {
+            site.json(&["backup", &site.file("other.img", noise(seed, 4096))]);
+        }
+        site.json(&["vault", "sweep", "main", "--now", "--yes"]);
+        assert_ne!(site.run(&CHECK).code, 0);
+        // Without a running node, the next backup starts the verify.
+        site.json(&["backup", "other.img"]);
+        site.says(&CHECK, 3, &["1 recovery point is damaged"]);
+        assert_restores_alone(&site, "a", &back_up(&site, 1));
+    }
+}
+
+#[test]
+fn a_repair_reports_the_damage_in_its_source() {
+    for fault in HIDDEN_FAULTS {
+        let site = home(&["a", "b"]);
+        let point = back_up(&site, 1);
+        fault.inject(&site, &first_in(&site, "a/packs"), 10);
+        let pack = std::fs::File::options()
+            .write(true)
+            .open(first_in(&site, "b/packs"))
+            .unwrap();
+        pack.set_len(pack.metadata().unwrap().len() - 10).unwrap();
+        site.says(&["vault", "store", "verify", "main", "1"], 0, &["repaired"]);
+        let remove = ["vault", "store", "remove", "main", "1", "--yes"];
+        site.says(&remove, 6, &["damaged"]);
+        site.says(&VERIFY, 0, &[]);
+        site.says(&remove, 0, &[]);
+        assert_restores_alone(&site, "a", &point);
+    }
+}
+
+#[test]
+fn the_next_point_restores_after_a_replica_and_its_source_have_lost_the_same_pack_header() {
+    let site = home(&["a", "b"]);
+    back_up(&site, 1);
+    site.json(&["vault", "store", "set", "main", "1", "--role", "follows"]);
+    for folder in ["a/packs", "b/packs"] {
+        Fault::FlippedBit.inject(&site, &first_in(&site, folder), 0);
+    }
+    site.says(&["vault", "store", "verify", "main", "1"], 3, &[]);
+    assert_restores_alone(&site, "a", &back_up(&site, 1));
+}

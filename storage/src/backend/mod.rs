@@ -17,6 +17,7 @@ pub mod high_latency;
 pub mod volatile_store;
 
 mod copies;
+mod damage_reports;
 mod file;
 mod flight;
 mod listing;
@@ -50,6 +51,7 @@ use futures::{StreamExt, TryStreamExt};
 use tresor_vocabulary::failure::Kind;
 
 pub use copies::{AttemptPlacement, Copies, KnownPacks, Member, PackDamage, PackRun, WriterOutput};
+pub(crate) use damage_reports::DamageReports;
 pub use file::FileBackend;
 pub use flight::{Bounded, FlightBounds};
 pub use memory::Memory;

@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::backend::{Backend, Copies, ListedObject};
+use crate::backend::{Backend, Copies, DamageReports, ListedObject, PackDamage};
+use crate::bounds::PACK_MAX;
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
 use crate::error::{ErrorContext, Result};
 use crate::ids::PackId;
 use crate::keys::{Key, KeyError, Keyring};
-use crate::pack::{Footer, read_footer};
+use crate::pack::{Footer, PackShape, read_footer};
+use crate::tasks::finished;
 
 /// An open vault, shared by all its readers and writers.
 pub struct Vault {
@@ -25,6 +27,9 @@ pub struct Vault {
     /// The keys that compute content ids.
     pub ids: IdKeys,
     copies: Option<Arc<Copies>>,
+    damage: DamageReports,
+    /// The number under which readers of a single store report its damage. `None`: they report nothing.
+    store: Option<u16>,
     /// The first data loss that a caller met and worked around.
     loss: Arc<Mutex<Option<String>>>,
 }
@@ -49,6 +54,8 @@ impl Vault {
             keyring,
             ids,
             copies: None,
+            damage: DamageReports::default(),
+            store: Some(0),
             loss: Arc::default(),
         }
     }
@@ -58,6 +65,8 @@ impl Vault {
     pub fn in_copies(self, copies: Arc<Copies>) -> Self {
         Self {
             backend: Arc::clone(&copies) as _,
+            damage: copies.damage.clone(),
+            store: None,
             copies: Some(copies),
             ..self
         }
@@ -71,6 +80,10 @@ impl Vault {
     /// The same vault, restricted to one store.
     #[must_use]
     pub fn in_store(&self, backend: Arc<dyn Backend>) -> Self {
+        let mut members = self.copies.iter().flat_map(|copies| copies.members());
+        let store = members
+            .find(|member| Arc::ptr_eq(&member.backend, &backend))
+            .map(|member| member.number);
         Self {
             id: self.id,
             profile: self.profile,
@@ -78,8 +91,39 @@ impl Vault {
             keyring: self.keyring.clone(),
             ids: self.ids.clone(),
             copies: None,
+            damage: self.damage.clone(),
+            store,
             loss: Arc::clone(&self.loss),
         }
+    }
+
+    /// The vault for a verify, which reports its own findings, and may repair them first. Damage that another store hides from it is still collected.
+    pub(crate) fn for_verify(self: Arc<Self>) -> Arc<Self> {
+        match self.store {
+            Some(_) => Arc::new(Self {
+                store: None,
+                ..self.in_store(Arc::clone(&self.backend))
+            }),
+            None => self,
+        }
+    }
+
+    /// The corruption that readers have met in any store of this vault.
+    #[doc(hidden)]
+    pub fn damage_met(&self) -> Vec<PackDamage> {
+        self.damage.all()
+    }
+
+    /// Reads a whole pack, and checks its checksums.
+    #[doc(hidden)]
+    pub async fn check_pack(&self, pack: PackId) -> Result<()> {
+        let vault = self.id;
+        let read = |backend: Arc<dyn Backend>| async move {
+            let bytes = backend.read(&super::names::pack(pack), PACK_MAX).await?;
+            let check = tokio::task::spawn_blocking(move || PackShape::check(vault, pack, &bytes).map(drop));
+            Ok(finished(check.await).ok_or(super::VaultError::Stopped)??)
+        };
+        self.read_sound((pack, None), PACK_MAX as u64, read).await
     }
 
     /// Records an error that the caller works around, if it means that the store has lost data.
@@ -151,16 +195,18 @@ impl Vault {
     /// Reads from a pack, or from the frame at that offset. If one store's copy is damaged, tries the next. `bytes` is the transfer size.
     pub(crate) async fn read_sound<T, R>(
         &self,
-        at: (PackId, Option<u32>),
+        (pack, frame): (PackId, Option<u32>),
         bytes: u64,
-        read: impl Fn(Arc<dyn Backend>) -> R,
+        read: impl Fn(Arc<dyn Backend>) -> R + Sync,
     ) -> Result<T>
     where
         R: Future<Output = Result<T>> + Send,
     {
-        match &self.copies {
-            None => read(Arc::clone(&self.backend)).await,
-            Some(copies) => copies.sound(at, bytes, read).await,
+        let read_here = || read(Arc::clone(&self.backend));
+        match (&self.copies, self.store) {
+            (Some(copies), _) => copies.sound((pack, frame), bytes, &read).await,
+            (None, Some(store)) => self.damage.read(PackDamage { store, pack, frame }, read_here).await,
+            (None, None) => read_here().await,
         }
     }
 
@@ -171,7 +217,11 @@ impl Vault {
         let read = |backend: Arc<dyn Backend>| async move {
             read_footer(backend.as_ref(), &self.keyring, self.id, pack, length).await
         };
-        self.read_sound((pack, None), 0, read).await
+        match &self.copies {
+            Some(copies) => copies.sound((pack, None), 0, read).await,
+            // No restore needs a footer, and nothing could repair it. A report would call the whole pack lost.
+            None => read(Arc::clone(&self.backend)).await,
+        }
     }
 
     /// The chunker for its disks. Fails if the key ring is read-only.

@@ -150,6 +150,22 @@ impl VaultReader {
         frame.doing(|| format!("read frame at {} of pack {}", at.frame_offset, at.pack))
     }
 
+    /// Reads and authenticates a frame of any kind, without the frame cache.
+    #[doc(hidden)]
+    pub async fn check_frame(&self, at: Location) -> Result<()> {
+        FormatError::check_bound("frame", at.frame_length, FRAME_CHUNKS_PLAIN_MAX + FRAME_OVERHEAD)?;
+        let (start, length) = (u64::from(at.frame_offset), u64::from(at.frame_length));
+        let read = |backend: Arc<dyn Backend>| async move {
+            let (keys, bytes) = self.part_in(backend.as_ref(), at.pack, start..start + length).await?;
+            open_pieces(&keys, FrameHeader::parse(&bytes)?.kind, &bytes).map(drop)
+        };
+        let checked = self
+            .vault
+            .read_sound((at.pack, Some(at.frame_offset)), length, read)
+            .await;
+        checked.doing(|| format!("read frame at {} of pack {}", at.frame_offset, at.pack))
+    }
+
     /// Prefetches the frames of these leaves or nodes into the cache, concurrently. Errors are ignored; the later read meets them again.
     pub async fn read_ahead(&self, hints: impl IntoIterator<Item = Location>) {
         let reads = hints.into_iter().map(|hint| async move {

@@ -130,7 +130,7 @@ impl Target {
         Self {
             backend: Arc::clone(&vault.backend),
             id: vault.id,
-            vault: Some(vault),
+            vault: Some(vault.for_verify()),
             index,
             archived: BTreeSet::new(),
             archive_probe: None,

@@ -191,6 +191,64 @@ fn what_was_damaged_after_it_was_moved_is_restored_from_the_old_pack_while_that_
 }
 
 #[test]
+fn old_packs_stay_until_their_moved_data_read_correctly() {
+    for (format, kind) in [(1, FrameKind::Data), (2, FrameKind::Data), (1, FrameKind::Recipe)] {
+        run(Box::pin(async move {
+            let cluster = Cluster::of_format(format).await;
+            cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+            make_small_packs(&cluster).await;
+            cluster.frees_space(MOVING).await;
+            let stage = &cluster.ground.stage;
+            let before = stage.packs();
+            cluster.begins_cycle(MOVING).unwrap();
+            while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
+                cluster.does_next().await.unwrap();
+            }
+            let new = stage
+                .packs()
+                .into_keys()
+                .find(|pack| !before.contains_key(pack))
+                .unwrap();
+            let frames = stage.frames(new, kind);
+            flip_bits(&cluster, new, &frames);
+            cluster.ends_cycle().await;
+            assert!(before.keys().all(|pack| stage.packs().contains_key(pack)));
+
+            // The second flip repairs the frames.
+            flip_bits(&cluster, new, &frames);
+            cluster.frees_space(STILL).await;
+            assert!(before.keys().all(|pack| !stage.packs().contains_key(pack)));
+            assert_eq!(cluster.loses().await, None);
+        }));
+    }
+}
+
+#[test]
+fn an_intact_chunk_is_not_traded_for_a_corrupt_duplicate() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let (item, stage) = (cluster.protects(), &cluster.ground.stage);
+        let point = cluster.backs_up(item, &disk(1), How::default()).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(MOVING).await;
+        cluster.hears_of_list().await;
+        let before = stage.packs();
+        // The first copy is condemned, so this backup stores a second one.
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let duplicate = stage
+            .packs()
+            .into_keys()
+            .find(|pack| !before.contains_key(pack))
+            .unwrap();
+        flip_bits(&cluster, duplicate, &stage.frames(duplicate, FrameKind::Data));
+        cluster.frees_space(MOVING).await;
+        assert!(before.keys().all(|pack| !stage.packs().contains_key(pack)));
+        let reader = stage.reader_without_index();
+        cluster.ground.restores(&reader, item, point).await.unwrap();
+    }));
+}
+
+#[test]
 fn damage_in_what_was_moved_keeps_the_old_packs_and_is_in_no_new_point() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;

@@ -1,6 +1,6 @@
 //! Runs one attempt, from its lease to its report.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{AttemptPlacement, Copies, OpenStore};
 use tresor_storage::ids::ClusterId;
@@ -29,12 +28,12 @@ use tresor_worker_peers::relay::relayed;
 use tresor_worker_peers::slots::{Routed, Slots};
 use tresor_worker_pipeline::backup::Effort;
 use tresor_worker_pipeline::control::Session;
-use tresor_worker_pipeline::damage::of_harm;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::attempt_client::AttemptClient;
 use super::calls::{CallRetryPolicy, repeat};
 use super::control::LeaseControl;
+use super::damage_reports;
 use super::failure::Failure;
 use super::hints::failure_of;
 use super::job_error::JobError;
@@ -162,30 +161,6 @@ impl Job {
                 ..AttemptPlacement::default()
             }),
             _ => None,
-        }
-    }
-
-    /// Reports the stores in which readers found damage, so that a copy job repairs it. Another store had the data intact, or the attempt failed.
-    async fn report_harms(&self) {
-        let mut harms: BTreeMap<u16, Damage> = BTreeMap::new();
-        for harm in self.copies.get().map(|copies| copies.harms()).unwrap_or_default() {
-            let known = harms.entry(harm.store).or_default();
-            *known = known.with(&of_harm(&harm));
-        }
-        for (store, damage) in harms {
-            let told = repeat(
-                "report damage in a store",
-                CallRetryPolicy::WORKING,
-                &self.give_up,
-                || {
-                    self.coordinator
-                        .doubt_store(self.lease.id, store, "a job met damage there", &damage)
-                },
-            );
-            if let Err(error) = told.await.result {
-                // The next verify of this store finds it, too.
-                tracing::warn!(store, %error, "could not report damage in a store");
-            }
         }
     }
 
@@ -345,6 +320,17 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     });
     // Report findings first, because a waiting client asks for the verdict as soon as the job has ended.
     job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
+    // ◆ The end of a resync clears its store's damage, so a copy job reports afterwards.
+    let is_copy = matches!(
+        lease.work,
+        Work::Store(StoreWork {
+            task: StoreTask::Copy { .. },
+            ..
+        })
+    );
+    if !is_copy {
+        damage_reports::send(&job).await;
+    }
     if result.is_err() && job.meter.get().is_some_and(Meter::has_met_archived) {
         let suspicion = Finding::Suspicion(String::from("a job met archived objects"));
         job.reports().offer(&job.lease.vault.url, suspicion).await;
@@ -391,7 +377,9 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
         }
         Err(error) => fail(&job, &error).await,
     };
-    job.report_harms().await;
+    if is_copy {
+        damage_reports::send(&job).await;
+    }
     counted.end(ended);
     if matches!(lease.work, Work::Plain(tresor_proto::v1::lease::Work::Batch(_))) {
         // The cluster keeps nothing of a batch that has ended.

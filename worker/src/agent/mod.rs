@@ -15,6 +15,7 @@ mod batch_queue;
 mod config;
 mod control;
 mod coordinators;
+mod damage_reports;
 mod doctor;
 pub mod error;
 mod group_backup;

@@ -27,7 +27,6 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use self::delay_budget::{DelayTracker, PATIENCE};
@@ -35,7 +34,7 @@ use self::errors::{is_silence, nowhere, of_all, of_backend, together};
 use self::fanout::FanoutRequest;
 use self::placed::PackSet;
 use super::retry::equals;
-use super::{Backend, BackendError, ListedObject};
+use super::{Backend, BackendError, DamageReports, ListedObject};
 use crate::error::{Error, Result};
 use crate::ids::{PackId, Writer};
 use crate::pack::TRAILER;
@@ -70,6 +69,7 @@ pub struct Copies {
     least: usize,
     /// Cancelled when a store is dropped from the attempt. This also aborts its requests in flight, which frees their buffers.
     left: BTreeMap<u16, CancellationToken>,
+    pub(crate) damage: DamageReports,
     state: Mutex<State>,
 }
 
@@ -84,7 +84,6 @@ struct State {
     relies: PackSet,
     /// Packs that some of the stores lacked when they were asked.
     scattered: BTreeSet<PackId>,
-    harms: BTreeSet<PackDamage>,
     holdup: DelayTracker,
     /// When each store last failed to answer a read.
     silent: BTreeMap<u16, Instant>,
@@ -106,6 +105,7 @@ impl Copies {
             least: 1,
             left: left.collect(),
             members,
+            damage: DamageReports::default(),
             state: Mutex::new(State {
                 anchor,
                 lacking: BTreeSet::new(),
@@ -113,7 +113,6 @@ impl Copies {
                 unfinished: BTreeSet::new(),
                 relies: PackSet::default(),
                 scattered: BTreeSet::new(),
-                harms: BTreeSet::new(),
                 holdup: DelayTracker::default(),
                 silent: BTreeMap::new(),
                 listed: Vec::new(),
@@ -404,7 +403,7 @@ impl Copies {
 
     /// Corruption that reads found in individual stores.
     pub fn harms(&self) -> Vec<PackDamage> {
-        self.state().harms.iter().copied().collect()
+        self.damage.all()
     }
 
     /// Tries the stores, nearest first, until one succeeds. `bytes` is the size of the response, and `name` labels errors.
@@ -471,20 +470,16 @@ impl Copies {
         &self,
         (pack, frame): (PackId, Option<u32>),
         bytes: u64,
-        read: impl Fn(Arc<dyn Backend>) -> R,
+        read: impl Fn(Arc<dyn Backend>) -> R + Sync,
     ) -> Result<T>
     where
         R: Future<Output = Result<T>> + Send,
     {
         let reading = |member: Member| {
-            let (store, answer) = (member.number, read(member.backend));
-            async move {
-                let answer = answer.await;
-                if answer.as_ref().is_err_and(|error| error.kind() == Kind::Corrupt) {
-                    self.state().harms.insert(PackDamage { store, pack, frame });
-                }
-                answer
-            }
+            let (store, read) = (member.number, &read);
+            self.damage.read(PackDamage { store, pack, frame }, move || {
+                read(Arc::clone(&member.backend))
+            })
         };
         self.nearest(&names::pack(pack), bytes, reading).await
     }

@@ -2,6 +2,8 @@
 
 use tresor_vocabulary::ids::SessionId;
 
+use tresor_vocabulary::failure::Kind;
+
 use super::*;
 use crate::backend::Memory;
 use crate::backend::faulty::{CallKind, Fault, Faulty, Rule as When};
@@ -385,4 +387,24 @@ async fn damage_in_one_store_is_read_around_and_noted() {
         frame: Some(part.hint.frame_offset),
     };
     assert_eq!(copies.harms(), [harm]);
+}
+
+#[tokio::test]
+async fn one_wrong_answer_is_no_damage() {
+    let stage = TestVault::new();
+    let part = &stage.back_up(1, &[1], None).await.attachments[0];
+    for (rule, is_lasting) in [(When::call(0, Fault::Short), false), (When::always(Fault::Short), true)] {
+        let (vault, store) = (&stage.vault, Faulty::new(stage.store.clone(), 1).rule(rule));
+        let vault = Arc::new(crate::vault::Vault::new(
+            vault.id,
+            vault.profile,
+            Arc::new(store),
+            vault.keyring.clone(),
+        ));
+        let read = VaultReader::new(Arc::clone(&vault), None)
+            .chunk(part.id, part.hint)
+            .await;
+        assert_eq!(read.is_err(), is_lasting);
+        assert_eq!(vault.damage_met().len(), usize::from(is_lasting));
+    }
 }

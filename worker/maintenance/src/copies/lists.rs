@@ -21,9 +21,8 @@ use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::{Copier, LOOKS, names_in};
-use crate::sweep::deleting::{
-    BATCH, DeletionTarget, RedirectContext, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
-};
+use crate::sweep::deleting::{BATCH, DeletionTarget, RedirectContext, delete_all, lead_on, outdated, unneeded};
+use crate::sweep::proof::{DeletionProof, prove};
 
 #[async_trait]
 impl DeletionTarget for Copier<'_> {
@@ -196,11 +195,11 @@ impl Copier<'_> {
             self.delete_given_up().await?;
         }
         // A list names the packs of all stores, so this store needs no listing.
-        let needed = still_needed(&self.there, (Some(list), &self.engine.damage), list.gone()).await?;
-        let packs = list.gone().filter(|pack| !needed.contains(pack));
-        let packs: Vec<String> = packs.map(names::pack).collect();
+        self.prove_deletion(list, list.gone().collect())
+            .await?
+            .delete_if_allowed(self)
+            .await?;
         let place: &Self = self;
-        delete_all(place, &packs).await?;
 
         let mut rest = place.unneeded_segments(list).await?;
         rest.extend(unneeded(&place.engine.vault, list).await?.into_iter().map(names::moved));
@@ -231,20 +230,18 @@ impl Copier<'_> {
                 packs.remove(&pack);
             }
         }
-        let kept = still_needed(
-            &self.there,
-            (Some(&counted.list), &self.engine.damage),
-            packs.keys().copied(),
-        )
-        .await?;
-        packs.retain(|pack, _| !kept.contains(pack));
-        if packs.is_empty() {
+        let proof = self.prove_deletion(&counted.list, packs.into_keys().collect()).await?;
+        if proof.is_empty() {
             return Ok(false);
         }
         self.reached.passed = self.reached.passed.max(at);
         self.report().await?;
-        delete_packs(self, &packs).await?;
+        proof.delete(self).await?;
         Ok(true)
+    }
+
+    async fn prove_deletion(&self, list: &List, released: Vec<PackId>) -> Result<DeletionProof, WorkerError> {
+        Box::pin(prove(&self.there, Some(list), &self.engine.damage, released)).await
     }
 
     /// Deletes the manifests of removed points. The log keeps such a point until each store has confirmed the deletion.

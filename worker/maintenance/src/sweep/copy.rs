@@ -2,7 +2,7 @@
 //!
 //! Pieces are copied in the order in which restores of the newest points read them, so that those restores read sequentially.
 //!
-//! A chunk that is also in a good pack is not copied; that location is recorded instead. If a piece cannot be read, its pack stays.
+//! A chunk that also reads correctly from a good pack is not copied; that location is recorded instead. If a piece cannot be read, its pack stays.
 //! ◆ Leaves and nodes are copied as they are: another copy of a leaf has other hints, which the marks did not see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -352,6 +352,8 @@ impl<'a> Mover<'a> {
     }
 
     /// Finds chunks that are also in good packs. Maps old locations to new ones.
+    ///
+    /// ◆ An index entry is no proof. A redirect to a corrupt duplicate could never be changed, so each duplicate is read first.
     async fn look_up(&mut self, pieces: &[Piece]) -> BTreeMap<Location, Location> {
         if self.relied.len() >= RELIED_MAX {
             return BTreeMap::new();
@@ -366,17 +368,43 @@ impl<'a> Mover<'a> {
                 Vec::new()
             }
         };
-        let mut found = BTreeMap::new();
+        let mut duplicates: BTreeMap<(PackId, u32), Vec<(Piece, Location)>> = BTreeMap::new();
         for (piece, answer) in chunks.into_iter().zip(answers) {
             if let LookupResult::Known(at) = answer
                 && at.pack != piece.at.pack
                 && !self.damage.harms(at)
             {
-                found.insert(piece.at, at);
-                self.relied.extend(self.engine.vault.copies().map(|_| at.pack));
+                duplicates
+                    .entry((at.pack, at.frame_offset))
+                    .or_default()
+                    .push((*piece, at));
             }
         }
-        found
+        let reads: Vec<_> = duplicates
+            .into_values()
+            .map(|frame| self.intact_duplicates(frame))
+            .collect();
+        let found = Box::pin(stream::iter(reads).buffer_unordered(READS)).concat().await;
+        if self.engine.vault.copies().is_some() {
+            self.relied.extend(found.iter().map(|(_, new)| new.pack));
+        }
+        found.into_iter().collect()
+    }
+
+    /// Reads the duplicates in one frame, and returns their old and new locations. After any error, the originals are copied instead.
+    async fn intact_duplicates(&self, frame: Vec<(Piece, Location)>) -> Vec<(Location, Location)> {
+        let mut intact = Vec::with_capacity(frame.len());
+        for (original, at) in frame {
+            if let Err(error) = self.read_piece(&Piece { at, ..original }).await {
+                tracing::warn!(
+                    error = chain(&error),
+                    "cannot read a duplicate chunk; copying the original"
+                );
+                break;
+            }
+            intact.push((original.at, at));
+        }
+        intact
     }
 
     /// Reads pieces, each frame once.

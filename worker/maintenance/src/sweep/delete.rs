@@ -4,14 +4,15 @@
 //! 1. Write an object in `moved/` for each pack with moved pieces. The pack is deleted only after this object was read back.
 //! 2. Write the catalogue that names the list, then check the claims. A cluster that takes the vault over either finds this list or fences us here.
 //! 3. Delete the manifests of discarded (`given_up`) points, so that nobody finds a point without its data.
-//! 4. Delete the packs, then the objects that only served them.
+//! 4. Read the moved pieces at their new locations. Delete the packs, then the objects that only served them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use tresor_proto::damage::Damage;
-use tresor_storage::ids::{ListId, Writer};
+use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::index::checkpoint::prune;
 use tresor_storage::index::slot::GROUPS;
 use tresor_storage::sweep::{List, PackStatus, read_names};
@@ -26,9 +27,9 @@ use tresor_worker_pipeline::damage::by_pack;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::deleting::{
-    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, delete_packs, gone, lead_on, objects, outdated,
-    segments, still_needed,
+    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, gone, lead_on, objects, outdated, segments,
 };
+use super::proof::{DeletionProof, prove};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
 
 /// The main store, in which garbage collection deletes.
@@ -54,6 +55,15 @@ impl<'a> MainStoreTarget<'a> {
         let here = Vault::in_main(&engine.vault);
         Self { engine, here }
     }
+
+    pub(super) async fn prove(
+        &self,
+        list: Option<&List>,
+        released: &BTreeMap<PackId, u32>,
+    ) -> Result<DeletionProof, WorkerError> {
+        let released = released.keys().copied().collect();
+        Box::pin(prove(&self.here, list, &self.engine.damage, released)).await
+    }
 }
 
 pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJobResult, WorkerError> {
@@ -71,7 +81,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     }
     let main = MainStoreTarget::of(engine);
     let names = read_names(&main.here).await?;
-    let mut gone = gone(&list, &names);
+    let gone = gone(&list, &names);
 
     let leading = RedirectContext {
         papers: &engine.vault,
@@ -80,10 +90,8 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     let unneeded = lead_on(&main.here, &leading, &list, (&names, &gone)).await?;
     engine.port.put_catalogue(id).await?;
     let points = give_up(&main, &list).await?;
-    let needed = still_needed(&main.here, (Some(&list), &engine.damage), gone.keys().copied()).await?;
-    gone.retain(|pack, _| !needed.contains(pack));
-    let mut kept = delete_packs(&main, &gone).await?;
-    kept.extend(needed);
+    let deleted = main.prove(Some(&list), &gone).await?.delete(&main).await?;
+    let kept = BTreeSet::from_iter(gone.keys().copied().filter(|pack| !deleted.contains(pack)));
 
     let mut rest = segments(&list, &names, &kept);
     rest.extend(unneeded.intersection(&names.moved).map(|pack| names::moved(*pack)));
@@ -128,10 +136,8 @@ pub(super) async fn make_room(engine: &SweepEngine, before: Option<&PreviousList
     let main = MainStoreTarget::of(engine);
     if let Some(before) = before {
         let names = read_names(&main.here).await?;
-        let mut gone = gone(&before.list, &names);
-        let needed = still_needed(&main.here, (Some(&before.list), &engine.damage), gone.keys().copied()).await?;
-        gone.retain(|pack, _| !needed.contains(pack));
-        delete_packs(&main, &gone).await?;
+        let gone = gone(&before.list, &names);
+        main.prove(Some(&before.list), &gone).await?.delete(&main).await?;
     }
     engine.check_claim().await?;
     for group in 0..GROUPS {

@@ -1,20 +1,17 @@
 //! Deletes a pack list's gone packs in one store. Garbage collection does this in the main store, and copy jobs do it in replicas.
 //!
-//! ◆ Call `lead_on` first: hints into deleted packs need their redirects in `moved/`.
+//! ◆ Call `lead_on` first: hints into deleted packs need their redirects in `moved/`. The packs themselves need a `proof`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
-use tresor_proto::damage::Damage;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
 use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
-use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_pipeline::control::{ControlError, catalogue};
-use tresor_worker_pipeline::damage::frame_of;
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::SweepError;
@@ -127,60 +124,6 @@ async fn put_and_read(here: &Vault, writer: Writer, moved: Moved) -> Result<(), 
         true => Ok(()),
         false => Err(SweepError::NotKept(names::moved(moved.pack)).into()),
     }
-}
-
-/// Packs that a store must keep although the list calls them gone. `damage` is what no store has intact.
-///
-/// ◆ Moved pieces may have been damaged since the move. The old pack then has the only intact copy, and restores fall back to it.
-/// It stays until nothing needs the damaged copy. ◆ The same holds if the copy is missing, as in a vault that was seeded after an attack.
-pub(crate) async fn still_needed(
-    here: &Vault,
-    (list, damage): (Option<&List>, &Damage),
-    gone: impl IntoIterator<Item = PackId>,
-) -> Result<BTreeSet<PackId>, WorkerError> {
-    let looks = stream::iter(Vec::from_iter(gone)).map(|pack| async move {
-        let is_needed = match read_moved(here, pack).await {
-            Ok(moved) => {
-                moved.places().any(|new| damage.has(frame_of(&new))) || lacks_target(here, list, &moved).await?
-            }
-            // No piece of this pack is needed.
-            Err(error) if error.is_missing() => false,
-            Err(error) if error.is_lost() => true,
-            Err(error) => return Err(error),
-        };
-        Ok(is_needed.then_some(pack))
-    });
-    let needed = looks.buffer_unordered(IN_FLIGHT).try_filter_map(future::ok);
-    Ok(needed.try_collect().await?)
-}
-
-/// Whether a redirect leads to a pack that the store lacks, although no list has released it.
-async fn lacks_target(here: &Vault, list: Option<&List>, moved: &Moved) -> Result<bool, tresor_storage::Error> {
-    let targets = BTreeSet::from_iter(moved.places().map(|new| new.pack));
-    let is_kept = |pack: &PackId| list.is_none_or(|list| !list.explains_absence(*pack)) && holds(Rule::RedirectTarget);
-    for pack in targets.into_iter().filter(is_kept) {
-        match here.backend.length(&names::pack(pack)).await {
-            Err(BackendError::NotFound(..)) => return Ok(true),
-            found => found.doing(|| format!("find pack {pack}, to which data have moved"))?,
-        };
-    }
-    Ok(false)
-}
-
-/// Deletes packs. Returns those that the store keeps, for example under an object lock. Fails with [`SweepError::Undeletable`] if it keeps all.
-pub(crate) async fn delete_packs(
-    place: &dyn DeletionTarget,
-    packs: &BTreeMap<PackId, u32>,
-) -> Result<BTreeSet<PackId>, WorkerError> {
-    let (mut rest, mut kept) = (packs.keys(), BTreeSet::new());
-    while rest.len() > 0 {
-        let names = Vec::from_iter(rest.by_ref().take(BATCH).copied().map(names::pack));
-        kept.extend(delete_all(place, &names).await?);
-    }
-    if !kept.is_empty() && kept.len() == packs.len() {
-        return Err(SweepError::Undeletable.into());
-    }
-    Ok(kept.iter().filter_map(|name| names::parse_pack(name)).collect())
 }
 
 /// Deletes objects, and checks the claims before each batch. Returns those that the store keeps.

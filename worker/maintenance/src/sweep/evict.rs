@@ -27,7 +27,7 @@ use tresor_worker_pipeline::damage::{is_in, of_packs};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::delete::{MainStoreTarget, delete_damaged_list};
-use super::deleting::{DeletionTarget as _, delete_all, delete_packs, gone, still_needed};
+use super::deleting::{DeletionTarget as _, delete_all, gone};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError, in_place, mark};
 
 /// Packs of one round, the largest first. The log records 1024 damaged ranges exactly, and would merge any more.
@@ -90,14 +90,8 @@ pub async fn evict(
         return Ok(false);
     }
     log.fence(&of_packs(largest.iter().map(|(pack, _)| *pack))).await?;
-    let mut packs = unneeded(engine, work, before, &names, largest.into_iter().collect()).await?;
-    let needed = still_needed(
-        main.here(),
-        (before.map(|before| &*before.list), &engine.damage),
-        packs.keys().copied(),
-    )
-    .await?;
-    packs.retain(|pack, _| !needed.contains(pack));
+    let packs = unneeded(engine, work, before, &names, largest.into_iter().collect()).await?;
+    let proof = main.prove(before.map(|before| &*before.list), &packs).await?;
 
     for number in 0..LOOKS {
         let points = engine.port.points(ItemShare { number, parts: LOOKS }).await?;
@@ -105,9 +99,8 @@ pub async fn evict(
         let manifests: Vec<String> = given_up.map(|logged| names::point(logged.item, logged.point)).collect();
         delete_all(&main, &manifests).await?;
     }
-    let kept = delete_packs(&main, &packs).await?;
-    let deleted = packs.iter().filter(|(pack, _)| !kept.contains(pack));
-    let bytes = deleted.map(|(_, length)| u64::from(*length)).sum();
+    let deleted = proof.delete(&main).await?;
+    let bytes = deleted.iter().map(|pack| u64::from(packs[pack])).sum();
     log.freed(bytes).await;
     tracing::info!(
         bytes,

@@ -17,6 +17,7 @@ mod list;
 mod locked;
 mod mark;
 mod names;
+pub(crate) mod proof;
 mod takeover;
 
 use std::path::PathBuf;

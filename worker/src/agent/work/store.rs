@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::batches::Divider;
 use tresor_storage::copy::{CopyOutcome, LocationOverlap, Sources, find_place_of_full, mend, mend_object};
+use tresor_storage::ids::PackId;
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
+use tresor_storage::verify::{self, Finding, FindingKind, Options, Scope, Target, plan_marks};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -276,8 +278,17 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         hashes: &options.manifests,
         critical: &critical,
     };
+    let damaged_packs = BTreeSet::from_iter(
+        report
+            .findings
+            .iter()
+            .filter(|finding| finding.kind != FindingKind::Missing)
+            .filter_map(|finding| names::parse_pack(&finding.object)),
+    );
     let repaired;
     (report.findings, repaired) = job.unless_stopped(mender.mend(report.findings)).await?;
+    job.unless_stopped(check_other_copies(&vault.vault, &others, &damaged_packs).map(Ok::<_, JobError>))
+        .await?;
     report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());
     // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
     let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
@@ -301,6 +312,23 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         verify.repaired = repaired;
     }
     Ok(success)
+}
+
+/// Reads the other stores' copies of damaged packs. The vault collects their corruption, and the job reports it.
+///
+/// ◆ A repair may have assembled the pack from several damaged copies. The repaired store then has the only intact one, and must not be removed.
+async fn check_other_copies(vault: &Vault, others: &[Arc<dyn Backend>], packs: &BTreeSet<PackId>) {
+    for other in others {
+        let there = vault.in_store(Arc::clone(other));
+        for pack in packs {
+            if let Err(error) = there.check_pack(*pack).await
+                && !error.is_lost()
+            {
+                tracing::warn!(%pack, error = chain(&error), "cannot check another store's copy of a damaged pack");
+                break;
+            }
+        }
+    }
 }
 
 /// Picks the newest visible point of one item. The item varies with the session. An item's points are listed newest first.

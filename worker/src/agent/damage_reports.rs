@@ -1,0 +1,51 @@
+//! Reports the corruption that an attempt's readers have met, whether the attempt has failed or has worked around it.
+
+use std::collections::BTreeMap;
+
+use tresor_proto::damage::Damage;
+use tresor_proto::v1::report_store_request::Finding;
+use tresor_worker_pipeline::damage::of_harm;
+
+use super::calls::{CallRetryPolicy, repeat};
+use super::job::Job;
+use super::port::CallError;
+
+const REASON: &str = "a job met damage there";
+
+pub(super) async fn send(job: &Job) {
+    let Some(vault) = job.opened.get() else { return };
+    let mut by_store: BTreeMap<u16, Damage> = BTreeMap::new();
+    for harm in vault.damage_met() {
+        let damage = by_store.entry(harm.store).or_default();
+        *damage = damage.with(&of_harm(&harm));
+    }
+    for (store, damage) in by_store {
+        let sent = match vault.copies() {
+            Some(_) => request_repair(job, store, &damage).await,
+            None => report_loss(job, &damage).await,
+        };
+        if let Err(error) = sent {
+            // The next verify that reads this store finds it, too.
+            tracing::warn!(store, %error, "could not report damage in a store");
+        }
+    }
+}
+
+async fn request_repair(job: &Job, store: u16, damage: &Damage) -> Result<(), CallError> {
+    let call = || job.coordinator.doubt_store(job.lease.id, store, REASON, damage);
+    repeat("report damage in a store", CallRetryPolicy::WORKING, &job.give_up, call)
+        .await
+        .result
+}
+
+/// The first report makes backups store the data again. The second starts a verify, which reads these packs and marks their points.
+async fn report_loss(job: &Job, damage: &Damage) -> Result<(), CallError> {
+    let (reports, vault) = (job.reports(), &job.lease.vault);
+    if vault.damage.covers(damage) {
+        return Ok(());
+    }
+    reports
+        .send(&vault.url, Finding::Unreadable(damage.to_bytes().into()))
+        .await?;
+    reports.send(&vault.url, Finding::Suspicion(REASON.to_owned())).await
+}
