@@ -170,10 +170,16 @@ fn a_store_is_not_emptied_while_the_other_one_has_unknown_corruption() {
 
 #[test]
 fn corruption_that_garbage_collection_meets_changes_the_verdict() {
-    for fault in HIDDEN_FAULTS {
-        let site = home(&["a"]);
+    for (fault, stores, verdict) in [
+        (Fault::FlippedBit, &["a"][..], "1 recovery point is damaged"),
+        (Fault::BadSector, &["a"], "1 recovery point is damaged"),
+        (Fault::FlippedBit, &["a", "b"], "damage"),
+    ] {
+        let site = home(stores);
         back_up(&site, 1);
-        fault.inject(&site, &first_in(&site, "a/packs"), 10);
+        for store in stores {
+            fault.inject(&site, &first_in(&site, &format!("{store}/packs")), 10);
+        }
         // Four small packs are repacked together.
         for seed in 2..5 {
             site.json(&["backup", &site.file("other.img", noise(seed, 4096))]);
@@ -182,7 +188,7 @@ fn corruption_that_garbage_collection_meets_changes_the_verdict() {
         assert_ne!(site.run(&CHECK).code, 0);
         // Without a running node, the next backup starts the verify.
         site.json(&["backup", "other.img"]);
-        site.says(&CHECK, 3, &["1 recovery point is damaged"]);
+        site.says(&CHECK, 3, &[verdict]);
         assert_restores_alone(&site, "a", &back_up(&site, 1));
     }
 }
@@ -217,4 +223,33 @@ fn the_next_point_restores_after_a_replica_and_its_source_have_lost_the_same_pac
     }
     site.says(&["vault", "store", "verify", "main", "1"], 3, &[]);
     assert_restores_alone(&site, "a", &back_up(&site, 1));
+}
+
+#[test]
+fn a_removal_keeps_the_only_intact_header_or_trailer_of_a_pack() {
+    for is_header in [true, false] {
+        let site = home(&["a", "b"]);
+        back_up(&site, 1);
+        let (staying, leaving) = (first_in(&site, "a/packs"), first_in(&site, "b/packs"));
+        let intact = std::fs::read(&staying).unwrap();
+        let mut corrupt = intact.clone();
+        corrupt[if is_header { 60 } else { intact.len() - 20 }] ^= 1;
+        std::fs::write(&staying, corrupt).unwrap();
+        let remove = ["vault", "store", "remove", "main", "1", "--delete-data", "--yes"];
+        assert_ne!(site.run(&remove).code, 0);
+        assert!(std::fs::read(leaving).unwrap() == intact);
+        if is_header {
+            site.says(&remove, 0, &["its data are deleted"]);
+            assert!(std::fs::read(staying).unwrap() == intact);
+        }
+    }
+}
+
+#[test]
+fn a_backup_copy_names_the_vault_that_is_corrupt() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&["vault", "create", "archive"]);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 10);
+    site.says(&["point", "copy", "web", "--to", "archive"], 1, &["vault verify main"]);
 }

@@ -19,6 +19,8 @@ pub(super) async fn send(job: &Job) {
         let damage = by_store.entry(harm.store).or_default();
         *damage = damage.with(&of_harm(&harm));
     }
+    let stores = vault.copies().map(|copies| copies.members().len());
+    let is_lost = stores == Some(by_store.len()) && !job.lease.vault.damage.covers(&common(&by_store));
     for (store, damage) in by_store {
         let sent = match vault.copies() {
             Some(_) => request_repair(job, store, &damage).await,
@@ -29,6 +31,19 @@ pub(super) async fn send(job: &Job) {
             tracing::warn!(store, %error, "could not report damage in a store");
         }
     }
+    if is_lost {
+        // ◆ A failed repair marks no point. The verify that follows this suspicion changes the verdict.
+        let suspicion = Finding::Suspicion(String::from("a job met the same damage in all stores"));
+        job.reports().offer(&job.lease.vault.url, suspicion).await;
+    }
+}
+
+/// The damage that all of these stores have.
+fn common(by_store: &BTreeMap<u16, Damage>) -> Damage {
+    let spans = by_store.values().flat_map(Damage::spans).copied();
+    spans
+        .filter(|span| by_store.values().all(|damage| damage.has(span.first)))
+        .collect()
 }
 
 async fn request_repair(job: &Job, store: u16, damage: &Damage) -> Result<(), CallError> {

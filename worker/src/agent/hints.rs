@@ -85,8 +85,13 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             of_storage(error).map(String::from)
         }
         JobError::LastCopy { url, .. } => Some(format!(
-            "repair the other stores, or take the removal back: `tresor vault store fill {vault} {url}`"
+            "repair the other stores, or take the removal back: `tresor vault store fill {vault} {url}`. Then `tresor vault verify {vault} --level all` repairs from this store; repeat it with --point for each point that stays marked as damaged"
         )),
+        JobError::CopySource {
+            vault: source,
+            kind: Kind::Corrupt,
+            ..
+        } => of_kind(Kind::Corrupt, source),
         JobError::NotAsMade { url, .. } => Some(format!(
             "run `tresor vault remove {vault}`, which keeps the data. In a cluster, keep the key file first, because the cluster deletes its copy of the key. Then run `tresor vault take-over {vault} --store {url}`: it takes the vault over with all its points, and the present writer can no longer write"
         )),

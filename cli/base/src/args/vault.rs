@@ -200,7 +200,7 @@ pub(super) const LEVELS: [(&str, &str, LevelOrLocks); 6] = [
     ),
     (
         "recipes",
-        "The vault has every chunk of every recovery point; does not read the chunks",
+        "The vault has every chunk of every recovery point; reads only damaged packs",
         Some(Level::Recipes),
     ),
     ("all", "All of these checks", Some(Level::All)),

@@ -18,13 +18,13 @@ use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::names;
 use tresor_storage::vault::revisions::open_keys;
-use tresor_storage::verify::{self, Options, Report, Scope, Target};
+use tresor_storage::verify::{self, FindingKind, Options, Report, Scope, Target};
 use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::level::Level;
 use tresor_worker_pipeline::control::stores::is_there;
-use tresor_worker_pipeline::damage::{found, is_in};
+use tresor_worker_pipeline::damage::{found, is_in, of_packs};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::store::refuse_empty_folder;
@@ -45,6 +45,8 @@ pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess,
     let vault = job.open_vault().await?;
     let for_log = examine(job, &vault, store, PacksToRead::Within(Damage::default())).await?;
     let known = vault.damage.with(&store.damage);
+    // ◆ A resync reads no pack unless the log knows of its damage.
+    report_new_corruption(job, store, &known, &for_log).await?;
     let stores = job.lease.vault.stores.iter();
     let suspects = known.with(&stores.flat_map(|other| corrupt_frames(&other.damage)).collect());
     if suspects.is_empty() {
@@ -64,6 +66,16 @@ fn corrupt_frames(damage: &Damage) -> impl Iterator<Item = Span> {
     damage.spans().iter().copied().filter(|span| span.first == span.last)
 }
 
+/// The packs that exist and are damaged, even if only in a footer. No copy job would replicate them.
+fn corrupt_packs(report: &Report) -> Damage {
+    use FindingKind::{Corrupt, Dangling, Foreign, Truncated};
+    let corrupt = report
+        .findings
+        .iter()
+        .filter(|finding| matches!(finding.kind, Corrupt | Dangling | Foreign | Truncated));
+    of_packs(corrupt.filter_map(|finding| names::parse_pack(&finding.object)))
+}
+
 /// ◆ The log may know this corruption only from the leaving store, and forgets that store's damage. Later backups would then inherit it.
 /// Returns whether there was any.
 async fn report_new_corruption(
@@ -73,7 +85,11 @@ async fn report_new_corruption(
     report: &Report,
 ) -> Result<bool, JobError> {
     let damage = found(&report.marks);
-    let new: Damage = corrupt_frames(&damage).filter(|span| !known.has(span.first)).collect();
+    let corrupt = corrupt_packs(report);
+    let spans = damage.spans().iter().copied();
+    let new: Damage = spans
+        .filter(|span| corrupt.has(span.first) && !known.has(span.first))
+        .collect();
     if new.is_empty() {
         return Ok(false);
     }
@@ -112,7 +128,7 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
                 vault: vault.vault.id,
                 staying: backend_of(&vault, other)?.as_ref(),
                 leaving: place.as_ref(),
-                damage: known.with(&found(&report.marks)),
+                damage: known.with(&corrupt_packs(&report)),
             };
             job.unless_stopped(pair.first_lacking(&report)).await
         };

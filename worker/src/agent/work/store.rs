@@ -254,7 +254,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
     let (mut target, progress) = (Target::opened(there, None), job.activity.count_verify());
     if let Some(level) = level {
-        target = verifying::rereading(target, level, &vault.damage);
+        target = verifying::rereading(target, level, &vault.damage.with(&store.damage));
         target = verifying::surveyed(job, target, &store.url)
             .await?
             .resumable(&store.url);
