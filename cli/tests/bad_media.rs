@@ -1,20 +1,33 @@
 //! Disks rot beneath a home's stores. The oracle is a restore from one store and the recovery kit alone.
 
+mod absence;
+mod matrix;
+mod scrub;
+mod small_objects;
+mod survivors;
+
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{Site, files, noise};
+use crate::common::{Ran, Site, files, noise};
 use crate::stores::{assert_restores, back_up};
 
 const VERIFY: [&str; 5] = ["vault", "verify", "main", "--level", "all"];
 const CHECK: [&str; 2] = ["status", "--check"];
 
-#[derive(Debug, Clone, Copy)]
+const SWEEP: [&str; 5] = ["vault", "sweep", "main", "--now", "--yes"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     FlippedBit,
     BadSector,
     Truncation,
+    Loss,
+    /// One read returns a wrong bit.
+    WrongBytes,
+    /// Listings and reads deny the object until [`end_wrong_answers`].
+    WrongAbsence,
 }
 
 /// The faults that no listing shows.
@@ -28,15 +41,77 @@ impl Fault {
         match self {
             Self::FlippedBit => bytes[offset] ^= 1,
             Self::Truncation => bytes.truncate(offset),
-            Self::BadSector => {
+            Self::Loss => return std::fs::remove_file(object).unwrap(),
+            Self::WrongAbsence => {
+                let name = object.strip_prefix(site.path("")).unwrap();
+                site.file(&format!("absent/{}", name.display()), bytes);
+                return std::fs::remove_file(object).unwrap();
+            }
+            Self::BadSector | Self::WrongBytes => {
                 let inode = object.metadata().unwrap().ino();
-                let note = site.file(&format!("bad/{inode}"), offset.to_string());
+                let suffix = if self == Self::WrongBytes { ".once" } else { "" };
+                let note = site.file(&format!("bad/{inode}{suffix}"), offset.to_string());
                 // The second link keeps the inode from being reused after a repair.
                 return std::fs::hard_link(object, format!("{note}.link")).unwrap();
             }
         }
         std::fs::write(object, bytes).unwrap();
     }
+}
+
+fn end_wrong_answers(site: &Site) {
+    let within = |folder| {
+        if site.path(folder).exists() {
+            files(&site.path(folder))
+        } else {
+            Vec::new()
+        }
+    };
+    for note in within("bad")
+        .iter()
+        .filter(|note| note.extension().is_some_and(|end| end == "once"))
+    {
+        std::fs::remove_file(note).unwrap();
+    }
+    for hidden in within("absent") {
+        let name = hidden.strip_prefix(site.path("absent")).unwrap().to_str().unwrap();
+        if !site.path(name).exists() {
+            site.file(name, std::fs::read(&hidden).unwrap());
+        }
+        std::fs::remove_file(hidden).unwrap();
+    }
+}
+
+/// Sets the clock of all later commands forward.
+fn set_day(site: &Site, day: u64) {
+    site.file("ahead", format!("{}\n", day * 24 * 3600));
+}
+
+/// Replaces a folder with the copy of another.
+fn copy_folder(site: &Site, from: &str, to: &str) {
+    // A running worker holds the folder itself open.
+    std::fs::create_dir_all(site.path(to)).unwrap();
+    for file in files(&site.path(to)) {
+        std::fs::remove_file(file).unwrap();
+    }
+    let copied = Command::new("cp")
+        .args(["-aT", &site.text(from), &site.text(to)])
+        .status();
+    assert!(copied.unwrap().success());
+}
+
+/// Loses the home, and takes the vault over with the kit.
+fn take_over(site: &Site, store: &str) -> Ran {
+    std::fs::remove_dir_all(site.path("home")).unwrap();
+    site.run(&[
+        "vault",
+        "take-over",
+        "main",
+        "--store",
+        &site.url(store),
+        "--recovery-kit",
+        "kit",
+    ])
 }
 
 /// A home with these directories as stores, whose program meets injected bad sectors.
@@ -51,7 +126,11 @@ fn home(stores: &[&str]) -> Site {
         .status();
     assert!(compiled.unwrap().success());
     let (notes, program) = (site.text("bad"), site.program.display());
-    let script = format!("#!/bin/sh\nLD_PRELOAD='{library}' TEST_BAD_SECTORS='{notes}' exec '{program}' \"$@\"\n");
+    let (clock, ahead) = (site.clock_library(), site.text("ahead"));
+    set_day(&site, 0);
+    let script = format!(
+        "#!/bin/sh\nread -r ahead <'{ahead}'\nTEST_CLOCK_AHEAD=$ahead LD_PRELOAD='{library} {clock}'  TEST_BAD_SECTORS='{notes}' exec '{program}' \"$@\"\n"
+    );
     site.program = site.file("tresor", script).into();
     std::fs::set_permissions(&site.program, std::fs::Permissions::from_mode(0o755)).unwrap();
 

@@ -88,6 +88,7 @@ fn move_of_vault(verb: &VaultVerb) -> Option<Move> {
         | VaultVerb::Show { .. }
         | VaultVerb::Verify(_)
         | VaultVerb::Quota { .. }
+        | VaultVerb::AcceptLoss { .. }
         | VaultVerb::Rebuild { .. } => None,
     }
 }

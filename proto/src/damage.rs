@@ -161,14 +161,47 @@ impl Damage {
 
     /// Whether this set is a superset of `other`.
     pub fn covers(&self, other: &Self) -> bool {
-        let is_inside = |span: &Span| self.span_of(span.first).is_some_and(|ours| span.last <= ours.last);
-        other.spans.iter().all(is_inside)
+        other.spans.iter().all(|span| self.contains(*span))
     }
 
     /// The union of both sets.
     #[must_use]
     pub fn with(&self, other: &Self) -> Self {
         self.spans.iter().chain(&other.spans).copied().collect()
+    }
+
+    /// Whether all of a span is in this set.
+    #[doc(hidden)]
+    pub fn contains(&self, span: Span) -> bool {
+        self.span_of(span.first).is_some_and(|ours| span.last <= ours.last)
+    }
+
+    /// The addresses that both sets have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let overlaps = self.spans.iter().flat_map(|ours| {
+            let start = other.spans.partition_point(|theirs| theirs.last < ours.first);
+            let theirs = other.spans[start..]
+                .iter()
+                .take_while(|theirs| theirs.first <= ours.last);
+            theirs.map(|theirs| Span {
+                first: ours.first.max(theirs.first),
+                last: ours.last.min(theirs.last),
+            })
+        });
+        overlaps.collect()
+    }
+
+    /// The spans that `other` does not contain wholly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        self.spans
+            .iter()
+            .copied()
+            .filter(|span| !other.contains(*span))
+            .collect()
     }
 
     /// Reduces the set to at most `spans_max` spans (at least one), by merging the nearest neighbours and the gaps between them.

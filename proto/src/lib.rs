@@ -33,6 +33,8 @@ pub mod files_ticket;
 pub mod input_limits;
 pub mod metrics;
 pub mod points;
+#[doc(hidden)]
+pub mod protocol_level;
 mod refused;
 #[doc(hidden)]
 mod released;

@@ -150,3 +150,34 @@ async fn copy_due_points(app: &App, node: &Cluster, copies: v1::ItemCopies) -> R
     }
     result
 }
+
+/// Runs the due verifies of the vaults that get no backups, such as the target of `point copy`. Without a running node, nothing else would.
+pub(super) async fn verify_other_vaults(app: &App) {
+    let (Some(node), Ok(home)) = (app.node_of_home().filter(|_| app.is_node_brief()), app.home("node")) else {
+        return;
+    };
+    let own = app.meant_vault(&node).unwrap_or_default();
+    for entry in home.vaults().unwrap_or_default() {
+        // A nightly backup must not ask for another vault's passphrase.
+        if entry.name == own || !home.has_key(entry.id) {
+            continue;
+        }
+        let verifying = async {
+            if !node
+                .get_vault(&entry.name)
+                .await
+                .is_ok_and(|vault| vault.items == 0 && vault.points > 0)
+            {
+                return Ok(());
+            }
+            open(app, &node, &entry.name).await?;
+            let source = app.switch_vault(Some(entry.name.clone()));
+            let verified = Box::pin(vault::verify_due(app, &node)).await;
+            app.switch_vault(source);
+            verified
+        };
+        if vault::is_interrupted(app, &format!("verify vault {}", entry.name), verifying).await {
+            return;
+        }
+    }
+}

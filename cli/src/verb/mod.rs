@@ -17,7 +17,7 @@ mod worker;
 
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::needs::{NodeRequirement, VaultScope};
-use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, VaultVerb, Verb};
+use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, StoreVerb, VaultVerb, Verb};
 use tresor_cli_base::cluster::SavedLogin;
 use tresor_cli_base::config::Origin;
 use tresor_cli_base::error::CliError;
@@ -68,11 +68,13 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Point(PointVerb::Hold { .. } | PointVerb::Lock { .. } | PointVerb::Copy(_))
             | Verb::Approval(_)
             | Verb::Item(ItemVerb::Move(_))
+            | Verb::Vault(VaultVerb::Store(StoreVerb::Remove(_) | StoreVerb::Replace(_)))
     );
     let result = Box::pin(dispatch(app, verb)).await;
     if result.is_ok() {
         Box::pin(bootstrap::put_catalogues(app, protects)).await;
     }
+    let has_backed_up = is_backup && result.is_ok();
     let is_interrupted = match &result {
         Err(CliError::Interrupted) => true,
         Err(error) if error.leaves_stalled_job() => true,
@@ -80,6 +82,9 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Err(error) if error.failure().code() != Code::Full => false,
         _ => is_backup && Box::pin(vault::do_due(app)).await,
     };
+    if has_backed_up && !is_interrupted {
+        Box::pin(backup_copies::verify_other_vaults(app)).await;
+    }
     let Some(seat) = app.leave_node() else { return result };
     // After an interruption, do not wait for the jobs of other commands.
     let left = seat.leave(is_interrupted).await;

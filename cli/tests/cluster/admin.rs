@@ -156,6 +156,7 @@ played! {
     delete_vault(DeleteVaultRequest) -> Job;
     add_store(AddStoreRequest) -> Store;
     set_storage_class(SetStorageClassRequest) -> Vault;
+    accept_loss(AcceptLossRequest) -> Vault;
     start_backup_copy(StartBackupCopyRequest) -> Job;
     start_item_move(StartItemMoveRequest) -> Job;
     set_store(SetStoreRequest) -> Store;

@@ -44,6 +44,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
 
 pub(crate) async fn move_to_vault(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::StartItemMoveRequest {
+        skip_read: false,
         idempotency_key: ask.key()?,
         name: ask.text("item"),
         vault: String::new(),

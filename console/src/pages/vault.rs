@@ -74,6 +74,7 @@ struct Page {
     space: Space,
     usage: Usage,
     backlogs: Vec<String>,
+    scrubs: Vec<String>,
     /// A note on the cost of adding a replica.
     copy: String,
     copy_command: String,
@@ -257,6 +258,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         turn_why: ask.frame.who.may("FailOver"),
         space: space(clock, sweep),
         usage,
+        scrubs: vault.scrubs.iter().map(|scrub| scrub.summary.clone()).collect(),
         backlogs: vault
             .backlogs
             .iter()
@@ -408,6 +410,7 @@ mod tests {
                 space: space(&clock, vault.sweep.unwrap()),
                 usage: Usage::default(),
                 backlogs: Vec::new(),
+                scrubs: vec![name.to_owned()],
                 copy: name.to_owned(),
                 copy_command: name.to_owned(),
                 kit: name.to_owned(),

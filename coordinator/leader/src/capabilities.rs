@@ -4,6 +4,9 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{JobSpec, StoreTask, Work};
+use tresor_coordinator_state::work::CopyPurpose;
+use tresor_proto::protocol_level::INTEGRITY;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -74,4 +77,18 @@ pub fn unready(state: &State, presence: &Presence, needed: Capabilities, now_ms:
         !row.removed && !presence.skills_of(state, **id).covers(needed) && takes_part()
     });
     coordinators.chain(workers.map(|(_, row)| row.name.clone())).collect()
+}
+
+/// Whether a job needs a higher protocol level than the worker has. Until the first worker is upgraded, the released rules apply.
+pub(crate) fn is_too_old(state: &State, worker: WorkerId, job: &JobSpec) -> bool {
+    let needs_integrity = match &job.work {
+        // ◆ An older worker would leave the spare of a removed key behind.
+        Work::Keys(_) => true,
+        Work::Store(work) if work.task == StoreTask::Copy => state.old_keys_since(job.vault, work.store).is_some(),
+        // ◆ It would give a copy up without reading the survivor.
+        Work::Store(work) => matches!(work.task, StoreTask::FullCheck | StoreTask::Empty),
+        Work::BackupCopy(copy) => copy.purpose == CopyPurpose::Move,
+        _ => false,
+    };
+    needs_integrity && state.protocol_level(worker) < INTEGRITY && state.any_worker_reaches(INTEGRITY)
 }

@@ -1,4 +1,4 @@
-//! Schedules store checks: claims are read every few seconds, and object names are verified daily. Pure.
+//! Schedules store checks: claims are read every few seconds, and object names are verified daily, with a share of the scrub. Pure.
 //!
 //! The leader keeps the last request times in memory. A failed check repeats after an hour, and a new leader asks early at most once.
 
@@ -11,7 +11,7 @@ use tresor_coordinator_state::command::{Command, JobSpec, StoreTask, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::work::{StoreJob, VerifyJob};
-use tresor_proto::v1;
+use tresor_proto::{protocol_level, v1};
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values::{ClaimState, WorkerFaultKind};
@@ -69,7 +69,9 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
         let suspicion = state
             .condition(vault, number)
             .and_then(|known| known.suspicions.first());
-        let cause = suspicion.map(|known| known.at);
+        let cause = suspicion
+            .map(|known| known.at)
+            .or(state.store_integrity(vault, number).reread_after);
         let is_recent =
             |(asked, of): &(Time, Option<u64>)| now.since(*asked) < HOUR && (cause.is_none() || cause == *of);
         if presence.checks.verifies.get(&(vault, number)).is_some_and(is_recent) {
@@ -78,9 +80,13 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
         let Some(work) = verify(state, presence, (vault, number), now) else {
             continue;
         };
-        presence.checks.verifies.insert((vault, number), (now, cause));
         let mut open = state.open_jobs().filter_map(|id| state.jobs().get(&id));
-        if !open.any(|job| job.spec.vault == vault && job.spec.work == work) {
+        let is_open = open.any(|job| job.spec.vault == vault && job.spec.work == work);
+        // An open verify may have begun before the cause, and then does not settle it.
+        if !is_open || cause.is_none() {
+            presence.checks.verifies.insert((vault, number), (now, cause));
+        }
+        if !is_open {
             due.push(Command::Enqueue(JobSpec {
                 // Backups go first, unless they could deduplicate against lost data.
                 priority: if suspicion.is_some() { 1 } else { -1 },
@@ -127,13 +133,24 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     }
     let age = |time: Option<Time>| now.since(time.unwrap_or(added));
     let pause = if presence.is_of_one_command() { NEARLY_DAY } else { DAY };
-    let is_daily = age(looks.last().map(|look| look.verified.at)) >= pause && state.points_in(vault).all > 0;
+    let integrity = state.store_integrity(vault, number);
+    // A user's verify reads no share, so it must not put the scrub off for ever.
+    let is_scrub_late = integrity.scrub.until.is_some_and(|until| now.since(until) >= 2 * DAY)
+        && state.all_workers_reach(protocol_level::INTEGRITY);
+    let is_daily =
+        (is_scrub_late || age(looks.last().map(|look| look.verified.at)) >= pause) && state.points_in(vault).all > 0;
+    let has_entries = || state.has_damage_tables() && state.damage_table(vault).to_read(number) != Default::default();
+    let needs_reread = has_key && integrity.reread_after.is_some() && has_entries();
     let read_every = state.read_alone_every(vault);
     let level = match () {
         () if several.is_none() && read_every > 0 && age(state.read_whole_at(vault)) >= read_every => Level::All,
-        () if suspicion.is_none() && !is_daily => return None,
+        () if suspicion.is_none() && !is_daily && !needs_reread => return None,
         // Level `names` can miss a pack that vanished with its index segment. If data may be missing, `recipes` finds all of it.
-        () if has_key && (suspicion.is_some() || looks.iter().any(|look| look.verified.findings > 0)) => Level::Recipes,
+        () if has_key
+            && (suspicion.is_some() || has_entries() || looks.iter().any(|look| look.verified.findings > 0)) =>
+        {
+            Level::Recipes
+        }
         () => Level::Names,
     };
     Some(match several {

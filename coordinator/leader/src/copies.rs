@@ -106,14 +106,11 @@ pub fn needs_person(store: &Store, presence: &Presence) -> bool {
 /// The newest check of a store that ended within `MEND` and after the store's last status change, with its age in milliseconds.
 pub fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Option<(&Job, i64)> {
     let since = state.stores().get(&vault)?.stores.get(&number)?.stands_since();
-    let work = Work::Store(StoreJob {
-        store: number,
-        task: StoreTask::Check,
-    });
+    let is_check = |work: &Work| matches!(work, Work::Store(job) if job.store == number && job.task.is_check());
     let ended = state.ended_since(now.plus(-MEND)).filter(|(_, id)| id.0 > since);
     let ended = ended.filter_map(|(at, id)| Some((state.jobs().get(&id)?, now.since(at))));
     ended
-        .filter(|(job, _)| job.spec.vault == vault && job.spec.work == work)
+        .filter(|(job, _)| job.spec.vault == vault && is_check(&job.spec.work))
         .last()
 }
 
@@ -225,18 +222,13 @@ impl ReplicaPlanner<'_> {
         // A store that is being emptied leaves when its data is gone. A removal entry now would abort the deletion.
         let check_removal = |is_checked| self.state.check_removal_with(self.vault, old, false, is_checked);
         let is_new = |other| other == number;
-        let is_checking = self
-            .state
-            .open_store_job(self.vault, number, StoreTask::Check)
-            .is_some();
+        let task = self.state.check_before_removal(self.vault, old);
+        let is_checking = self.state.open_store_job(self.vault, number, task).is_some();
         if !replaced.stays() || is_checking || check_removal(&is_new).is_err() {
             return None;
         }
         // ◆ The new store may have lost data since it was filled, so check it first.
-        let work = Work::Store(StoreJob {
-            store: number,
-            task: StoreTask::Check,
-        });
+        let work = Work::Store(StoreJob { store: number, task });
         match last_check(self.state, self.vault, number, self.now) {
             Some((job, _)) if job.findings > 0 => Some(Command::DoubtStore {
                 vault: self.vault,
@@ -244,7 +236,7 @@ impl ReplicaPlanner<'_> {
                 why: String::from("a check found that it cannot restore all points"),
                 damage: Damage::default(),
             }),
-            Some((job, age)) if matches!(job.state, JobState::Done { .. }) && age < MINUTE => {
+            Some((job, age)) if matches!(job.state, JobState::Done { .. }) && age < MINUTE && job.spec.work == work => {
                 Some(Command::RemoveStore {
                     vault: self.vault,
                     store: old,
@@ -371,7 +363,8 @@ impl ReplicaPlanner<'_> {
             || state.lacks_from(id, number).is_some()
             || store.away.is_some()
             || store.failing.is_some()
-            || !store.damage.is_empty() && self.silent_for(store) >= MEND
+            || !store.damage.is_empty()
+                && (state.store_integrity(id, number).repair_after.is_some() || self.silent_for(store) >= MEND)
             || self.is_suspect(number, store)
             || self.has_fault(number)
     }
@@ -429,7 +422,9 @@ impl ReplicaPlanner<'_> {
         }
         let age = |time: Option<Time>| self.now.since(time.unwrap_or(store.added));
         let [verify, test] = tasks;
-        if store.read_every > 0 && age(store.read_at()) >= store.read_every {
+        // The scrub reads the store in time, unless its workers are too slow or too old.
+        let read_every = self.state.replica_read_every(self.vault, number);
+        if read_every > 0 && age(self.state.store_read_at(self.vault, number)) >= read_every {
             return Some(verify);
         }
         // Restores read the main store anyway.

@@ -336,6 +336,9 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     {
         return Some(Unfit::Old);
     }
+    if crate::capabilities::is_too_old(state, id, &job.spec) {
+        return Some(Unfit::Old);
+    }
     if let Some(copy) = job.spec.work.backup_copy() {
         // Workers of earlier versions report no host.
         let is_old = state.worker_host(id).is_none() && !presence.is_of_home();

@@ -87,7 +87,7 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     let is_check = matches!(
         row.spec.work,
         Work::Store(StoreJob {
-            task: StoreTask::Check,
+            task: StoreTask::Check | StoreTask::FullCheck,
             ..
         })
     ) && kind != failure::Kind::Lost;

@@ -91,7 +91,7 @@ pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
 fn next_step(state: &State, presence: &Presence, id: VaultId, (now, now_ms): (Time, u64)) -> Vec<Command> {
     let vault = state.vaults().get(&id);
     let is_ready = vault.is_some_and(|vault| matches!(vault.state, VaultState::Ready(_)));
-    if !is_ready || presence.lacks_key(state, id) || !presence.frees_space(id) {
+    if !is_ready || presence.lacks_key(state, id) || !presence.frees_space(id) || state.unaccounted(id).is_some() {
         return Vec::new();
     }
     let nothing = Sweep::default();

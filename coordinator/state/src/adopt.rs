@@ -102,6 +102,7 @@ impl State {
             adopted += 1;
         }
         if adopted > 0 {
+            self.account_for_adopted(vault);
             self.catalogue_falls_behind(vault);
             self.doubt_others(vault, "points were found that the cluster did not know");
             if holds(Rule::Taken) {

@@ -420,6 +420,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
                 class.map_or("default", |class| class.name())
             ),
         ),
+        Command::AcceptRisk { vault, risk } => risk.audit_entry(state, *vault),
         Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),
         Command::NoteDeleted { points, .. } => (AuditAction::NoteDeleted, points.len().to_string()),

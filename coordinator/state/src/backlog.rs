@@ -21,6 +21,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::command::Work;
+use super::damage::Event;
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
@@ -442,14 +443,26 @@ impl State {
         let is_of_doubt = matches!(store.standing, ReplicaState::Doubted { at, .. } if at < session.0);
         let becomes_whole = copied.is_compared && is_of_doubt && !is_early;
         let has_lost_moves = self.has_lost_moves(vault, copied);
-        let settled = copied.mended.with(&copied.lost);
+        let had_damage = !store.damage.is_empty();
         let was_away = store.away.is_some();
         let now = self.clock.now;
-        let mut is_mended = becomes_whole;
+
         // ◆ No copy job repairs data that is intact nowhere. A verify's findings may be the status's only sign of that loss.
         let keeps_findings =
             self.clock.form >= OBSERVATIONS_FORM && (!copied.lost.is_empty() || self.has_lost_data(vault));
         self.clear_fault(vault, Some(number));
+        if takes {
+            self.record_damage(
+                vault,
+                Event::Copied {
+                    store: number,
+                    began: session,
+                    mended: &copied.mended,
+                    lost: &copied.lost,
+                    has_resynced: becomes_whole,
+                },
+            );
+        }
         self.change_store(vault, number, |store| {
             (store.heard, store.away, store.failing) = (Some(now), None, None);
             if takes {
@@ -458,16 +471,11 @@ impl State {
                 store.passed = store.passed.max(copied.passed);
                 store.swept = store.swept.max(copied.swept);
                 store.last = copied.last.or(store.last);
-                let spans = store.damage.spans().iter().copied();
-                let left = spans.filter(|span| !settled.covers(&std::iter::once(*span).collect()));
-                let left: Damage = left.collect();
-                is_mended |= !store.damage.is_empty() && left.is_empty() && copied.lost.is_empty();
-                store.damage = left;
             }
             if becomes_whole {
                 store.standing = ReplicaState::Counts { since: index };
-                store.damage = Damage::default();
             }
+            let is_mended = store.damage.is_empty() && (becomes_whole || had_damage && copied.lost.is_empty());
             if is_mended && !keeps_findings {
                 // The next verify confirms the repair.
                 store.looks.retain(|look| look.verified.findings == 0);
@@ -491,7 +499,7 @@ impl State {
         }
         let is_harmed = |point: &PointId| self.points.get(point).is_none_or(|point| point.harmed);
         let has_harmed = !copied.harmed.iter().all(is_harmed);
-        if self.note_damage(vault, &copied.lost, false) || has_harmed {
+        if self.record_damage(vault, Event::Lost(&copied.lost)) || has_harmed {
             self.note_findings(index, vault, &copied.harmed);
         }
         Ok(Reply::Done)

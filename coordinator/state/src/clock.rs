@@ -172,6 +172,8 @@ impl State {
         self.site_evidence.change_all(|evidence| evidence.turn_back(to));
         self.sweeps.change_all(|row| row.turn_back(to));
         self.stores.change_all(|row| row.turn_back(to));
+        self.integrity
+            .change_all(|row| row.stores.values_mut().for_each(|store| store.scrub.turn_back(to)));
         self.owed.change_all(|row| back(&mut row.at));
         self.told.change_all(|told| back(&mut told.at));
         self.channels.change_all(|channel| {

@@ -14,6 +14,7 @@ use tresor_vocabulary::values::AuditAction;
 use super::bounds::BOUNDS_FORM;
 use super::channels::{ChannelSpec, NotificationBatch, ReportKey, SendOutcome};
 use super::conditions::CONDITIONS_FORM;
+use super::damage::DAMAGE_FORM;
 use super::drills::DRILLS_FORM;
 use super::entry::Time;
 use super::hosts::HOSTS_FORM;
@@ -515,6 +516,11 @@ pub enum Command {
     },
     /// A command, and one more setting of its object.
     Extended(Box<Command>, super::extensions::Extension),
+    /// A user gives data up, or waives the read that would prove them intact.
+    AcceptRisk {
+        vault: VaultId,
+        risk: super::integrity::Risk,
+    },
 }
 
 impl Command {
@@ -543,7 +549,7 @@ impl Command {
     /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
-        const FIRSTS: [(CommandKind, u16); 14] = [
+        const FIRSTS: [(CommandKind, u16); 15] = [
             (CommandKind::AddChannel, 2),
             (CommandKind::NoteTested, 3),
             (CommandKind::NoteCertificates, 4),
@@ -558,12 +564,18 @@ impl Command {
             (CommandKind::Site, SITES_FORM),
             (CommandKind::Keys, KEYS_FORM),
             (CommandKind::Observe, OBSERVATIONS_FORM),
+            (CommandKind::AcceptRisk, DAMAGE_FORM),
         ];
         match self {
             // ◆ This entry changes what later ones may do, so an older member must stop at it.
             Self::RaiseVersion {
-                to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM),
+                to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM | DAMAGE_FORM),
             } => *to,
+            Self::Observe(Observation::ProtocolLevel(..) | Observation::Unaccounted(..))
+            | Self::NoteStore {
+                finding: StoreFinding::Corrupt(_) | StoreFinding::RolledBack(_),
+                ..
+            } => DAMAGE_FORM,
             Self::Complete(completion) => completion.outcome.form(),
             Self::ProtectMachine { machine, .. } | Self::SetMachine { machine, .. } if !machine.at.is_qemu() => {
                 PROVIDERS_FORM

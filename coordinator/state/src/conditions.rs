@@ -14,6 +14,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::{ClaimState, StoreState};
 
 use super::State;
+use super::damage::{Cause, Event};
 use super::entry::Time;
 use super::stores::FIRST_STORE;
 
@@ -70,6 +71,10 @@ pub enum StoreFinding {
     Evicting(Damage),
     /// The eviction freed this many bytes.
     Evicted(u64),
+    /// A reader has found these frames or packs corrupt twice.
+    Corrupt(Damage),
+    /// The store lacks this object, which was among its newest.
+    RolledBack(String),
 }
 
 /// A bucket's versioning and lifecycle rules.
@@ -201,7 +206,27 @@ impl State {
                 why: shortened(why, TEXT_MAX),
                 point: *point,
             }),
-            StoreFinding::Unreadable(packs) => self.lose(id, packs),
+            StoreFinding::Unreadable(packs) => _ = self.report_damage(id, Event::Lost(packs)),
+            StoreFinding::Corrupt(damage) => {
+                let event = Event::Met {
+                    store: number,
+                    damage,
+                    cause: Some(Cause::Corrupt),
+                };
+                // ◆ Only a verify can name the points. Until then, the suspicion keeps the verdict from saying "safe".
+                return match self.report_damage(id, event) {
+                    true => self.suspect_store(id, number, "a job met damage there"),
+                    false => Ok(Reply::Done),
+                };
+            }
+            StoreFinding::RolledBack(object) => {
+                self.note_rollback(id);
+                return self.suspect_store(
+                    id,
+                    number,
+                    &format!("it lacks {object}, so it may have been rolled back"),
+                );
+            }
             StoreFinding::Evicting(packs) => {
                 // ◆ Whatever blocks a pack list also blocks an eviction.
                 self.check_no_doubt(id)?;
@@ -212,10 +237,12 @@ impl State {
                 {
                     return Err(Refusal::held("no cycle frees space in this vault now"));
                 }
-                (row.evicted, row.evicted_at) = (row.evicted.with(packs), at);
+                row.evicted_at = at;
+                self.conditions.insert(id, row);
                 self.note_rests(id);
-                self.lose(id, packs);
+                self.report_damage(id, Event::Evicting(packs));
                 self.void_cycle(id);
+                return Ok(Reply::Done);
             }
             StoreFinding::Evicted(bytes) => {
                 self.sweeps
@@ -224,6 +251,14 @@ impl State {
         }
         self.conditions.insert(id, row);
         Ok(Reply::Done)
+    }
+
+    /// ◆ Replaces an older suspicion, because the verify for that one may be past the new damage.
+    fn suspect_store(&mut self, id: VaultId, number: u16, why: &str) -> Result<Reply, Refusal> {
+        self.change_conditions(id, Some(number), |known| {
+            known.suspicions.retain(|suspicion| suspicion.point.is_some());
+        });
+        self.note_store(id, number, &StoreFinding::Suspicion(why.to_owned(), None))
     }
 
     pub(super) fn set_read_alone_every(&mut self, id: VaultId, every: i64) {
@@ -298,12 +333,11 @@ impl State {
         }
     }
 
-    /// Forgets evicted packs once a later pack list takes effect. That list hides them from all later backups.
-    pub(super) fn forget_evicted(&mut self, id: VaultId) {
-        let mut evicted = Damage::default();
-        self.conditions
-            .change(&id, |row| evicted = std::mem::take(&mut row.evicted));
-        self.forget_damage(id, &evicted);
+    pub(super) fn set_evicted(&mut self, id: VaultId, evicted: Damage) {
+        if evicted != self.evicted(id) {
+            let row = self.conditions.get(&id).cloned().unwrap_or_default();
+            self.conditions.insert(id, Conditions { evicted, ..row });
+        }
     }
 
     /// Counts the bytes that the newest pack list moved, after its deletions. They reduce the net space reclaimed.

@@ -12,7 +12,7 @@ pub use crate::released::entry::*;
 
 /// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
 /// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
-pub const LOG_VERSION: u16 = 16;
+pub const LOG_VERSION: u16 = 17;
 
 /// A key that a client repeats with every retry of a change, so that the change is applied once. It is random, so clients do not collide.
 pub type IdempotencyKey = [u8; 16];

@@ -47,6 +47,8 @@ pub enum RowSelector {
     CopyLink(ItemId),
     Origin(PointId),
     ExcludedDisks(ItemId),
+    Damage(VaultId),
+    Unaccounted(VaultId),
 }
 
 impl State {
@@ -100,6 +102,8 @@ impl State {
             RowSelector::Marks => self.marks.stored(1, &()),
             RowSelector::Vault(id) => self.vaults.stored(3, &id),
             RowSelector::Examined(id) => self.examined.stored(20, &id),
+            RowSelector::Damage(id) => self.damage.stored(72, &id),
+            RowSelector::Unaccounted(id) => self.unaccounted.stored(74, &id),
             RowSelector::Policy(id) => self.policies.stored(4, &id),
             RowSelector::Item(id) => self.items.stored(5, &id),
             RowSelector::Point(id) => self.points.stored(6, &id),

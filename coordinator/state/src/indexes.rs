@@ -408,7 +408,7 @@ impl State {
 
     /// Jobs of all stores of a vault that wait or run.
     pub(super) fn open_store_jobs(&self, vault: VaultId) -> impl Iterator<Item = JobId> + '_ {
-        let jobs = (vault, 0, StoreTask::Copy)..=(vault, u16::MAX, StoreTask::Check);
+        let jobs = (vault, 0, StoreTask::Copy)..=(vault, u16::MAX, StoreTask::FullCheck);
         self.views.store_jobs.range(jobs).map(|(_, job)| *job)
     }
 

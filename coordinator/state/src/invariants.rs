@@ -180,6 +180,7 @@ impl State {
         }
         self.check_logs()?;
         self.check_examined()?;
+        self.check_damage()?;
         self.check_certificates()?;
         self.check_machines()?;
         self.check_rules()?;

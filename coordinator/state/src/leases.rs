@@ -399,6 +399,9 @@ impl State {
         };
         let term = self.term_of(item);
         self.change_tag(point.point, |tag| tag.lineage.term = term);
+        if let Some(vault) = self.vault_of(&row) {
+            self.change_integrity(vault, |row| row.newest_point = Some(point.point));
+        }
         self.enter_point(point.point, row);
         self.note_lacking(&point.slots_missing);
         self.items.change(&item, |item| {

@@ -26,6 +26,7 @@
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
 //! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans, backup copies, storage classes, excluded disks, offers to tenants |
+//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -46,6 +47,8 @@ pub mod entry;
 pub mod rows;
 
 pub mod access;
+#[doc(hidden)]
+pub mod accounting;
 mod actors;
 mod adopt;
 pub mod approvals;
@@ -60,6 +63,8 @@ mod clock;
 mod clock_events;
 mod cluster;
 pub mod conditions;
+#[doc(hidden)]
+pub mod damage;
 mod dates;
 mod deleted;
 mod differences;
@@ -74,6 +79,8 @@ pub mod groups;
 mod guarded;
 mod hosts;
 mod indexes;
+#[doc(hidden)]
+pub mod integrity;
 pub(crate) mod invariants;
 mod items;
 mod jobs;
@@ -92,6 +99,7 @@ mod outcome;
 mod points;
 mod policies;
 pub mod protections;
+mod protocol_levels;
 pub mod queue;
 mod recover_cluster;
 #[doc(hidden)]
@@ -99,6 +107,8 @@ mod released;
 mod removals;
 mod reply_cache;
 pub mod rules;
+#[doc(hidden)]
+pub mod scrub;
 pub mod sign_ins;
 pub mod signal;
 mod site_evidence;
@@ -117,6 +127,8 @@ mod subject;
 mod sweep_runs;
 pub mod sweeps;
 mod tables;
+#[doc(hidden)]
+pub mod tagged;
 mod tokens;
 pub mod trial;
 mod vaults;
@@ -155,6 +167,7 @@ use sign_ins::BrowserSignIn;
 use stores::Stores;
 use sweeps::{PurgeRequest, Sweep};
 use table::{RowChange, Table};
+use tagged::Tagged;
 use verify_results::VerifyHistory;
 
 pub use audit::VALUES_FORM;
@@ -304,6 +317,10 @@ pub struct State {
     rule_options: Table<String, rules::RuleOptions>,
     /// The tenants that have added channels. Other channels have no row.
     channel_owners: Table<String, access::Scope>,
+    damage: Table<VaultId, Tagged<damage::DamageTable>>,
+    integrity: Table<VaultId, Tagged<integrity::Integrity>>,
+    unaccounted: Table<VaultId, Tagged<accounting::Unaccounted>>,
+    protocol_levels: Table<WorkerId, Tagged<protocol_levels::WorkerProtocol>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -313,7 +330,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 72;
+const TABLES: u8 = 76;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -331,7 +348,8 @@ macro_rules! with_tables {
             (52, locations) (53, worker_hosts) (54, detached_reads) (55, restored) (56, hold_owners) (57, clock_events) (58, protections) (59, source_changes)
             (60, ephemeral) (61, site_evidence) (62, divisions) (63, batches)
             (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
-            (69, exclusions) (70, rule_options) (71, channel_owners))
+            (69, exclusions) (70, rule_options) (71, channel_owners)
+            (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels))
     };
 }
 
@@ -570,6 +588,7 @@ impl State {
             Command::Extended(command, extension) => {
                 self.decide_extended(index, &extensions::plain_entry(entry, command), extension)
             }
+            Command::AcceptRisk { vault, risk } => self.accept_risk(*vault, *risk),
             Command::Observe(observation) => self.record(observation),
             Command::LocateItem { item, worker } => self.locate_item(*item, worker),
             Command::ConfirmKeyCopy => {

@@ -169,6 +169,7 @@ impl State {
         self.free_slots(index, id);
         self.certificates.remove(&id);
         self.worker_hosts.remove(&id);
+        self.protocol_levels.remove(&id);
         self.detached_reads.remove(&id);
         self.note_ephemeral_removed(id);
         self.limits.remove(&LimitSubject::Worker(id));

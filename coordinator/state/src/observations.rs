@@ -15,7 +15,9 @@ use super::access::Scope;
 use super::entry::Time;
 use super::locations::LocationChange;
 use super::{ITEMS_MAX, State};
+use crate::accounting::Unaccounted;
 use crate::protections::Carried;
+use crate::tagged::Tagged;
 
 /// The first log version with observations, and with the owners of holds.
 pub const OBSERVATIONS_FORM: u16 = 16;
@@ -40,6 +42,9 @@ pub enum Observation {
     /// The result of a proof of a store's locks. If it has failed, the first object with too short a lock.
     LockProof(VaultId, u16, Option<String>),
     Site(VaultId, SiteObservation),
+    ProtocolLevel(WorkerId, u32),
+    /// What the claim job of a vault has not found.
+    Unaccounted(VaultId, Tagged<Unaccounted>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -119,6 +124,8 @@ impl State {
             Observation::Inherited(vault, records) => return self.inherit(*vault, records),
             Observation::LockProof(vault, store, object) => return self.note_proof(*vault, *store, object.as_deref()),
             Observation::Site(vault, observation) => return self.note_site(*vault, observation),
+            Observation::ProtocolLevel(worker, level) => return self.note_protocol_level(*worker, *level),
+            Observation::Unaccounted(vault, found) => return self.note_unaccounted(*vault, found),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

@@ -10,10 +10,12 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId};
 
 use super::backlog::{CopyProgress, ObjectPlacement};
+use super::damage::{DAMAGE_FORM, Reading};
 use super::entry::Time;
 use super::groups::GroupBackupResult;
 use super::stores::StoreSpec;
 use super::sweeps::{Adoption, SweepPartResult};
+use super::tagged::Tagged;
 
 /// The report of a successful attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -82,6 +84,8 @@ pub enum Outcome {
     Measured(Box<Outcome>, Vec<(PointId, crate::signal::Sample)>),
     /// The result of a batch, which only workers decode.
     Batch(Counts, Vec<u8>),
+    /// What a verify found, with the details for the damage table.
+    Inspected(VerifyOutcome, Box<Tagged<Reading>>),
 }
 
 impl Outcome {
@@ -91,6 +95,7 @@ impl Outcome {
             Self::Backup(_) | Self::Done { .. } | Self::Verified { .. } | Self::Claimed(_) => 1,
             Self::Examined(_) | Self::TakenOver { .. } => 3,
             Self::Machines(_) => 5,
+            Self::Inspected(..) => DAMAGE_FORM,
             Self::Batch(..) => crate::observations::OBSERVATIONS_FORM,
             Self::Swept(_) | Self::Adopted(_) => 6,
             Self::Placed { outcome, .. } if matches!(**outcome, Self::Slots(_)) => outcome.form(),
@@ -108,6 +113,13 @@ impl Outcome {
             Self::Inherited { outcome, stores } => (outcome, None, stores),
             Self::Measured(outcome, _) => outcome.parts(),
             outcome => (outcome, None, &[]),
+        }
+    }
+
+    pub(super) fn reading(&self) -> Option<&Reading> {
+        match self {
+            Self::Inspected(_, reading) => Some(reading),
+            _ => None,
         }
     }
 

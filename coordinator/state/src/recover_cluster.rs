@@ -88,6 +88,10 @@ impl State {
         // Soft-deleted points get the full undelete period again, because their history since the rows were written is unknown.
         self.points.change_all(|point| point.hidden = point.hidden.map(|_| now));
         self.clock.form = self.clock.form.max(FIRST_FORM);
+        // Catalogues have different ages, and the log version may come from an older one.
+        if !self.damage.is_empty() || !self.unaccounted.is_empty() {
+            self.clock.form = self.clock.form.max(crate::damage::DAMAGE_FORM);
+        }
         self.clock.expiry_stopped = Some(FOUNDED_AGAIN);
         if self.audit.is_empty() {
             // A catalogue does not contain the audit trail, so a new one begins.
@@ -138,6 +142,17 @@ impl State {
         })
     }
 
+    /// The log index of the rows from which this cluster was recovered, until a user has confirmed its clock.
+    #[doc(hidden)]
+    pub fn recovered_from(&self) -> Option<u64> {
+        let created = self
+            .cluster()
+            .filter(|_| self.clock.expiry_stopped == Some(FOUNDED_AGAIN))?
+            .created;
+        let (founder, _) = self.members.iter().find(|(_, member)| member.joined >= created)?;
+        founder.0.checked_sub(GAP)
+    }
+
     /// Sets the cluster's id and name, for rows that lack them, such as those from catalogues.
     pub fn call(&mut self, cluster: [u8; 16], name: &str) {
         let row = Cluster {
@@ -183,6 +198,9 @@ impl State {
         self.points.retain(stays);
         self.examined.retain(|id, _| vaults.contains(id));
         self.conditions.retain(|id, _| vaults.contains(id));
+        self.damage.retain(|id, _| vaults.contains(id));
+        self.integrity.retain(|id, _| vaults.contains(id));
+        self.unaccounted.retain(|id, _| vaults.contains(id));
         let points = &self.points;
         self.machines.retain(|id, _| items.contains(id));
         self.hosts.retain(|id, _| items.contains(id));
@@ -301,6 +319,7 @@ impl State {
         self.members.change_all(|member| member.removed = true);
         self.certificates.clear();
         self.worker_hosts.clear();
+        self.protocol_levels.clear();
         self.ephemeral.clear();
         self.detached_reads.clear();
         // Index slots belonged to incarnations of those workers.

@@ -12,6 +12,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::State;
 use super::backlog::{BacklogRow, lacks};
 use super::command::{Failure, Work};
+use super::damage::Event;
 use super::rows::JobFailure;
 use super::stores::{FIRST_STORE, ReplicaState, ReplicationFailure, Store, StoreChange, StoreSpec, StoreTask, Stores};
 use crate::work::StoreJob;
@@ -29,6 +30,13 @@ impl State {
         let row = self.stores.get(&vault);
         let store = row.and_then(|row| Some((row, row.stores.get(&number)?)));
         store.ok_or_else(|| Refusal::missing("store", number))
+    }
+
+    /// Whether another store of the vault is in sync.
+    pub(super) fn has_other_store(&self, vault: VaultId, number: u16) -> bool {
+        self.stores
+            .get(&vault)
+            .is_some_and(|row| row.others(number).next().is_some())
     }
 
     pub(super) fn change_store(&mut self, vault: VaultId, number: u16, change: impl FnOnce(&mut Store)) {
@@ -141,6 +149,8 @@ impl State {
         store.heard = (!why.is_empty()).then_some(now);
         row.stores.insert(number, store);
         self.stores.insert(id, row);
+        self.record_damage(id, Event::StoreAdded(number));
+        self.change_integrity(id, |row| _ = row.retired.remove(&spec.url));
         self.stores_changed(id);
         Ok(Reply::Made(number.into()))
     }
@@ -169,6 +179,7 @@ impl State {
         if let StoreChange::ReadAloneEvery(ms) = change {
             self.lasting_vault(id)?;
             self.set_read_alone_every(id, read_every(ms)?);
+            self.change_store_integrity(id, self.main_store(id), |store| store.has_own_interval = true);
             return Ok(Reply::Done);
         }
         let (row, store) = self.store(id, number)?;
@@ -182,6 +193,7 @@ impl State {
             StoreChange::ReadEvery(ms) | StoreChange::ReadAloneEvery(ms) => {
                 let ms = read_every(ms)?;
                 self.change_store(id, number, |store| store.read_every = ms);
+                self.change_store_integrity(id, number, |store| store.has_own_interval = true);
             }
             StoreChange::Kept if store.stays() => return Ok(Reply::Done),
             StoreChange::Kept => self.keep_store(id, number)?,
@@ -239,6 +251,7 @@ impl State {
     /// No pack list takes effect while the cluster is fenced, either.
     pub(super) fn check_no_doubt(&self, id: VaultId) -> Result<(), Refusal> {
         self.check_not_fenced(id)?;
+        self.check_accounted(id)?;
         match self.store_in_doubt(id) {
             Some(store) => Err(Refusal::held(format!("store {} has to be compared first", store.url))),
             None => Ok(()),
@@ -385,7 +398,12 @@ impl State {
         } else if deletes {
             return Err(being_deleted(store));
         }
-        for task in [StoreTask::Copy, StoreTask::Empty, StoreTask::Check] {
+        for task in [
+            StoreTask::Copy,
+            StoreTask::Empty,
+            StoreTask::Check,
+            StoreTask::FullCheck,
+        ] {
             if let Some(job) = self.open_store_job(id, number, task) {
                 // Cancelling an open job cannot fail.
                 let _ = self.cancel(job);
@@ -403,6 +421,9 @@ impl State {
             self.lose_list(id);
         }
         if !deletes {
+            if !is_lost {
+                self.retire_store(id, number);
+            }
             self.forget_store(id, number);
         }
         self.drop_settled(id, 0..=u64::MAX);
@@ -410,6 +431,19 @@ impl State {
         self.note_cleaned(id);
         self.stores_changed(id);
         Ok(Reply::Done)
+    }
+
+    /// ◆ A cluster that is recovered from an older backup would claim this store, and miss all later points. So the next catalogue job marks it.
+    fn retire_store(&mut self, id: VaultId, number: u16) {
+        let used = self
+            .store(id, number)
+            .ok()
+            .filter(|(_, store)| store.heard.is_some() && self.has_damage_tables());
+        if let Some(url) = used.map(|(_, store)| store.url.clone()) {
+            let index = self.clock.applied;
+            self.change_integrity(id, |row| _ = row.retired.insert(url, index));
+            self.publish_protections(id);
+        }
     }
 
     /// Drops all records of a removed store.
@@ -428,6 +462,8 @@ impl State {
                 store.replaces = store.replaces.filter(|replaced| *replaced != number);
             }
         });
+        self.report_damage(id, Event::StoreRemoved(number));
+        self.change_integrity(id, |row| _ = row.stores.remove(&number));
         if self.stores.get(&id).is_some_and(Stores::is_alone) {
             self.forget_owed(id);
             let mut last = None;
@@ -435,11 +471,11 @@ impl State {
                 for store in row.stores.values_mut() {
                     // No copy job will probe or repair the last store any more.
                     (store.away, store.failing) = (None, None);
-                    last = Some((std::mem::take(&mut store.looks), std::mem::take(&mut store.damage)));
+                    last = Some(std::mem::take(&mut store.looks));
                 }
             });
-            if let Some((looks, damage)) = last {
-                self.take_last_store(id, looks, &damage);
+            if let Some(looks) = last {
+                self.take_last_store(id, looks);
             }
         }
     }
@@ -454,14 +490,15 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let (row, store) = self.store(id, number)?;
         if !damage.is_empty() {
-            if store.counts() && row.others(number).next().is_none() {
-                // ◆ No other store can repair it, so backups must upload that data again.
-                self.lose(id, damage);
-            } else if !store.damage.covers(damage) {
-                // Only these spans are suspect, so no full resync is needed.
-                self.change_store(id, number, |store| store.damage = store.damage.with(damage));
-                self.clock.vaults = self.clock.applied;
-            }
+            // Only these spans are suspect, so no full resync is needed.
+            self.report_damage(
+                id,
+                Event::Met {
+                    store: number,
+                    damage,
+                    cause: None,
+                },
+            );
             return Ok(Reply::Done);
         }
         if !store.takes() {
@@ -522,7 +559,7 @@ impl State {
         failure: &Failure,
     ) {
         let now = self.clock.now;
-        if task == StoreTask::Check {
+        if task.is_check() {
             return;
         }
         if matches!(task, StoreTask::Verify(_) | StoreTask::Test) {

@@ -21,7 +21,7 @@ use super::rows::{JobFailure, VerifyRecord};
 /// The first log version with replication.
 pub const STORES_FORM: u16 = 7;
 /// Default interval between full reads of a store: 30 days, in milliseconds.
-const READ_EVERY: i64 = 30 * 24 * 3600 * 1000;
+pub(crate) const READ_EVERY: i64 = 30 * 24 * 3600 * 1000;
 /// The number of a vault's original store.
 pub const FIRST_STORE: u16 = 0;
 
@@ -64,6 +64,15 @@ pub enum StoreTask {
     Empty,
     /// Finds the points that this store cannot restore alone, before another copy is removed.
     Check,
+    /// As `Check`, and reads all data.
+    FullCheck,
+}
+
+impl StoreTask {
+    #[doc(hidden)]
+    pub fn is_check(self) -> bool {
+        matches!(self, Self::Check | Self::FullCheck)
+    }
 }
 
 /// A pack's name: its writer and its number.
@@ -141,7 +150,7 @@ pub struct Store {
     pub replaces: Option<u16>,
     /// Verifies of the whole store, the newest last.
     pub looks: Vec<VerifyRecord>,
-    /// Known damage, which a copy job repairs.
+    /// The damage that a copy job repairs, according to the damage table.
     pub damage: Damage,
 }
 

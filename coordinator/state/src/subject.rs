@@ -48,6 +48,7 @@ impl Subject {
             | Command::RemoveStore { vault, .. }
             | Command::TurnStores { vault, .. }
             | Command::SetLock { vault, .. }
+            | Command::AcceptRisk { vault, .. }
             | Command::SetStorageClass { vault, .. }
             | Command::SetLeast { vault, .. } => Self::Vault(*vault),
             Command::CreatePolicy { policy, .. }

@@ -18,6 +18,7 @@ use tresor_vocabulary::values::AuditAction;
 
 use super::audit::{AuditDescription, points_names};
 use super::command::{Failure, Work};
+use super::damage::Event;
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
 use super::observations::OBSERVATIONS_FORM;
@@ -77,6 +78,7 @@ impl State {
         if !matches!(vault.state, VaultState::Ready(_)) {
             return Err(Refusal::held(format!("vault {name} is not ready")));
         }
+        self.check_accounted(id)?;
         let row = self.sweeps.get(&id);
         if let Some(cycle) = row.and_then(|row| row.cycle.as_ref()) {
             let is_paused = row.is_some_and(|row| row.is_paused);
@@ -215,6 +217,7 @@ impl State {
     }
 
     pub(super) fn check_part(&self, id: VaultId, begin: u64, part: SweepPart) -> Result<(), Refusal> {
+        self.check_accounted(id)?;
         self.running_cycle(id, begin)?;
         if !self.sweeps.get(&id).is_some_and(|row| row.due().contains(&part)) {
             return Err(Refusal::held(format!("{} of cycle {begin} is not due", part.word())));
@@ -291,7 +294,7 @@ impl State {
             }
             (SweepPart::Delete, None, Some(freed)) => {
                 self.note_forgotten_gone(id, marked);
-                self.forget_damage(id, &freed.damage);
+                self.record_damage(id, Event::Deleted(&freed.damage));
                 self.note_moved(id);
                 let next = self.next_cycle(id);
                 self.change_sweep(id, |row| {
@@ -361,7 +364,7 @@ impl State {
             row.list = Some(list);
         });
         self.owe_list(id);
-        self.forget_evicted(id);
+        self.record_damage(id, Event::EvictionEnded);
         self.clock.vaults = index;
         self.catalogue_falls_behind(id);
         Ok(Reply::Done)

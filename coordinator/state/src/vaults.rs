@@ -242,6 +242,9 @@ impl State {
     pub(super) fn forget_writer_rows(&mut self, id: VaultId) {
         self.restart_locks(id, None);
         self.examined.remove(&id);
+        self.damage.remove(&id);
+        self.integrity.remove(&id);
+        self.unaccounted.remove(&id);
         self.conditions.remove(&id);
         self.sweeps.remove(&id);
         self.forgotten.retain(|_, row| row.vault != id);

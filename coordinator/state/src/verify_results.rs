@@ -1,10 +1,9 @@
-//! A vault's verify results: the newest result of each level, and the known damage.
+//! A vault's verify results: the newest result of each level, and the points that it found damaged.
 //!
 //! ◆ A less thorough verify says nothing about the errors of an earlier one: a check of all names finds no damage
 //! inside the objects. So an error stays until a verify that is at least as thorough no longer finds it.
 //!
-//! Each lease tells its backup where the damage is, because an index forgets it, and a rebuilt index takes damaged
-//! frames for intact. Only a verify of the whole vault at the level [`Level::All`] removes a span from the list.
+//! The [damage table](crate::damage) says where the damage is.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
@@ -15,16 +14,19 @@ pub use super::rows::VerifyRecord;
 
 use super::State;
 use super::command::{VerifyOutcome, Work};
+use super::conditions::StoreFinding;
+use super::damage::{Event, Reading, Verified};
 use super::entry::Time;
 use super::rows::VerifySummary;
-use super::stores::{Store, StoreTask, Stores};
-use crate::work::VerifyJob;
+use super::scrub::Scrub;
+use super::stores::StoreTask;
+use crate::work::{Completed, VerifyJob};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VerifyHistory {
     /// Verifies of the whole vault, the newest last. One that a later verify covers is dropped, so each level appears at most once.
     pub looks: Vec<VerifyRecord>,
-    /// Damage that no later verify has found repaired.
+    /// The data that no store has intact, according to the damage table.
     pub damage: Damage,
 }
 
@@ -36,6 +38,9 @@ pub(super) struct VerifyFindings<'a> {
     pub(super) findings: u64,
     /// The damage, and whether that list is complete. Entries of log version 1 have none.
     pub(super) damage: Option<(&'a Damage, bool)>,
+    /// The one of several stores that it read.
+    pub(super) store: Option<u16>,
+    pub(super) reading: Option<&'a Reading>,
 }
 
 impl State {
@@ -68,14 +73,10 @@ impl State {
 
     /// When the vault was last read in full. With several stores, the oldest of their times.
     pub fn read_whole_at(&self, id: VaultId) -> Option<Time> {
-        if let Some(row) = self.stores.get(&id).filter(|row| !row.is_alone()) {
-            let staying = row.stores.values().filter(|store| store.stays());
-            let read: Option<Vec<Time>> = staying.map(Store::read_at).collect();
-            return read?.into_iter().min();
-        }
-        let looks = self.looks(id);
-        let newest = looks.iter().rev().find(|look| look.level.reads());
-        newest.map(|look| look.verified.at)
+        self.stores_of(id)
+            .into_iter()
+            .map(|(number, _)| self.store_read_at(id, number))
+            .min()?
     }
 
     /// When the whole vault was last verified, at any level. With several stores, the oldest of their times.
@@ -125,7 +126,16 @@ impl State {
             self.clear_harm(vault, point, said.harmed);
         }
         let is_new = match said.damage {
-            Some((damage, is_all)) => self.note_damage(vault, damage, is_all && saw_all && point.is_none()),
+            Some((found, is_all)) => {
+                let verified = Verified {
+                    store: said.store,
+                    began: session,
+                    found,
+                    is_all: is_all && saw_all && point.is_none(),
+                    reading: said.reading,
+                };
+                self.record_damage(vault, Event::Verified(verified))
+            }
             None => false,
         };
         if is_new || !said.harmed.is_empty() {
@@ -146,7 +156,7 @@ impl State {
         let verified = VerifySummary {
             at: self.clock.now,
             job: id,
-            findings,
+            findings: harmful(findings, said.reading),
         };
         // Entries of log version 1 create no row, because coordinators of that version have no such table.
         if said.damage.is_some() || self.examined.contains(&vault) {
@@ -169,6 +179,7 @@ impl State {
         (id, session): (JobId, SessionId),
         (vault, number, task): (VaultId, u16, StoreTask),
         found: &VerifyOutcome,
+        reading: Option<&Reading>,
     ) {
         let level = match task {
             StoreTask::Verify(level) => Some(level),
@@ -176,17 +187,31 @@ impl State {
         };
         let now = self.clock.now;
         let findings = found.findings;
-        let has_others = |row: &Stores| row.others(number).next().is_some();
-        if !self.stores.get(&vault).is_some_and(has_others) {
+        let verified = |is_all| {
+            Event::Verified(Verified {
+                store: Some(number),
+                began: session,
+                found: &found.damage,
+                is_all,
+                reading,
+            })
+        };
+        if self.has_damage_tables() && self.store(vault, number).is_err() {
+            // The store was removed meanwhile, so its damage is not the vault's.
+            return self.change_job(id, |job| job.findings = findings);
+        }
+        if !self.has_other_store(vault, number) {
             let said = VerifyFindings {
                 harmed: &found.harmed,
                 is_all: found.is_all,
                 findings,
                 damage: Some((&found.damage, found.damage_is_all)),
+                store: Some(number),
+                reading,
             };
             if let Some(level) = level {
                 self.take_findings(index, (id, session), (vault, None, level), &said);
-            } else if self.note_damage(vault, &found.damage, false) || !found.harmed.is_empty() {
+            } else if self.record_damage(vault, verified(false)) || !found.harmed.is_empty() {
                 self.note_findings(index, vault, &found.harmed);
             }
             return;
@@ -198,82 +223,122 @@ impl State {
         // ◆ Readers may have reported damage in packs that an earlier attempt had found intact.
         let attempt = self.jobs.get(&id).and_then(|job| job.attempts.last());
         let is_resumed = attempt.is_some_and(|attempt| attempt.session != session);
+        let reads_all = level == Some(Level::All);
+        if reading.is_some() && reads_all && found.is_all {
+            self.clear_harm_in(vault, number, session, &found.harmed);
+        }
+        self.report_damage(vault, verified(found.damage_is_all && reads_all && !is_resumed));
         self.change_store(vault, number, |store| {
             store.unread = None;
             let Some(level) = level else {
                 store.tested = Some(now);
                 return;
             };
-            if found.damage_is_all && level == Level::All && !is_resumed {
-                store.damage = found.damage.clone();
-            }
+
             store.looks.retain(|before| !level.covers(before.level));
             let verified = VerifySummary {
                 at: now,
                 job: id,
-                findings,
+                findings: harmful(findings, reading),
             };
             store.looks.push(VerifyRecord { level, verified });
         });
-        if findings > 0 {
+        if let Some(reading) = reading {
+            self.mark_if_lost(vault, number, found, reading);
+        }
+        // Only a resync brings objects other than packs.
+        let needs_resync = found.damage.is_empty() && harmful(findings, reading) > 0;
+        if needs_resync || findings > 0 && !self.has_damage_tables() {
             // Another store is trusted, so this is never refused.
             let why = "a verify found that something is wrong there";
             let _ = self.doubt_store(vault, number, why, &found.damage);
         }
     }
 
+    /// Clears the damage flag of the points that a full verify has found intact in one of several stores.
+    fn clear_harm_in(&mut self, id: VaultId, number: u16, began: SessionId, harmed_there: &[PointId]) {
+        // ◆ The verify has not seen a point that the store lacks, or lacked when it began.
+        let is_current = self
+            .store(id, number)
+            .is_ok_and(|(_, store)| store.stands_since() < began.0)
+            && self.vaults.get(&id).is_some_and(|row| row.findings < began.0);
+        let flagged = self.views.harmed_in.get(&id).into_iter().flatten().copied();
+        let unseen = flagged.filter(|point| !is_current || !self.restores(id, number, *point));
+        let still_harmed = Vec::from_iter(unseen.chain(harmed_there.iter().copied()));
+        self.clear_harm(id, None, &still_harmed);
+    }
+
+    /// ◆ Flags the points that no store can restore, so that retention keeps an intact one instead.
+    fn mark_if_lost(&mut self, id: VaultId, number: u16, found: &VerifyOutcome, reading: &Reading) {
+        let (health, objects) = (self.health(id), &reading.missing_objects | &reading.corrupt_objects);
+        let unflagged = Vec::from_iter(
+            found
+                .harmed
+                .iter()
+                .copied()
+                .filter(|point| self.points.get(point).is_some_and(|row| !row.harmed)),
+        );
+        if unflagged.is_empty()
+            || health.lost.intersection(&found.damage).is_empty() && health.lost_objects.is_disjoint(&objects)
+        {
+            return;
+        }
+        if health.lost.covers(&found.damage) && health.lost_objects.is_superset(&objects) {
+            self.note_findings(self.clock.applied, id, &unflagged);
+            return;
+        }
+        // Another store may have a part of it. The verify of a point reads from all stores.
+        for point in unflagged {
+            let why = format!("point {point} may need data that no store has intact");
+            let _ = self.note_store(id, number, &StoreFinding::Suspicion(why, Some(point)));
+        }
+    }
+
+    /// Records what the verify of a whole store has read. Call this before its findings are applied.
+    pub(super) fn note_read(&mut self, done: &Completed<'_>, number: u16, level: Level, bytes: u64) {
+        let (id, began, reading) = (
+            done.vault,
+            self.first_session(done.job, done.session),
+            done.outcome.reading(),
+        );
+        if !self.store_numbers(id).contains(&number) {
+            return;
+        }
+        let share = self.scrub_share(id, number, done.started);
+        self.change_store_integrity(id, number, |store| {
+            store.reread_after = store.reread_after.filter(|index| *index > began.0 || !level.resolves());
+            if level.reads() {
+                store.scrub = Scrub::restarted(done.started);
+            } else if reading.is_some_and(|reading| reading.is_scrubbed) {
+                store.scrub = store.scrub.after(share, bytes);
+            } else {
+                store.scrub.until.get_or_insert(Time(share.from_ms));
+            }
+        });
+        let Some(reading) = reading else { return };
+        let (_, known) = self.damage_table(id).to_read(number);
+        let misses_more = !reading.missing_objects.is_subset(&known);
+        if misses_more && number == self.main_store(id) {
+            self.note_rollback(id);
+        }
+        // Only a verify of all recipes rebuilds derived objects.
+        if !level.resolves() && (misses_more || !reading.corrupt_objects.is_subset(&known)) {
+            self.request_reread(id, number);
+        }
+    }
+
     /// Makes the last remaining store's verify results those of the vault.
-    pub(super) fn take_last_store(&mut self, id: VaultId, looks: Vec<VerifyRecord>, damage: &Damage) {
+    pub(super) fn take_last_store(&mut self, id: VaultId, looks: Vec<VerifyRecord>) {
         let newest = looks.last().map(|look| look.verified);
         self.vaults.change(&id, |vault| vault.verified = newest);
         self.change_examined(id, |row| row.looks = looks);
-        self.lose(id, damage);
+        // A replica's interval does not apply to an only store, so the default scrub does.
+        let number = self.main_store(id);
+        let is_turned_off = self.store(id, number).is_ok_and(|(_, store)| store.read_every == 0);
+        self.change_store_integrity(id, number, |store| store.has_own_interval = is_turned_off);
     }
 
-    /// Records damage that no store can repair.
-    pub(super) fn lose(&mut self, id: VaultId, damage: &Damage) {
-        if self.note_damage(id, damage, false) {
-            self.note_findings(self.clock.applied, id, &[]);
-        }
-    }
-
-    /// Saves where damage was found. If it `is_all`, this replaces what was known. Returns whether some of it is new,
-    /// because sessions may have relied on it.
-    pub(super) fn note_damage(&mut self, vault: VaultId, found: &Damage, is_all: bool) -> bool {
-        let before = self.known_damage(vault);
-        let now: Damage = match is_all {
-            // ◆ Evicted packs stay intact until the worker deletes them, so a verify must not clear them.
-            true => found
-                .spans()
-                .iter()
-                .chain(self.evicted(vault).spans())
-                .copied()
-                .collect(),
-            false => before.with(found),
-        };
-        let is_new = !before.covers(&now);
-        if now != before {
-            self.change_examined(vault, |row| row.damage = now);
-            // This makes the owners of index slots fetch the damage again.
-            self.clock.vaults = self.clock.applied;
-            self.catalogue_falls_behind(vault);
-        }
-        is_new
-    }
-
-    /// Drops the damage in deleted packs. ◆ Only spans that exactly match those the worker received are dropped: others may have grown since.
-    pub(super) fn forget_damage(&mut self, vault: VaultId, gone: &Damage) {
-        let known = self.known_damage(vault);
-        let left = known.spans().iter().filter(|span| !gone.spans().contains(span));
-        let left: Damage = left.copied().collect();
-        if left != known {
-            self.change_examined(vault, |row| row.damage = left);
-            self.clock.vaults = self.clock.applied;
-            self.catalogue_falls_behind(vault);
-        }
-    }
-
-    fn change_examined(&mut self, vault: VaultId, change: impl FnOnce(&mut VerifyHistory)) {
+    pub(super) fn change_examined(&mut self, vault: VaultId, change: impl FnOnce(&mut VerifyHistory)) {
         let mut row = self.examined.get(&vault).cloned().unwrap_or_default();
         change(&mut row);
         self.examined.insert(vault, row);
@@ -293,4 +358,9 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// The findings that change the verdict. Those that affect no point only warn.
+fn harmful(findings: u64, reading: Option<&Reading>) -> u64 {
+    findings.saturating_sub(reading.map_or(0, |reading| reading.harmless))
 }

@@ -247,6 +247,16 @@ impl Encoder {
         self.write(state, RowSelector::Examined(self.vault));
         self.write(state, RowSelector::Sweep(self.vault));
         self.write(state, RowSelector::Stores(self.vault));
+        self.write(state, RowSelector::Damage(self.vault));
+        self.write(state, RowSelector::Unaccounted(self.vault));
+        // ◆ The next owner may find these points.
+        let missing = state.unaccounted(self.vault).into_iter().flat_map(|row| &row.points);
+        self.held.extend(missing.filter_map(|missing| {
+            Some(HeldPoint {
+                point: missing.point,
+                reason: missing.held.as_deref()?.into(),
+            })
+        }));
         self.write(state, RowSelector::Keys(self.vault));
         self.write(state, RowSelector::Locks(self.vault));
         self.write(state, RowSelector::Quota(self.vault));

@@ -115,6 +115,16 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
         } else {
             state.read_alone_every(id)
         }),
+        scrubs: super::integrity::scrubs(state, id),
+        unaccounted: super::integrity::unaccounted(state, id)
+            .map(|(what, _)| format!("the store {what}"))
+            .unwrap_or_default(),
+        missing_points: state
+            .unaccounted(id)
+            .into_iter()
+            .flat_map(|row| &row.points)
+            .map(|missing| missing.point.to_string())
+            .collect(),
         least: stores_row.map_or(0, |row| row.least.into()),
         turning: stores_row
             .into_iter()

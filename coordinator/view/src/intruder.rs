@@ -252,7 +252,13 @@ pub(crate) fn protection_warnings(state: &State, (name, vault): (&str, VaultId))
     let rule = state.protections(vault).and_then(|row| row.inherited_delay).map(|delay| {
         format!("Vault {name} keeps its two-person rule, so removing its points needs a delay of {}. For details, run: tresor approval list", span_text(delay))
     });
-    locks.map(|(why, cure)| format!("{why}. {cure}")).chain(rule).collect()
+    let missed = crate::integrity::unaccounted(state, vault)
+        .map(|(what, cure)| (format!("The store of vault {name} {what}"), cure));
+    locks
+        .chain(missed)
+        .map(|(why, cure)| format!("{why}. {cure}"))
+        .chain(rule)
+        .collect()
 }
 
 /// A problem for `status`. If it is not urgent, only the digest sends it.

@@ -41,6 +41,7 @@ pub mod foreign_hosts;
 #[doc(hidden)]
 pub mod growth;
 mod halted_run;
+mod integrity;
 pub mod intruder;
 pub mod keys;
 pub mod limits;

@@ -134,9 +134,9 @@ pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> 
         behind_bytes: behind.bytes,
         behind_since: time_text(behind.since),
         away_since: time_text(store.away),
-        read_at: time_text(store.read_at()),
+        read_at: time_text(state.store_read_at(vault, number)),
         job: job.map_or(0, |job| job.0),
-        read_every: span_text(store.read_every),
+        read_every: span_text(state.replica_read_every(vault, number)),
         error: failing
             .map(|failing| failing.newest.failure.message.as_str())
             .or(fault_of(state, vault, number).map(|(.., why)| why))

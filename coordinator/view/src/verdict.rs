@@ -53,6 +53,10 @@ pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
             };
             let why = why.replacen(&format!("store {url}: "), "", 1);
             (Some(since), format!("{what}: {}", shown(&why)), cure.to_owned())
+        } else if let Some((what, cure)) =
+            crate::integrity::unaccounted(state, id).filter(|_| store == state.main_store(id))
+        {
+            (None, what, cure)
         } else if let Some(suspicion) = known?.suspicions.first() {
             let what = format!("may have lost data: {}", shown(&suspicion.why));
             let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");

@@ -53,6 +53,8 @@ use tresor_vocabulary::failure::Kind;
 pub use copies::{AttemptPlacement, Copies, KnownPacks, Member, PackDamage, PackRun, WriterOutput};
 pub(crate) use damage_reports::DamageReports;
 pub use file::FileBackend;
+#[doc(hidden)]
+pub use file::page_cache::uncached;
 pub use flight::{Bounded, FlightBounds};
 pub use memory::Memory;
 pub use metered::{Counters, Lifecycle, Metered, RequestTimes, Traffic};

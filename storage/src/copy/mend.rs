@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tresor_vocabulary::ids::VaultId;
 
 use super::{CopyOutcome, ObjectToCopy, SourceLookup, Sources};
-use crate::backend::{Backend, BackendError};
+use crate::backend::{Backend, BackendError, uncached};
 use crate::bounds::PACK_MAX;
-use crate::error::{ErrorContext, Result};
+use crate::error::{ErrorContext, FormatError, Result};
 use crate::ids::PackId;
 use crate::pack::{PackShape, TRAILER};
 use crate::seal::{FrameHeader, FrameKind, OBJECT_HEADER};
@@ -39,7 +39,7 @@ pub async fn mend_object(
 
 impl Sources<'_> {
     pub(super) async fn mend(&self, to: &dyn Backend, wanted: &ObjectToCopy) -> Result<CopyOutcome> {
-        let there = match wanted.read_from(to).await {
+        let there = match uncached(wanted.read_from(to)).await {
             Ok(bytes) => Some(bytes),
             Err(BackendError::NotFound(..)) => None,
             // An oversized or unreadable object is not a usable copy.
@@ -72,7 +72,15 @@ impl Sources<'_> {
         let put = to.overwrite(&wanted.name, std::slice::from_ref(&whole)).await;
         put.doing(|| format!("repair {}", wanted.name))?;
         tracing::info!(object = wanted.name, "replaced damaged data");
-        wanted.read_back(to, &whole).await
+        drop(there);
+        // ◆ This store has damaged an object before, so the repair counts only once all of it has come back.
+        let stored = uncached(wanted.read_from(to))
+            .await
+            .doing(|| format!("read back {}", wanted.name))?;
+        match stored == whole {
+            true => Ok(CopyOutcome::Put(whole.len() as u64)),
+            false => Err(FormatError::Checksum("object as the store gives it back")).doing(|| wanted.doing()),
+        }
     }
 }
 

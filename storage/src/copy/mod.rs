@@ -31,7 +31,7 @@ use crate::ids::PackId;
 use crate::manifest;
 use crate::pack::{PackShape, TRAILER, Trailer};
 use crate::tasks::finished;
-use crate::vault::names;
+use crate::vault::{Vault, names};
 use crate::verify::small;
 
 pub use compare::{MissingObjects, StoreDiff, compare};
@@ -51,6 +51,17 @@ pub struct Sources<'a> {
     pub vault: VaultId,
     /// The source stores, nearest first.
     pub stores: &'a [Arc<dyn Backend>],
+}
+
+tokio::task_local! {
+    // `Sources` is a released type that callers build, so it can get no further field.
+    static REPORTING_VAULT: Arc<Vault>;
+}
+
+/// Runs `copies` so that `vault` collects the corrupt packs that they skip in their sources.
+#[doc(hidden)]
+pub fn reporting_sources<F: Future>(vault: Arc<Vault>, copies: F) -> impl Future<Output = F::Output> {
+    REPORTING_VAULT.scope(vault, copies)
 }
 
 /// The outcome of copying one object.
@@ -156,19 +167,26 @@ impl Sources<'_> {
 
     async fn read(&self, wanted: &ObjectToCopy) -> Result<SourceLookup> {
         let (mut silent, mut damaged) = (None, None::<Vec<Bytes>>);
+        let mut skipped = Vec::new();
         for store in self.stores {
             match wanted.read_from(store.as_ref()).await {
                 Ok(bytes) => match wanted.check(&bytes).await {
-                    Ok(()) => return Ok(SourceLookup::Whole(bytes)),
+                    Ok(()) => {
+                        drop(damaged);
+                        Box::pin(wanted.report_in(&skipped)).await;
+                        return Ok(SourceLookup::Whole(bytes));
+                    }
                     Err(error) if error.kind() == Kind::Unsupported => return Err(error).doing(|| wanted.doing()),
                     Err(error) => {
                         tracing::warn!(object = wanted.name, error = chain(&error), "not copying damaged data");
                         damaged.get_or_insert_default().push(bytes);
+                        skipped.push(store);
                     }
                 },
                 Err(BackendError::NotFound(..)) => {}
                 Err(error) if error.kind() == Kind::Corrupt => {
                     damaged.get_or_insert_default();
+                    skipped.push(store);
                 }
                 Err(error) => silent = Some(error),
             }
@@ -192,6 +210,15 @@ impl ObjectToCopy {
 
     fn pack(&self) -> Option<PackId> {
         names::parse_pack(&self.name)
+    }
+
+    /// Reads a pack again through the vault, which records it if it is still corrupt.
+    async fn report_in(&self, stores: &[&Arc<dyn Backend>]) {
+        if let (Some(pack), Ok(vault)) = (self.pack(), REPORTING_VAULT.try_with(Arc::clone)) {
+            for store in stores {
+                let _ = vault.in_store(Arc::clone(store)).check_pack(pack).await;
+            }
+        }
     }
 
     fn length_max(&self) -> usize {

@@ -120,7 +120,10 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
 async fn list(from: &dyn Backend) -> Result<BTreeMap<&'static str, Vec<(String, u64)>>> {
     let mut all = BTreeMap::new();
     for (folder, _) in FOLDERS.into_iter().rev() {
-        all.insert(folder, list_folder(from, folder).await?);
+        // ◆ One listing may omit names.
+        let mut listed = BTreeMap::from_iter(list_folder(from, folder).await?);
+        listed.extend(list_folder(from, folder).await?);
+        all.insert(folder, Vec::from_iter(listed));
     }
     Ok(all)
 }

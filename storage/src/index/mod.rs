@@ -18,6 +18,8 @@ pub mod rebuild;
 pub mod rocks;
 pub(crate) mod runs;
 pub mod segment;
+#[doc(hidden)]
+pub mod segment_repair;
 pub mod slot;
 
 pub use entry::{Entry, RebuiltEntry};

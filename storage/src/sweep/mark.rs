@@ -292,11 +292,19 @@ impl Marker {
                 true => self.index.locate(&ids).await?,
                 false => vec![None; ids.len()],
             };
-            for ((_, lost), found) in batch.iter().zip(found) {
-                let copy = match found {
+            for ((id, lost), found) in batch.iter().zip(found) {
+                let mut copy = match found {
                     Some(found) => self.usable(*lost, found).await?,
                     None => None,
                 };
+                // ◆ Readers also find the copies that the index does not know.
+                if copy.is_none() && holds(Rule::Damage) {
+                    for duplicate in self.reader.duplicates(*id).await? {
+                        if copy.is_none() && duplicate != *lost {
+                            copy = self.usable(*lost, duplicate).await?;
+                        }
+                    }
+                }
                 copies.push(copy);
             }
         }

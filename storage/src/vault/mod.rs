@@ -4,6 +4,7 @@ mod cache;
 pub mod claim;
 mod context;
 pub mod create;
+mod duplicates;
 pub mod header;
 pub(crate) mod listing;
 pub mod names;
@@ -11,6 +12,8 @@ pub mod naming;
 mod parent;
 mod reader;
 pub mod revisions;
+#[doc(hidden)]
+pub mod spares;
 #[cfg(test)]
 pub(crate) mod test_store;
 mod uploads;

@@ -34,9 +34,13 @@ pub const CYCLES: &str = "cycles/";
 #[doc(hidden)]
 pub const REPORTS: &str = "reports/";
 
+/// Folder of the spare copies of header and keys.
+#[doc(hidden)]
+pub const SPARES: &str = "spares/";
+
 /// ◆ Every name that [`is_known`] accepts begins with one of these. A divided lock round lists nothing else.
-pub(crate) const KNOWN_PREFIXES: [&str; 11] = [
-    HEADER, KEYS, CLUSTER, CATALOGUE, LISTS, POINTS, MOVED, INDEX, PACKS, SLOTS, CYCLES,
+pub(crate) const KNOWN_PREFIXES: [&str; 12] = [
+    HEADER, KEYS, CLUSTER, CATALOGUE, LISTS, POINTS, MOVED, INDEX, PACKS, SLOTS, CYCLES, SPARES,
 ];
 
 /// Whether this is a valid name for an object of a vault.
@@ -48,6 +52,7 @@ pub fn is_known(name: &str) -> bool {
         || parse_point(name).is_some()
         || parse_key_revision(name).is_some()
         || parse_claim(name).is_some()
+        || parse_spare(name).is_some()
         || parse_list(name).is_some()
         || parse_list_part(name).is_some()
         || parse_moved(name).is_some()
@@ -134,6 +139,16 @@ pub fn key_revision(revision: u32, writer: Writer) -> String {
 pub fn parse_key_revision(name: &str) -> Option<(u32, Writer)> {
     let (revision, writer) = name.strip_prefix(KEYS)?.strip_suffix(".pb")?.split_once('-')?;
     Some((unhex::<4>(revision).map(u32::from_be_bytes)?, writer.parse().ok()?))
+}
+
+/// `spares/<revision>-<writer>.pb`, for the name of a key revision.
+pub(crate) fn spare(revision: &str) -> String {
+    revision.replacen(KEYS, SPARES, 1)
+}
+
+/// The number and the writer of a spare's key revision.
+pub(crate) fn parse_spare(name: &str) -> Option<(u32, Writer)> {
+    parse_key_revision(&format!("{KEYS}{}", name.strip_prefix(SPARES)?))
 }
 
 /// `cluster/<n>-<cluster>`.

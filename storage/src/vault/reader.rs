@@ -1,18 +1,20 @@
 //! Reads pieces of a vault by their hints. If a pack was garbage collected, follows the redirects in `moved/`, and then asks the index.
+//! Its last resort is a search of the store for duplicates.
 
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::{join_all, try_join};
+use futures::future::{BoxFuture, join_all, try_join};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
 use super::cache::Cache;
 use super::context::Vault;
+use super::duplicates::{Duplicates, is_of_object};
 use crate::backend::Backend;
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, READ_REQUEST_MAX, RECIPE_NODE_MAX};
 use crate::buffers::Pool;
@@ -48,10 +50,13 @@ pub struct VaultReader {
     frames: Cache<(PackId, u32), Arc<Pieces>>,
     buffers: Arc<Pool<Vec<u8>>>,
     keys: Cache<PackId, Arc<PackKeys>>,
+    duplicates: Arc<Duplicates>,
+    /// Packs whose lost pieces a duplicate has replaced.
+    replaced: Mutex<BTreeSet<PackId>>,
 }
 
 impl VaultReader {
-    /// Creates a reader. Without an index, it uses only hints and `moved/`.
+    /// Creates a reader. Without an index, it uses only the store.
     pub fn new(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>) -> Self {
         Self::with_room(vault, index, FRAMES_KEPT_BYTES)
     }
@@ -66,13 +71,18 @@ impl VaultReader {
             frames: Cache::new(frames.max(FRAMES_KEPT_BYTES)),
             buffers: Pool::new(FRAME_BUFFER, FRAME_BUFFERS),
             keys: Cache::new(PACK_KEYS_KEPT),
+            duplicates: Arc::new(Duplicates::new()),
+            replaced: Mutex::default(),
         }
     }
 
     /// Another reader of the same vault, with its own frame cache of `frames` bytes.
     #[must_use]
     pub fn another_with_room(&self, frames: usize) -> Self {
-        Self::with_room(Arc::clone(&self.vault), self.index.clone(), frames).led_by(Arc::clone(&self.moves))
+        Self {
+            duplicates: Arc::clone(&self.duplicates),
+            ..Self::with_room(Arc::clone(&self.vault), self.index.clone(), frames).led_by(Arc::clone(&self.moves))
+        }
     }
 
     /// Shares an existing cache of moved pieces' locations.
@@ -241,13 +251,53 @@ impl VaultReader {
             at = next;
         }
         let other = if may_find { self.find(id).await? } else { None };
-        match other.filter(|other| !tried.contains(other)) {
-            Some(other) => self
-                .piece_at(kind, id, other)
-                .await
-                .map_err(|error| weightier(error, lost)),
-            None => Err(lost),
+        if let Some(other) = other.filter(|other| tried.insert(*other)) {
+            match self.piece_at(kind, id, other).await {
+                Err(error) => lost = weightier(error, lost),
+                read => return read,
+            }
         }
+        if !may_find || !lost.is_lost() {
+            return Err(lost);
+        }
+        let duplicate = self.duplicate(kind, id, at, &|other| !tried.contains(other)).await?;
+        duplicate.map(|(_, piece)| piece).ok_or(lost)
+    }
+
+    /// The locations of a piece according to the store's index segments and footers.
+    pub(crate) fn duplicates(&self, id: ChunkId) -> BoxFuture<'_, Result<Vec<Location>>> {
+        Box::pin(self.duplicates.of(&self.vault, id))
+    }
+
+    /// Reads a usable duplicate of the piece that is `lost` at a location.
+    pub(crate) async fn duplicate(
+        &self,
+        kind: FrameKind,
+        id: ChunkId,
+        lost: Location,
+        is_usable: &(dyn Fn(&Location) -> bool + Sync),
+    ) -> Result<Option<(Location, Bytes)>> {
+        for at in self.duplicates(id).await? {
+            if at == lost || !is_usable(&at) {
+                continue;
+            }
+            match self.piece_at(kind, id, at).await {
+                Ok(piece) => {
+                    self.replaced
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(lost.pack);
+                    return Ok(Some((at, piece)));
+                }
+                Err(error) if is_of_object(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn replaced_packs(&self) -> BTreeSet<PackId> {
+        self.replaced.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Looks a piece up in the index. ◆ Fails if the index may answer later. Until then, the piece must not count as lost.

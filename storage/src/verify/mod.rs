@@ -22,6 +22,7 @@
 //!
 //! Read `finding`, `names`, `examine` (pure), then `scan`, `recipes`, `marks`. `screening` divides the verify of a large vault.
 
+mod confirm;
 mod examine;
 mod finding;
 mod lengths;
@@ -31,31 +32,36 @@ mod progress;
 mod recipes;
 mod scan;
 mod screening;
+mod scrub;
 pub(crate) mod small;
+mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+use tresor_vocabulary::ids::{ItemId, PointId};
 
-use crate::backend::Backend;
-use crate::batches::Divider;
+use crate::backend::uncached;
 use crate::error::Result;
 use crate::ids::PackId;
-use crate::index::ChunkIndex;
 use crate::keys::KeyError;
 use crate::survey::archived_among;
-use crate::vault::{Vault, names as object_names};
+use crate::vault::names as object_names;
 
 pub use finding::{DamageSite, FINDINGS_MAX, Finding, FindingKind};
 pub use marks::{LOST_MAX, Marks, plan_marks};
 pub use progress::{Phase, Progress, ProgressSnapshot};
 
+#[doc(hidden)]
+pub use confirm::{ObjectState, read_object, run_confirmed};
 use recipes::{RecipeWalkResult, Walk};
 use scan::Scan;
 #[doc(hidden)]
 pub use screening::run_batch;
+#[doc(hidden)]
+pub use scrub::ScrubShare;
+pub use target::Target;
 
 #[doc(hidden)]
 pub use crate::released::verify::*;
@@ -88,114 +94,6 @@ pub struct Options {
     pub manifests: BTreeMap<PointId, [u8; 32]>,
     /// The store is a replica that copy jobs fill. They copy only needed data, so it lacks packs of interrupted sessions.
     pub is_copy: bool,
-}
-
-/// The vault to verify, with its keys and index if available.
-#[derive(Clone)]
-pub struct Target {
-    backend: Arc<dyn Backend>,
-    id: VaultId,
-    vault: Option<Arc<Vault>>,
-    index: Option<Arc<dyn ChunkIndex>>,
-    archived: BTreeSet<PackId>,
-    /// The verify looks for archived packs itself. True if there is a reason to probe all of them.
-    archive_probe: Option<bool>,
-    checks_roots: bool,
-    /// Selects the packs that every level reads.
-    is_suspect: Option<Arc<dyn Fn(PackId) -> bool + Send + Sync>>,
-    divider: Option<Divider>,
-    /// The URL of the store, if the verify records its progress and continues from that of an earlier attempt.
-    resumes_in: Option<String>,
-}
-
-impl Target {
-    /// A vault without its keys.
-    pub fn keyless(backend: Arc<dyn Backend>, id: VaultId) -> Self {
-        Self {
-            backend,
-            id,
-            vault: None,
-            index: None,
-            archived: BTreeSet::new(),
-            archive_probe: None,
-            checks_roots: false,
-            is_suspect: None,
-            divider: None,
-            resumes_in: None,
-        }
-    }
-
-    /// An open vault. The optional index finds pieces that are no longer where recipes say. So data that was stored again also repairs older points.
-    pub fn opened(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>) -> Self {
-        Self {
-            backend: Arc::clone(&vault.backend),
-            id: vault.id,
-            vault: Some(vault.for_verify()),
-            index,
-            archived: BTreeSet::new(),
-            archive_probe: None,
-            checks_roots: false,
-            is_suspect: None,
-            divider: None,
-            resumes_in: None,
-        }
-    }
-
-    /// Sets the packs that are listed but archived, and so unreadable ([`crate::survey::archived`]). They count as missing.
-    #[must_use]
-    pub fn with_archived(self, archived: BTreeSet<PackId>) -> Self {
-        Self { archived, ..self }
-    }
-
-    /// Finds the archived packs as [`crate::survey::archived`] does, but without a second listing.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_archive_probe(self, is_suspected: bool) -> Self {
-        Self {
-            archive_probe: Some(is_suspected),
-            ..self
-        }
-    }
-
-    /// Also checks that the packs with each point's recipe roots exist. This needs keys, and reads every manifest.
-    ///
-    /// If a session's packs vanish together with its index segments, no name shows a gap. A missing root does, and the verify
-    /// then resolves all recipes. The root alone proves no loss, because a later backup may have stored it again.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_root_check(self) -> Self {
-        Self {
-            checks_roots: true,
-            ..self
-        }
-    }
-
-    /// Checks the checksums of the selected packs, even at a level that reads no chunks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_suspect_packs(self, is_suspect: impl Fn(PackId) -> bool + Send + Sync + 'static) -> Self {
-        Self {
-            is_suspect: Some(Arc::new(is_suspect)),
-            ..self
-        }
-    }
-
-    /// Lets other workers help with a large vault, as one step of another job.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_divider(self, divider: Option<Divider>) -> Self {
-        Self { divider, ..self }
-    }
-
-    /// Records the progress of a divided verify. ◆ All attempts of the job must have the same level.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn resumable(self, store_url: &str) -> Self {
-        Self {
-            resumes_in: Some(store_url.to_owned()),
-            ..self
-        }
-    }
 }
 
 /// Counts of the objects and bytes that a verify checked.
@@ -236,6 +134,12 @@ pub struct Report {
     pub is_complete: bool,
     /// Damage to record in the index.
     pub marks: Marks,
+    /// The watched packs whose damage `marks` has completely. Each was read, or garbage collection has deleted it and no recipe needs it.
+    #[doc(hidden)]
+    pub examined: BTreeSet<PackId>,
+    /// Packs in which recipes expect pieces that only duplicates have.
+    #[doc(hidden)]
+    pub replaced: BTreeSet<PackId>,
 }
 
 impl Report {
@@ -286,7 +190,7 @@ pub async fn run(target: &Target, level: Level, options: &Options, progress: &Pr
         options: &'a Options,
         progress: &'a Progress,
     ) -> BoxFuture<'a, Result<Report>> {
-        Box::pin(run_all_phases(target, level, options, progress))
+        Box::pin(uncached(run_all_phases(target, level, options, progress)))
     }
     boxed(target, level, options, progress).await
 }
@@ -352,11 +256,8 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
             .filter(|(pack, _)| !scan.names.screened.has_pack(*pack))
             .collect();
         scan.check_packs(rest, level).await?;
-    } else if let Some(is_suspect) = &target.is_suspect
-        && !progress.is_stopped()
-    {
-        let suspects = scan.names.packs().filter(|(pack, _)| is_suspect(*pack)).collect();
-        scan.check_packs(suspects, Level::Checks).await?;
+    } else if !progress.is_stopped() {
+        read_selected(&mut scan).await?;
     }
     let checks_roots = target.checks_roots && options.scope == Scope::Vault;
     let resolves_now = match level.resolves() {
@@ -375,6 +276,45 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
         is_walked = true;
     }
     finish(scan, level, &references, is_walked).await
+}
+
+/// Reads the scrub's share and the suspect packs.
+async fn read_selected(scan: &mut Scan<'_>) -> Result<()> {
+    let target = scan.target;
+    if let Some(share) = target.scrub {
+        let mut small = Vec::from_iter(scan.names.small().clone());
+        small.retain(|(name, _)| share.has_object(name));
+        scan.check_small(small, Level::Checks).await?;
+        let packs = scan
+            .names
+            .packs()
+            .filter(|(pack, _)| share.has_pack(*pack) && !target.suspects(*pack))
+            .collect();
+        scan.check_packs(packs, Level::Checks).await?;
+    }
+    if target.is_suspect.is_some() {
+        // ◆ A frame with a correct checksum may still have the wrong contents.
+        let has_data_keys = target.vault.as_ref().is_some_and(|vault| vault.keyring.cut.is_some());
+        let suspects = scan.names.packs().filter(|(pack, _)| target.suspects(*pack)).collect();
+        scan.check_packs(suspects, if has_data_keys { Level::Contents } else { Level::Checks })
+            .await?;
+    }
+    Ok(())
+}
+
+/// ◆ Only a walk of the recipes shows a wrong reference, or that a point needs a pack which no pack list has.
+fn examined_packs(scan: &Scan<'_>, level: Level) -> BTreeSet<PackId> {
+    let is_examined = |pack: &PackId| match scan.names.pack_length(*pack) {
+        Some(_) => level.reads() || scan.target.suspects(*pack),
+        None => scan.absences.as_ref().is_some_and(|absences| absences.explain(*pack)) && !scan.replaced.contains(pack),
+    };
+    let is_complete = level.resolves() && scan.drafts.dropped() == 0 && !scan.progress.is_stopped();
+    scan.target
+        .watched
+        .iter()
+        .copied()
+        .filter(|pack| is_complete && is_examined(pack))
+        .collect()
 }
 
 async fn archived_packs(target: &Target, names: &names::Names) -> BTreeSet<PackId> {
@@ -559,11 +499,12 @@ fn take(
     scan.checked.chunks += found.chunks;
     if found.moved > 0 {
         scan.notes.push(format!(
-            "{} chunks have other places than recipes say, but the index knows them",
+            "{} chunks have other places than recipes say, because they were stored again",
             found.moved
         ));
     }
     references.extend(found.references);
+    scan.replaced.extend(found.replaced);
 }
 
 async fn finish(
@@ -579,6 +520,7 @@ async fn finish(
         None => BTreeMap::new(),
     };
     let has_keys = scan.target.vault.is_some();
+    let mut examined = examined_packs(&scan, level);
     let mut notes = scan.notes;
     if scan.packs_let_go > 0 {
         notes.push(format!(
@@ -590,6 +532,12 @@ async fn finish(
     let findings_more = scan.drafts.dropped();
     let damage_beyond = scan.drafts.dropped_in();
     let findings = scan.drafts.finish();
+    let unread = findings
+        .iter()
+        .filter(|finding| matches!(finding.kind, FindingKind::Unreadable | FindingKind::Unsupported));
+    for pack in unread.filter_map(|finding| object_names::parse_pack(&finding.object)) {
+        examined.remove(&pack);
+    }
     let mut marks = if has_keys {
         Marks {
             damage_beyond,
@@ -615,6 +563,8 @@ async fn finish(
         is_complete,
         marks,
         findings,
+        examined,
+        replaced: scan.replaced,
     })
 }
 
@@ -622,6 +572,7 @@ async fn finish(
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+    use crate::backend::Backend as _;
     use crate::sweep::test_vault::History;
 
     /// What is found in a vault that has neither header nor key revisions.

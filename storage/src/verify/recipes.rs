@@ -44,8 +44,10 @@ pub(super) struct RecipeWalkResult {
     pub(super) reached: Option<BTreeSet<PackId>>,
     pub(super) disks: u64,
     pub(super) chunks: u64,
-    /// Pieces that are not where the recipe says, but where the index says.
+    /// Pieces that are not where the recipe says, but have a duplicate.
     pub(super) moved: u64,
+    /// The packs in which recipes expect those pieces.
+    pub(super) replaced: BTreeSet<PackId>,
 }
 
 struct Row {
@@ -145,6 +147,7 @@ impl<'a> Walk<'a> {
             self.files(manifest).await?;
             before = now;
         }
+        self.found.replaced = self.reader.replaced_packs();
         Ok(())
     }
 
@@ -297,7 +300,7 @@ impl<'a> Walk<'a> {
         let mut harmed = Vec::new();
         let elsewhere = self.elsewhere(&doubtful).await?;
         for ((reference, fault), moved) in doubtful.into_iter().zip(elsewhere) {
-            if moved {
+            if moved || self.has_duplicate(FrameKind::Data, reference.id, reference.at).await? {
                 self.found.moved += 1;
                 continue;
             }
@@ -466,7 +469,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The damaged spot that contains a recipe node, unless the index has the node elsewhere.
+    /// The damaged spot that contains a recipe node, unless the node has a duplicate.
     async fn known_damage(&mut self, id: ChunkId, at: Location) -> Result<Option<DamageSite>> {
         let Some(spot) = self.damaged.at(at) else {
             return Ok(None);
@@ -475,12 +478,22 @@ impl<'a> Walk<'a> {
             Some(index) => index.locate(&[id]).await?.into_iter().next().flatten(),
             None => None,
         };
-        if found.is_some_and(|other| other != at && self.damaged.at(other).is_none()) {
+        if found.is_some_and(|other| other != at && self.damaged.at(other).is_none())
+            || self.has_duplicate(FrameKind::Recipe, id, at).await?
+        {
             self.found.moved += 1;
             return Ok(None);
         }
         self.refer(id, at);
         Ok(Some(spot))
+    }
+
+    /// Whether a restore with the store alone would find the piece elsewhere.
+    async fn has_duplicate(&self, kind: FrameKind, id: ChunkId, lost: Location) -> Result<bool> {
+        let is_usable = |at: &Location| self.damaged.at(*at).is_none();
+        Ok(Box::pin(self.reader.duplicate(kind, id, lost, &is_usable))
+            .await?
+            .is_some())
     }
 
     fn reach(&mut self, pack: PackId) {

@@ -14,7 +14,7 @@ use super::finding::{DamageSite, Fault, FindingCollector, FindingKind};
 use super::names::{CollectedPacks, IndexedPacks, Names, cut_pack};
 use super::progress::{Phase, Progress};
 use super::{Target, VerifyTotals, small};
-use crate::backend::{Backend, BackendError, ListedObject, salvage_range};
+use crate::backend::{Backend, BackendError, ListedObject, salvage_range, uncached};
 use crate::batches::Divider;
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::error::{Error, FormatError, Result};
@@ -83,6 +83,8 @@ pub(super) struct Scan<'a> {
     pub(super) drafts: FindingCollector,
     pub(super) notes: Vec<String>,
     pub(super) checked: VerifyTotals,
+    /// Packs in which recipes expect pieces that only duplicates have.
+    pub(super) replaced: BTreeSet<PackId>,
     patience: UnreadableStreak,
 }
 
@@ -101,6 +103,7 @@ impl<'a> Scan<'a> {
             drafts: FindingCollector::default(),
             notes: Vec::new(),
             checked: VerifyTotals::default(),
+            replaced: BTreeSet::new(),
             patience: UnreadableStreak::default(),
         }
     }
@@ -462,7 +465,11 @@ impl<'a> Scan<'a> {
     ) -> Result<()> {
         let target = self.target;
         let check = |(pack, length, listed)| async move {
-            (pack, length, check_pack(target, pack, length, depth, listed).await)
+            (
+                pack,
+                length,
+                check_pack_twice(target, pack, length, depth, listed).await,
+            )
         };
         let mut checks = futures::stream::iter(packs).map(check).buffer_unordered(PACKS_AT_ONCE);
         let mut missing = Vec::new();
@@ -569,6 +576,24 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// Reads a pack again before it counts as damaged. One wrong answer is no damage.
+async fn check_pack_twice(
+    target: &Target,
+    pack: PackId,
+    length: u64,
+    depth: Depth,
+    listed: Option<Bytes>,
+) -> Result<Verdict> {
+    let first = check_pack(target, pack, length, depth, listed.clone()).await;
+    match first
+        .as_ref()
+        .map_or_else(Error::is_lost, |verdict| !verdict.faults.is_empty())
+    {
+        true => check_pack(target, pack, length, depth, listed).await,
+        false => first,
+    }
+}
+
 pub(super) async fn check_pack(
     target: &Target,
     pack: PackId,
@@ -597,7 +622,7 @@ async fn read_pack(backend: &dyn Backend, pack: PackId, length: u64) -> Result<B
         .step_by(READ_REQUEST_MAX as usize)
         .map(|start| start..(start + READ_REQUEST_MAX).min(length));
     let mut reads = futures::stream::iter(ranges)
-        .map(|range| salvage_range(backend, name, range))
+        .map(|range| uncached(salvage_range(backend, name, range)))
         .buffered(REQUESTS_OF_PACK);
     let mut bytes = BytesMut::with_capacity(length as usize);
     while let Some(read) = reads.next().await {

@@ -19,6 +19,7 @@ use crate::stored;
 use crate::sweep::{self, Moved};
 use crate::vault::claim::{Claim, ListedClaim};
 use crate::vault::header::Header;
+use crate::vault::spares::Spare;
 use crate::vault::{Vault, names};
 
 /// The maximum length of the objects that are checked here.
@@ -46,6 +47,8 @@ pub(crate) fn check(vault: VaultId, name: &str, bytes: &[u8]) -> Result<(), Form
         check_one_part(vault, ObjectKind::Paper, FrameKind::Paper, None, bytes)?;
         let header = ObjectHeader::parse(bytes)?;
         FormatError::check_same("number of the phase result", &piece, &header.seq)
+    } else if names::parse_spare(name).is_some() {
+        Spare::decode(name, &Bytes::copy_from_slice(bytes)).map(drop)
     } else {
         check_clear(vault, name, bytes)
     }
@@ -149,7 +152,7 @@ pub(super) fn open(vault: &Vault, name: &str, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn open_segment(vault: &Vault, name: &str, bytes: &[u8]) -> Result<Vec<IndexSegmentEntry>> {
+pub(crate) fn open_segment(vault: &Vault, name: &str, bytes: &[u8]) -> Result<Vec<IndexSegmentEntry>> {
     let (header, plain) = open_object(&vault.keyring, ObjectKind::Segment, vault.id, name, bytes)?;
     let entries = segment::decode(&plain.into())?;
     if entries.iter().any(|entry| entry.pack.writer != header.writer) {

@@ -149,3 +149,57 @@ fn long_a_cluster_is_lost_three_times_and_founded_again_from_a_folder_from_its_b
     assert_held(&cluster, &first);
     works_on(&cluster, &bytes);
 }
+
+/// Loses the cluster, and founds it again from the file `backup`.
+fn restore_old_backup(cluster: &mut Cluster) {
+    let (file, key) = (cluster.text("backup"), cluster.text("copy.key"));
+    copy(&cluster.path("c1").join("cluster.key"), Path::new(&key));
+    assert!(cluster.terminate("w1").success());
+    cluster.begin_again(&["restore", &file, "--cluster-key", &key, "--yes"], "d1", 1);
+    moves_over(cluster);
+}
+
+fn cluster_with_a_point() -> (Cluster, String) {
+    let mut cluster = Cluster::start(1);
+    cluster.add_worker("w1");
+    cluster.make_vault();
+    cluster.fill("web", 1, 400_000);
+    let point = backs_up(&cluster, "web");
+    (cluster, point)
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_an_old_cluster_backup_does_not_remove_a_point_that_was_undeleted_since() {
+    let (mut cluster, point) = cluster_with_a_point();
+    backs_up(&cluster, "web");
+    is_catalogued(&cluster);
+    cluster.verb(&["point", "remove", &point]);
+    cluster.verb(&["cluster", "backup", &cluster.text("backup")]);
+    let catalogue_at = || cluster.verb(&["vault", "show", "main"])["catalogue_at"].clone();
+    let before = catalogue_at();
+    cluster.verb(&["point", "undelete", &point]);
+    until("the catalogue has the undeleted point", || {
+        (catalogue_at() != before).then_some(())
+    });
+    restore_old_backup(&mut cluster);
+    assert!(cluster.points().contains(&point));
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_an_old_cluster_backup_does_not_call_a_replaced_store_safe() {
+    let (mut cluster, _) = cluster_with_a_point();
+    cluster.verb(&["cluster", "backup", &cluster.text("backup")]);
+    let successor = format!("file://{}", cluster.text("successor"));
+    cluster.verb(&["vault", "store", "replace", "main", "0", &successor, "--yes"]);
+    until("the old store is marked", || {
+        cluster.path("store/reports/retired").exists().then_some(())
+    });
+    restore_old_backup(&mut cluster);
+    let status = cluster.run(&["status", "--check"], &[]);
+    assert!(
+        status.code != 0 && status.value().to_string().contains(&successor),
+        "{status}"
+    );
+}

@@ -13,6 +13,7 @@ use super::cluster::Cluster;
 use super::lost::{REASON, assert_held, moves_over};
 use super::program::{start_from_now_on, until};
 use super::sweeps::SWEEP;
+use super::watch::files;
 
 /// More than a pack.
 const DISK: usize = 40 << 20;
@@ -410,4 +411,56 @@ fn the_version_before_a_tagged_one_is_the_tag_before_it() {
     assert_eq!(before(), "v0.1.0\n");
     run("git", &["tag", "v0.2.0"]);
     assert_eq!(before(), "v0.1.0\n");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_damage_that_the_fourth_release_has_found_outlives_a_rolling_upgrade() {
+    const VERIFY: [&str; 5] = ["vault", "verify", "main", "--level", "all"];
+    start_from_now_on(Some(&FOURTH.program()));
+    let mut cluster = Cluster::start(3);
+    cluster.add_workers(&["w1", "w2"]);
+    cluster.make_vault();
+    cluster.slots_are_whole();
+    // Each step of the upgrade gets an item whose data are still lost, and whose next backup must store them again.
+    let steps = [cluster.coordinators(), cluster.workers()].concat();
+    let back_up = |cluster: &Cluster, item: &str| cluster.job_is(cluster.begin_backup(item), "done").point;
+    let mut items = Vec::new();
+    cluster.verb(&["vault", "sweep", "main", "--pause"]);
+    for (seed, name) in (1..).zip(&steps) {
+        items.push((name, cluster.fill(name, seed, 400_000), back_up(&cluster, name)));
+    }
+    for pack in files(&cluster.path("store/packs")) {
+        let mut bytes = std::fs::read(&pack).unwrap();
+        bytes[5000] ^= 1;
+        std::fs::write(pack, bytes).unwrap();
+    }
+    assert_eq!(cluster.run(&VERIFY, &[]).code, 3);
+
+    start_from_now_on(None);
+    for (name, bytes, _) in &items {
+        assert!(
+            !cluster.path("store/spares").exists(),
+            "a released worker would not delete a spare"
+        );
+        assert!(cluster.interrupt(name).success());
+        if cluster.workers().contains(name) {
+            cluster.restart_worker(name);
+        } else {
+            cluster.restart(name);
+            cluster.settle();
+            cluster.let_lead(name);
+        }
+        cluster.run(&["vault", "verify", "main", "--level", "names"], &[]);
+        assert_eq!(cluster.run(&["status", "--check"], &[]).code, 3, "after {name}");
+        cluster.assert_restores(&back_up(&cluster, name), "w2", bytes);
+    }
+
+    cluster.run(&VERIFY, &[]);
+    cluster.verb(&["status", "--check"]);
+    assert_eq!(files(&cluster.path("store/spares")).len(), 1);
+    for (_, bytes, old_point) in &items {
+        cluster.assert_restores(old_point, "w1", bytes);
+    }
+    cluster.assert_replicas_agree();
 }

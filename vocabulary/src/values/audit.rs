@@ -127,6 +127,8 @@ closed_set! {
         SetLocks = "set locks",
         SetQuota = "set quota",
         SetStorageClass = "set storage class",
+        AcceptLoss = "accept loss",
+        WaiveRead = "waive read",
         SetSignIn = "set sign-in",
         SignIn = "sign in",
         SignOut = "sign out",
@@ -303,6 +305,8 @@ impl AuditAction {
             | Self::SetLocks
             | Self::SetQuota
             | Self::SetStorageClass
+            | Self::AcceptLoss
+            | Self::WaiveRead
             | Self::SkipStep
             | Self::StartBackup
             | Self::StartBackupCopy

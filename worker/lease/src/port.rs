@@ -161,6 +161,9 @@ pub struct LeaseVault {
     pub locks: std::collections::BTreeMap<String, tresor_vocabulary::lock::LockPolicy>,
     /// The storage classes for packs, by URL.
     pub storage_classes: BTreeMap<String, StorageClass>,
+    /// `None` until the log has damage tables.
+    #[doc(hidden)]
+    pub integrity: Option<Box<v1::LeaseIntegrity>>,
 }
 
 /// The claimed vaults, for a worker that owns index slots.
@@ -432,6 +435,8 @@ pub struct Findings {
     pub damage: Damage,
     /// Whether `damage` is complete. If so, known damage that it omits has been repaired.
     pub damage_is_all: bool,
+    #[doc(hidden)]
+    pub reading: Option<Box<v1::StoreReading>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

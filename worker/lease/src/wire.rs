@@ -259,6 +259,7 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
         lists,
         stores: store::vault_stores(message.stores)?,
         storage_classes: store::storage_classes(message.storage_classes),
+        integrity: message.integrity.map(Box::new),
         locks: message
             .locks
             .into_iter()
@@ -409,6 +410,7 @@ pub fn beat(
         lists: true,
         copies: true,
         key_loans: true,
+        protocol_level: tresor_proto::protocol_level::CURRENT,
         rooms: rooms
             .into_iter()
             .map(|room| v1::StoreRoom {
@@ -493,6 +495,7 @@ pub fn complete(completion: &Completion) -> v1::CompleteRequest {
             what: findings.what.clone(),
             damage: findings.damage.to_bytes().into(),
             damage_is_all: findings.damage_is_all,
+            reading: findings.reading.as_deref().cloned(),
         }),
         Outcome::Claimed(claimed) => Message::Claimed(claim(claimed)),
         Outcome::Site(report, claimed) => Message::Site(v1::SiteReport {

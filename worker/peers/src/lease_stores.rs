@@ -280,6 +280,7 @@ mod tests {
         let lease = LeaseVault {
             locks: Default::default(),
             storage_classes: Default::default(),
+            integrity: None,
             keys: Default::default(),
             id: VaultId([1; 16]),
             name: String::from("main"),

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
 use tresor_storage::vault::revisions::{open_with_any, read_revisions};
+use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
@@ -113,6 +115,9 @@ pub struct JobVault {
     pub damage: Arc<Damage>,
     /// The vault's pack lists, according to the log.
     pub lists: LogLists,
+    /// Set once the store is known to have been rolled back.
+    #[doc(hidden)]
+    pub distrusts_index: Arc<AtomicBool>,
     meter: Meter,
     entry: Arc<Entry>,
 }
@@ -182,6 +187,10 @@ impl JobVault {
 
     /// The index for a session that writes. With several stores it answers only with packs that the session can rely on.
     pub fn to_rely_on(&self, index: Arc<dyn ChunkIndex>) -> Arc<dyn ChunkIndex> {
+        let index = match self.distrusts_index.load(Ordering::Relaxed) {
+            true => Arc::new(Relying::after_rollback(index, Arc::clone(&self.vault.backend))),
+            false => index,
+        };
         match self.vault.copies() {
             Some(copies) => Arc::new(Relying::new(index, Arc::clone(copies))),
             None => index,
@@ -377,7 +386,15 @@ impl Vaults {
         // If the job opens the vault again, the count goes on.
         let _ = meter.set(Meter::begin(places.counters()));
         places.relay(relayed);
-        match self.open_at(lease, &places, pace, Arc::clone(&entry)).await {
+        let mut opened = self.open_at(lease, &places, pace, Arc::clone(&entry), None).await;
+        if opened.as_ref().is_err_and(|error| Spare::may_help(error.kind()))
+            && let Some(spare) = Box::pin(Spare::if_needed(places.for_attempt(&lease.url, pace).backend.as_ref())).await
+        {
+            opened = Box::pin(self.open_at(lease, &places, pace, Arc::clone(&entry), Some(&spare)))
+                .await
+                .or(opened);
+        }
+        match opened {
             Ok(opened) => Ok((opened, places)),
             Err(error) => {
                 let ours = places.counters();
@@ -416,19 +433,21 @@ impl Vaults {
         places: &LeaseStores,
         pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         entry: Arc<Entry>,
+        spare: Option<&Spare>,
     ) -> Result<JobVault, JobError> {
         let meter = Meter::begin(places.counters());
         let url = places.url(&lease.url);
         let objects = places.for_attempt(&lease.url, pace);
         let backend = Arc::clone(&objects.backend);
-        let ((header, header_hash), revisions) = match &objects.copies {
-            None => {
+        let ((header, header_hash), revisions) = match (spare, &objects.copies) {
+            (Some(spare), _) => (spare.header()?, Some(spare.revisions())),
+            (None, None) => {
                 // Read both concurrently, because latency may be high. If there is no vault, the header's error is reported.
                 let reading = join(open_header(backend.as_ref(), &url), read_revisions(backend.as_ref()));
                 let (header, revisions) = reading.await;
                 (header?, Some(revisions?))
             }
-            Some(copies) => {
+            (None, Some(copies)) => {
                 let open = |member: Member| whole_header(member.backend, &url, lease.header);
                 (copies.nearest(names::HEADER, 0, open).await?, None)
             }
@@ -473,6 +492,10 @@ impl Vaults {
         }
         let profile: Profile = header.profile.parse()?;
         let vault = objects.vault(|backend| Vault::new(lease.id, profile, backend, keys.keyring.clone()));
+        if spare.is_some() {
+            // The job reports this, and the verify that follows repairs the originals.
+            vault.note_loss("header or keys", &FormatError::Checksum("original of the spare").into());
+        }
         Ok(JobVault {
             url,
             header,
@@ -482,6 +505,7 @@ impl Vaults {
             vault: Arc::new(vault),
             damage: Arc::clone(&lease.damage),
             lists: lease.lists.clone(),
+            distrusts_index: Arc::new(lease.integrity.as_ref().is_some_and(|told| told.distrusts_index).into()),
             meter,
             entry,
         })

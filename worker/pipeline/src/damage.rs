@@ -23,7 +23,8 @@ fn frame_at(pack: PackId, offset: u32) -> FrameAt {
     }
 }
 
-fn pack_of(at: FrameAt) -> PackId {
+#[doc(hidden)]
+pub fn pack_of(at: FrameAt) -> PackId {
     let writer = Writer::new(ClusterId(at.cluster), SessionId(at.session), PartId(at.part));
     PackId::new(writer, at.pack)
 }

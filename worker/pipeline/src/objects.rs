@@ -11,6 +11,7 @@ use tresor_storage::backend::{Backend, BackendError, Copies, ListedObject, Membe
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
+#[derive(Clone)]
 pub struct Objects {
     pub backend: Arc<dyn Backend>,
     pub copies: Option<Arc<Copies>>,

@@ -113,6 +113,7 @@ impl AgentConfig {
             lists: true,
             copies: true,
             key_loans: true,
+            protocol_level: tresor_proto::protocol_level::CURRENT,
             ..Facts::default()
         }
     }

@@ -8,16 +8,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use futures::future::try_join3;
+use futures::future::{join_all, try_join4};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
+use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::catalogue::CatalogueId;
 use tresor_storage::ids::PackId;
 use tresor_storage::manifest::ManifestDisk;
-use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
+use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
@@ -25,7 +26,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_peers::slots::{IndexUse, Routed};
 use tresor_worker_pipeline::control::catalogue::list_unsorted;
 use tresor_worker_pipeline::control::lists::{LogLists, was_let_go};
-use tresor_worker_pipeline::control::stores::{check_all_claims, set_back};
+use tresor_worker_pipeline::control::stores::{check_all_claims, is_there, set_back};
 use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
 
 use super::calls::{CallRetryPolicy, repeat};
@@ -47,6 +48,9 @@ pub(crate) struct LeaseControl {
     pub(super) lists: LogLists,
     /// The newest pack of each store of a replicated vault, according to the log.
     pub(super) newest: Vec<(u16, PackId)>,
+    /// The manifest of the vault's newest point, according to the log.
+    pub(super) newest_manifest: Option<String>,
+    pub(super) distrusts_index: Arc<AtomicBool>,
     pub(super) pins: Vec<PointId>,
     pub(super) findings: u64,
     /// Points found damaged before the attempt began to read.
@@ -82,10 +86,43 @@ impl LeaseControl {
             self.check_catalogues(&listed)
         };
         let lists = self.lists.check(&self.vault, self.claim.cluster, session);
-        try_join3(catalogues, lists, self.check_claim()).await?;
+        let lost = async { Ok(self.lost_witness().await) };
+        let ((), (), (), lost) = try_join4(catalogues, lists, self.check_claim(), lost).await?;
         self.check_stores().await?;
+        if let Some(object) = lost {
+            self.distrusts_index.store(true, Ordering::Relaxed);
+            // ◆ This attempt's point will be the next witness, so the log must know first.
+            let told = self.reports.send(&self.reports.url, Finding::RolledBack(object)).await;
+            told.map_err(|error| ControlError::Unanswered(error.to_string()))?;
+        }
         self.has_claim.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// ◆ Looks for the newest manifest and the newest pack list. A vault without them was rolled back, and its index names packs that are gone.
+    async fn lost_witness(&self) -> Option<String> {
+        let manifest = self.newest_manifest.clone()?;
+        // A lost list stays lost until the next one, so it is reported once.
+        let list = self
+            .lists
+            .newest
+            .filter(|list| list.counted > 0 && !self.distrusts_index.load(Ordering::Relaxed));
+        let store = self.vault.backend.as_ref();
+        let look = |name: String| async move {
+            // One answer proves nothing. An outage fails the attempt's other requests.
+            for _ in 0..2 {
+                if is_there(store, &name).await.unwrap_or(true) {
+                    return None;
+                }
+            }
+            Some(name)
+        };
+        let witnesses = [Some(manifest), list.map(|list| names::list(list.id))];
+        join_all(Vec::from_iter(witnesses.into_iter().flatten().map(look)))
+            .await
+            .into_iter()
+            .flatten()
+            .next()
     }
 
     fn check_catalogues(&self, listed: &[CatalogueId]) -> Result<(), ControlError> {

@@ -85,7 +85,7 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             of_storage(error).map(String::from)
         }
         JobError::LastCopy { url, .. } => Some(format!(
-            "repair the other stores, or take the removal back: `tresor vault store fill {vault} {url}`. Then `tresor vault verify {vault} --level all` repairs from this store; repeat it with --point for each point that stays marked as damaged"
+            "repair the other stores, or take the removal back: `tresor vault store fill {vault} {url}`. Then `tresor vault verify {vault} --level all` repairs from this store"
         )),
         JobError::CopySource {
             vault: source,

@@ -13,12 +13,12 @@ use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{AttemptPlacement, Copies, OpenStore};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::index::ChunkIndex;
-use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
+use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::ids::{ItemId, PointId};
 
 use tresor_worker_host::progress::Stage as Times;
 use tresor_worker_hypervisor::live::LiveConfig;
@@ -101,6 +101,11 @@ impl Job {
                 self.lease.vault.name
             ))
         })
+    }
+
+    /// `None` until the log has damage tables.
+    pub(crate) fn integrity(&self) -> Option<&tresor_proto::v1::LeaseIntegrity> {
+        self.lease.vault.integrity.as_deref()
     }
 
     pub(crate) fn asking(&self) -> AttemptClient {
@@ -277,6 +282,13 @@ impl Job {
             reports: self.reports(),
             damage: Arc::clone(&vault.damage),
             newest: newest.collect(),
+            newest_manifest: self.integrity().and_then(|told| {
+                Some(names::point(
+                    ItemId::from_slice(&told.newest_item).ok()?,
+                    PointId::from_slice(&told.newest_point).ok()?,
+                ))
+            }),
+            distrusts_index: Arc::clone(&vault.distrusts_index),
             pins,
             findings: self.lease.findings,
             harmed: OnceLock::new(),
@@ -320,7 +332,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     });
     // Report findings first, because a waiting client asks for the verdict as soon as the job has ended.
     job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
-    // ◆ The end of a resync clears its store's damage, so a copy job reports afterwards.
+    // ◆ In released log versions, the end of a resync clears its store's damage, so a copy job reports afterwards.
     let is_copy = matches!(
         lease.work,
         Work::Store(StoreWork {

@@ -183,6 +183,9 @@ pub struct ItemMoveArgs {
     /// Its new vault
     #[arg(long, value_name = "VAULT")]
     pub to: String,
+    /// Do not read all copies again before the originals are removed. That saves billed reads, and misses later corruption
+    #[arg(long)]
+    pub skip_read: bool,
     /// Do not ask
     #[arg(long)]
     pub yes: bool,

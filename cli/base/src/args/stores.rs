@@ -103,7 +103,7 @@ fn role() -> impl TypedValueParser<Value = String> {
 
 /// Removes a store from a vault
 ///
-/// Its data stay there. The command fails if another store lacks recovery points that this one has.
+/// Its data stay there. The command first reads the other stores, and fails if they cannot restore all that this one can.
 #[derive(Debug, Args)]
 pub struct StoreRemoveArgs {
     #[command(flatten)]
@@ -116,6 +116,9 @@ pub struct StoreRemoveArgs {
     /// The store is lost: accept the loss of the recovery points that only this store had
     #[arg(long)]
     pub lost: bool,
+    /// Do not read all data of the remaining stores. That saves billed reads, and misses corrupt chunks
+    #[arg(long, conflicts_with = "lost")]
+    pub skip_read: bool,
 
     /// Do not ask
     #[arg(long)]
@@ -135,6 +138,9 @@ pub struct StoreReplaceArgs {
     /// A label for the region of the new store [default: that of the old store]
     #[arg(long, value_name = "LABEL")]
     pub region: Option<String>,
+    /// Do not read the new store back before the old one leaves. That saves billed reads, and misses corrupt chunks
+    #[arg(long)]
+    pub skip_read: bool,
 
     /// Do not ask before the first copy
     #[arg(long)]

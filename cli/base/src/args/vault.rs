@@ -25,6 +25,15 @@ pub enum VaultVerb {
     },
     Verify(VaultVerifyArgs),
     Sweep(VaultSweepArgs),
+    /// Gives up the points that a takeover has not found, so that garbage collection can run
+    AcceptLoss {
+        /// The vault
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
     /// Sets a vault's quota; backups fail while the vault has reached it
     Quota {
         /// The vault
@@ -400,7 +409,7 @@ impl VaultVerb {
                 }
             },
             Self::FailOver(args) => writes(VaultScope::There(Some(args.name.as_str()))),
-            Self::Quota { .. } => Needs::STATE,
+            Self::Quota { .. } | Self::AcceptLoss { .. } => Needs::STATE,
             Self::Seed(_) | Self::ExportKey { .. } => Needs::NOTHING,
             // The worker must not run, because this process needs its index.
             Self::Rebuild { name } => Needs::STATE

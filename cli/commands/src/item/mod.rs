@@ -13,9 +13,10 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
     GetItemRequest, ItemSpec, ListItemsRequest, LocateItemRequest, StartItemMoveRequest, UnprotectItemRequest,
-    UpdateItemRequest,
+    UpdateItemRequest, Vault,
 };
 use tresor_vocabulary::human;
+use tresor_vocabulary::storage_class::StorageClass;
 
 use super::machine;
 use super::output::note_more;
@@ -147,6 +148,12 @@ async fn move_to_vault(app: &App, args: ItemMoveArgs) -> Result<Answer, CliError
     let get = |name: String, vault: String| cluster.get_item(GetItemRequest { name, vault });
     let item = get(args.item.clone(), app.cluster_vault(None)).await.doing(doing)?;
     let from = item.spec.unwrap_or_default().vault;
+    // The request below reports an unknown vault.
+    if let (Ok(source), Ok(target)) = (cluster.get_vault(&from).await, cluster.get_vault(&args.to).await) {
+        for line in move_warnings(&source, &target, args.skip_read) {
+            app.screen.say(&human::plain(&line));
+        }
+    }
     let question = format!(
         "This copies the points of {} into vault {}, and then removes them from vault {from}. Continue?",
         args.item, args.to
@@ -155,6 +162,7 @@ async fn move_to_vault(app: &App, args: ItemMoveArgs) -> Result<Answer, CliError
     let request = StartItemMoveRequest {
         name: item.id,
         to_vault: args.to.clone(),
+        skip_read: args.skip_read,
         ..Default::default()
     };
     let job = cluster.start_item_move(request).await.doing(doing)?;
@@ -178,6 +186,35 @@ async fn move_to_vault(app: &App, args: ItemMoveArgs) -> Result<Answer, CliError
             shown.item, shown.vault
         ))
     }))
+}
+
+/// The protections that a move ends, and the reads that it may be billed for.
+fn move_warnings(source: &Vault, target: &Vault, skips_read: bool) -> Vec<String> {
+    let has_locks = |vault: &Vault| vault.locks.iter().any(|store| store.period_seconds > 0);
+    let (from, to, mut lines) = (&source.name, &target.name, Vec::new());
+    // A limited role does not see the stores of a shared vault.
+    if target.url.is_empty() {
+        return lines;
+    }
+    if has_locks(source) && !has_locks(target) {
+        lines.push(format!(
+            "warning: vault {from} has object locks, and vault {to} has none"
+        ));
+    }
+    if source.stores.len() > target.stores.len() {
+        lines.push(format!(
+            "warning: vault {from} has {} stores, and vault {to} has only {}",
+            source.stores.len(),
+            target.stores.len().max(1)
+        ));
+    }
+    if !skips_read && StorageClass::is_offered_by(&target.url) {
+        lines.push(format!(
+            "this reads the copies back from {} twice, which its provider may bill; --skip-read waives the second read",
+            human::url(&target.url)
+        ));
+    }
+    lines
 }
 
 async fn unprotect(app: &App, args: ItemUnprotectArgs) -> Result<Answer, CliError> {

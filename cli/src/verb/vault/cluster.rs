@@ -35,6 +35,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
             file,
             confirm_within,
         } => super::standby::export_key(app, cluster, &name, &file, confirm_within).await,
+        VaultVerb::AcceptLoss { name, yes } => super::accept_loss::run(app, cluster, &name, yes).await,
         VaultVerb::List => list(app, cluster).await,
         VaultVerb::Show { name } => {
             let vault = get(app, cluster, name.as_deref()).await?;

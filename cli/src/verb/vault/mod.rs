@@ -1,5 +1,6 @@
 //! `tresor vault …`.
 
+mod accept_loss;
 mod backup_readiness;
 mod cluster;
 mod create;
@@ -37,7 +38,7 @@ pub(crate) use backup_readiness::{has_other_main, make_ready};
 pub(crate) use create::first_vault;
 pub(crate) use output::VaultOutput;
 pub(crate) use remove::check as check_removal;
-pub(crate) use sweep::do_due;
+pub(crate) use sweep::{do_due, is_interrupted, verify_due};
 
 pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
     let new_file = if let VaultVerb::Key(KeyVerb::Add(args)) = &verb {
@@ -86,6 +87,7 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
             verb,
             VaultVerb::Standby { .. }
                 | VaultVerb::Quota { .. }
+                | VaultVerb::AcceptLoss { .. }
                 | VaultVerb::Sweep(_)
                 | VaultVerb::Store(_)
                 | VaultVerb::FailOver(_)
@@ -102,6 +104,7 @@ async fn dispatch(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
             "only a cluster exports its key",
             "in a home, `tresor vault key add` makes a key file",
         )),
+        VaultVerb::AcceptLoss { name, .. } => Err(without_node(app, Some(&name), "vault accept-loss")?),
         VaultVerb::List => Box::pin(list::run(app)).await,
         VaultVerb::Show { name } => Box::pin(show::run(app, name.as_deref())).await,
         VaultVerb::Verify(args) => Box::pin(verify::run(app, &args)).await,

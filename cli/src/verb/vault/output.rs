@@ -35,6 +35,8 @@ pub(crate) struct VaultOutput {
     space: Option<SpaceOutput>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     backlogs: Vec<v1::Backlog>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    scrubs: Vec<ScrubOutput>,
     /// All stores, if the vault has several.
     stores: Vec<StoreOutput>,
     /// The write quorum: how many stores must hold a complete backup.
@@ -62,6 +64,30 @@ struct QuotaOutput {
     used: u64,
 }
 
+#[derive(Debug, Serialize)]
+pub(super) struct ScrubOutput {
+    url: String,
+    since: Option<String>,
+    percent: f64,
+    bytes_read: u64,
+    read_at: Option<String>,
+    #[serde(skip)]
+    summary: String,
+}
+
+impl From<v1::StoreScrub> for ScrubOutput {
+    fn from(scrub: v1::StoreScrub) -> Self {
+        Self {
+            url: scrub.url,
+            since: some(scrub.since),
+            percent: f64::from(scrub.millionths) / 10_000.0,
+            bytes_read: scrub.bytes_read,
+            read_at: some(scrub.read_at),
+            summary: scrub.summary,
+        }
+    }
+}
+
 impl From<v1::Vault> for VaultOutput {
     fn from(vault: v1::Vault) -> Self {
         Self {
@@ -78,6 +104,7 @@ impl From<v1::Vault> for VaultOutput {
             bytes_stored: vault.bytes_stored,
             catalogue_at: some(vault.catalogue_at),
             backlogs: vault.backlogs,
+            scrubs: vault.scrubs.into_iter().map(ScrubOutput::from).collect(),
             space: vault
                 .sweep
                 .map(|sweep| SpaceOutput::from(sweep).in_stores(&vault.versioned)),
@@ -188,6 +215,7 @@ impl VaultOutput {
         }));
         pairs.extend(self.locks.iter().map(|store| ("locks", store.summary.clone())));
         pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
+        pairs.extend(self.scrubs.iter().map(|scrub| ("scrub", scrub.summary.clone())));
         pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
         pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));
         pairs.extend(

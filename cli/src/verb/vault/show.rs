@@ -12,6 +12,7 @@ use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{VaultId, hex};
 
 use super::key::{self, SlotOutput};
+use super::output::ScrubOutput;
 use super::space::SpaceOutput;
 use super::store_shown;
 
@@ -66,6 +67,8 @@ struct VaultOutput {
     space: Option<SpaceOutput>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     backlogs: Vec<tresor_proto::v1::Backlog>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    scrubs: Vec<ScrubOutput>,
     /// The vault's current stores, if it has several.
     copies: Vec<store_shown::StoreOutput>,
 }
@@ -139,6 +142,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
             .sweep
             .map(|sweep| SpaceOutput::from(sweep).in_stores(&managed.versioned)),
         backlogs: managed.backlogs,
+        scrubs: managed.scrubs.into_iter().map(ScrubOutput::from).collect(),
         copies: store_shown::StoreOutput::all(managed.stores),
     };
     page.format = Some(shown.format);

@@ -14,6 +14,7 @@ use tresor_proto::v1::{
     self, AddStoreRequest, FailOverRequest, RemoveStoreRequest, SetStoreRequest, VerifyStoreRequest,
 };
 use tresor_vocabulary::human;
+use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{StoreAction, StoreState};
 
 use super::backup_readiness::wait_turned;
@@ -102,6 +103,7 @@ pub(super) struct StoreAddition {
     pub(super) role: String,
     /// The store to replace, or empty.
     pub(super) replaces: String,
+    pub(super) skip_read: bool,
     /// Wait only until the initial copy has started.
     pub(super) detach: bool,
 }
@@ -122,6 +124,7 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: StoreAddit
         region: joins.region,
         role: joins.role,
         replaces: joins.replaces.clone(),
+        skip_read: joins.skip_read,
         ..Default::default()
     };
     let doing = || format!("could not add store {shown}");
@@ -173,6 +176,7 @@ pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<StoreAddi
         region: args.region_of(at),
         role: String::new(),
         replaces: String::new(),
+        skip_read: false,
         detach: false,
     });
     Ok(joins.collect())
@@ -258,12 +262,28 @@ async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer
     Ok(listed(app, vault))
 }
 
+/// After a take-over, only garbage collection has seen what the former owner wrote.
+fn stored_bytes(vault: &v1::Vault) -> u64 {
+    vault
+        .bytes_stored
+        .max(vault.sweep.as_ref().map_or(0, |sweep| sweep.stored))
+}
+
+fn name_billed_reads<'u>(app: &App, vault: &v1::Vault, is_waived: bool, survivors: impl IntoIterator<Item = &'u str>) {
+    for url in survivors
+        .into_iter()
+        .filter(|url| !is_waived && StorageClass::is_offered_by(url))
+    {
+        let (size, url) = (human::size(stored_bytes(vault)), human::url(url));
+        app.screen.say(&format!(
+            "this reads about {size} from {url}, which its provider may bill; --skip-read waives that"
+        ));
+    }
+}
+
 /// Asks for confirmation before a large copy, because the store's provider may bill for reads.
 fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
-    // After a take-over, only garbage collection has seen what the former owner wrote.
-    let bytes = vault
-        .bytes_stored
-        .max(vault.sweep.as_ref().map_or(0, |sweep| sweep.stored));
+    let bytes = stored_bytes(vault);
     if bytes <= LITTLE {
         return Ok(());
     }
@@ -309,6 +329,7 @@ async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer,
         region: args.region,
         role: args.role.unwrap_or_default(),
         replaces: String::new(),
+        skip_read: false,
         detach: args.detach,
     };
     let now = Box::pin(join(app, cluster, &vault, joins)).await?;
@@ -318,6 +339,7 @@ async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer,
 async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.of.name)).await?;
     super::locks::warn_of_last_lock(app, &vault, &args.of.store);
+    name_billed_reads(app, &vault, args.skip_read, [args.url.as_str()]);
     ask_first(app, args.yes, &vault)?;
     let old = vault.stores.iter().find(|store| is_named(store, &args.of.store));
     // A vault that has one store does not list it.
@@ -327,6 +349,7 @@ async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result
         region: args.region.unwrap_or_else(|| region.clone()),
         role: String::new(),
         replaces: args.of.store,
+        skip_read: args.skip_read,
         detach: args.detach,
     };
     let now = Box::pin(join(app, cluster, &vault, joins)).await?;
@@ -380,13 +403,22 @@ async fn change(app: &App, cluster: &Cluster, vault: &v1::Vault, request: SetSto
 async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<Answer, CliError> {
     let of = args.of;
     let (name, store) = (human::plain(&of.name), human::url(&of.store));
+    let vault = of_either(app, cluster, Some(&of.name)).await?;
+    let remaining = vault.stores.iter().filter(|store| !is_named(store, &of.store));
+    name_billed_reads(
+        app,
+        &vault,
+        args.skip_read || args.lost,
+        remaining.map(|store| store.url.as_str()),
+    );
     if args.delete_data {
-        let question = format!(
-            "This deletes all data of vault {name} in store {store} for ever. A remaining directory is read whole first. A bucket is checked for missing objects; only `tresor vault verify` finds changed bytes there. Go on?"
-        );
+        let check = match args.skip_read {
+            true => "The remaining stores are checked only for missing objects, and not for changed bytes",
+            false => "A remaining store is read whole first",
+        };
+        let question = format!("This deletes all data of vault {name} in store {store} for ever. {check}. Go on?");
         confirm(&app.screen, args.yes, &question)?;
     }
-    let vault = of_either(app, cluster, Some(&of.name)).await?;
     super::locks::warn_of_last_lock(app, &vault, &of.store);
     let doing = || format!("could not take store {store} out of vault {name}");
     let request = RemoveStoreRequest {
@@ -394,6 +426,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
         store: of.store.clone(),
         delete_data: args.delete_data,
         lost: args.lost,
+        skip_read: args.skip_read,
         ..Default::default()
     };
     if args.lost && !args.yes {

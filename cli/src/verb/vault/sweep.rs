@@ -120,7 +120,7 @@ pub(crate) async fn do_due(app: &App) -> bool {
 }
 
 /// Runs the daily verify, and any verify that a job has triggered.
-pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliError> {
+pub(crate) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliError> {
     let Some(vault) = meant(app, cluster).await? else {
         return Ok(());
     };
@@ -154,7 +154,7 @@ pub(super) async fn meant(app: &App, cluster: &Cluster) -> Result<Option<v1::Vau
     }
 }
 
-pub(super) async fn is_interrupted(app: &App, what: &str, work: impl Future<Output = Result<(), CliError>>) -> bool {
+pub(crate) async fn is_interrupted(app: &App, what: &str, work: impl Future<Output = Result<(), CliError>>) -> bool {
     match Box::pin(work).await {
         Ok(()) => false,
         Err(CliError::Interrupted) => true,

@@ -107,7 +107,7 @@ pub(super) async fn run(app: &App, args: &VaultVerifyArgs) -> Result<Answer, Cli
     let (_signals, cancel) = app.signals()?;
     let progress = Arc::new(Progress::default());
     let watch = app.screen.watch_verify(&subject.name, Arc::clone(&progress));
-    let running = verify::run(&subject.target, level, &subject.options, &progress);
+    let running = verify::run_confirmed(&subject.target, level, &subject.options, &progress);
     let report = tokio::select! {
         report = Box::pin(running) => report,
         () = stop(&cancel, &progress) => return Err(CliError::Interrupted),

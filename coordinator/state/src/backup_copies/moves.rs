@@ -11,16 +11,42 @@ use crate::State;
 use crate::command::ItemSpec;
 use crate::machines::Machine;
 use crate::rows::Item;
+use crate::work::{BackupCopyJob, CopyPurpose, Grant};
 
 impl State {
     /// The oldest point that a move has yet to copy. Damaged points and branch points stay where they are.
     #[doc(hidden)]
     pub fn next_to_move(&self, source: ItemId, target: ItemId) -> Option<PointId> {
-        let is_movable = |id: &PointId| self.is_current(*id) && self.points.get(id).is_some_and(|row| !row.harmed);
+        self.left_to_move(source, target).next()
+    }
+
+    fn left_to_move(&self, source: ItemId, target: ItemId) -> impl Iterator<Item = PointId> {
+        let is_movable = move |id: &PointId| self.is_current(*id) && self.points.get(id).is_some_and(|row| !row.harmed);
         self.points_of(source)
             .rev()
             .filter(is_movable)
-            .find(|id| self.verified_copy(*id, target).is_none())
+            .filter(move |id| self.verified_copy(*id, target).is_none())
+    }
+
+    /// ◆ The copies that an attempt of a move reads again, because an earlier command's read is no proof.
+    ///
+    /// The last attempt does that, because its commit gives the originals up. So does the first of a job: a removal can make any attempt the last.
+    pub(crate) fn copies_to_read(&self, job: &BackupCopyJob, grant: &Grant<'_>) -> Vec<PointId> {
+        if job.purpose != CopyPurpose::Move || self.is_move_read_waived(grant.vault_id, job.source) {
+            return Vec::new();
+        }
+        let previous = self
+            .jobs
+            .get(&grant.session.job)
+            .and_then(|row| row.attempts.iter().nth_back(1));
+        let is_resumed = previous.is_none_or(|attempt| attempt.failure.is_some());
+        let is_last = self.left_to_move(job.source, job.item).all(|point| point == job.point);
+        let originals = self
+            .points_of(job.source)
+            .filter(|point| (is_resumed || is_last) && *point != job.point);
+        originals
+            .filter_map(|point| self.verified_copy(point, job.item))
+            .collect()
     }
 
     fn verified_copy(&self, origin: PointId, target: ItemId) -> Option<PointId> {
@@ -104,6 +130,7 @@ impl State {
             return;
         };
         self.move_points(source, target);
+        self.change_integrity(vault, |row| _ = row.waived_moves.remove(&source));
         // From now on these points are the originals.
         for id in Vec::from_iter(self.points_of(target)) {
             self.origins.remove(&id);

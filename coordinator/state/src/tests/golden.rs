@@ -1,5 +1,5 @@
 //! What is in logs and rows that exist: entries of every kind and rows of every table, and what those entries come to. `entries-1.txt` has the first three forms
-//! of entries, `entries-4.txt` to `entries-16.txt` how the story goes on in later ones; the rows are those at the end of each.
+//! of entries, `entries-4.txt` to `entries-17.txt` how the story goes on in later ones; the rows are those at the end of each.
 //!
 //! The fixtures are never edited once something was released with them. A test that fails here says that logs or rows of an older program would be
 //! read as something else, or that members of two versions would part. Then the change needs a new form ([`LOG_VERSION`](crate::entry::LOG_VERSION),
@@ -8,8 +8,8 @@
 
 use super::samples::KINDS;
 use super::story::{
-    apart, conditions, copies, drills, hosts, keys, left_out, machines, observations, sequel, sites, story, sweeps,
-    visits,
+    apart, conditions, copies, damage, drills, hosts, keys, left_out, machines, observations, sequel, sites, story,
+    sweeps, visits,
 };
 use super::*;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use tresor_vocabulary::ids::hex;
 
 const WHAT_TO_DO: &str =
     "bytes in existing logs and rows would mean something else: this change needs a new form, see tests/golden.rs";
-const TABLES: u8 = 72;
+const TABLES: u8 = 76;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -28,7 +28,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// The story and how it went on, by the form of entries that each part brought.
-fn parts() -> [(u8, (Vec<Entry>, Bench)); 14] {
+fn parts() -> [(u8, (Vec<Entry>, Bench)); 15] {
     [
         (1, story()),
         (4, sequel()),
@@ -44,6 +44,7 @@ fn parts() -> [(u8, (Vec<Entry>, Bench)); 14] {
         (14, sites()),
         (15, keys()),
         (16, observations()),
+        (17, damage()),
     ]
 }
 
@@ -100,7 +101,12 @@ fn entries_of_every_kind_are_encoded_as_they_were() {
         let now = entry_lines(&entries);
         compare(&now, &fixture(&format!("entries-{form}.txt"), &now));
     }
-    assert_eq!(kinds, (0..KINDS).collect());
+    assert_eq!(
+        kinds,
+        (0..KINDS)
+            .chain([crate::command::CommandKind::AcceptRisk as u8])
+            .collect()
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock Creat
     SetStorageClass TurnStores";
 
 /// Their values or the state decide. The leader's tests have the cases.
-const GUARDED_AT_TIMES: &str = "Access Approval BeginSweep CreateApiToken Enqueue Extended Hold Keys Protect ProtectMachine QueueForSite \
+const GUARDED_AT_TIMES: &str = "AcceptRisk Access Approval BeginSweep CreateApiToken Enqueue Extended Hold Keys Protect ProtectMachine QueueForSite \
     RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
 
 const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVault AddWorker AdoptPoints \
@@ -44,6 +44,10 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                     CommandKind::Extended => dice
                         .command(CommandKind::SetPolicy as u8)
                         .extended(Some(Extension::Copies(None))),
+                    CommandKind::AcceptRisk => Command::AcceptRisk {
+                        vault: VAULT,
+                        risk: crate::integrity::Risk::Loss,
+                    },
                     _ => dice.command(*kind as u8),
                 },
             };

@@ -1,6 +1,7 @@
 //! Vaults with several stores: what counts as whole where, what is owed, and which store takes backups.
 
 mod conditions;
+mod damage;
 mod keys;
 mod left_out;
 

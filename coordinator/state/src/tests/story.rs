@@ -3,6 +3,7 @@
 mod backup_copies;
 mod conditions;
 mod copies;
+mod damage;
 mod detached;
 mod drills;
 mod hosts;
@@ -16,6 +17,7 @@ mod tenants;
 
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;
+pub(super) use damage::damage;
 pub(super) use detached::apart;
 pub(super) use drills::drills;
 pub(super) use hosts::hosts;

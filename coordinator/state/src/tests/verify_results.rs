@@ -32,7 +32,7 @@ fn begins(bench: &mut Bench, worker: WorkerId, point: Option<PointId>, level: Le
     bench.lease(job, worker)
 }
 
-fn found(packs: &[u32], is_all: bool) -> VerifyOutcome {
+pub(super) fn found(packs: &[u32], is_all: bool) -> VerifyOutcome {
     VerifyOutcome {
         counts: counts(0),
         harmed: Vec::new(),

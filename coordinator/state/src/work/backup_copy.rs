@@ -183,6 +183,11 @@ impl JobKind for BackupCopyJob {
             copy: ids::copy_point(self.point, self.item, attempt).0.to_vec().into(),
             verify: self.purpose == CopyPurpose::Move,
             parent_verified: parent.is_some_and(|parent| parent.is_verified),
+            earlier_copies: state
+                .copies_to_read(self, grant)
+                .iter()
+                .map(|copy| copy.0.to_vec().into())
+                .collect(),
         }))
     }
 

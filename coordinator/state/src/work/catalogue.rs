@@ -51,6 +51,9 @@ impl JobKind for CatalogueJob {
         let counts = done.counts()?;
         let written = Some((state.clock.now, done.session));
         state.vaults.change(&done.vault, |vault| vault.catalogue = written);
+        state.change_integrity(done.vault, |row| {
+            row.retired.retain(|_, removed| *removed > done.session.0);
+        });
         Ok(AttemptEnding::Done(counts))
     }
 }

@@ -78,7 +78,7 @@ impl JobKind for ClaimJob {
         };
         state.set_claim(vault, claim)?;
         if let Some(damage) = damage {
-            state.note_damage(vault, damage, false);
+            state.record_damage(vault, crate::damage::Event::Lost(damage));
         }
         state.sweep_under_claim(vault, list);
         state.update_min_age(vault, 0);

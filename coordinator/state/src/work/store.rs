@@ -28,6 +28,7 @@ impl JobKind for StoreJob {
             StoreTask::Copy => (values::JobKind::Copy, 7),
             StoreTask::Verify(_) | StoreTask::Test => (values::JobKind::Verify, 7),
             StoreTask::Check => (values::JobKind::Verify, CONDITIONS_FORM),
+            StoreTask::FullCheck => (values::JobKind::Verify, crate::damage::DAMAGE_FORM),
             StoreTask::Empty => (values::JobKind::Delete, 7),
         };
         JobProfile {
@@ -49,7 +50,9 @@ impl JobKind for StoreJob {
     fn audit_entry(&self, state: &State, vault: VaultId) -> (AuditAction, String) {
         let action = match self.task {
             StoreTask::Copy => AuditAction::CopyToStore,
-            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => AuditAction::VerifyStore,
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check | StoreTask::FullCheck => {
+                AuditAction::VerifyStore
+            }
             StoreTask::Empty => AuditAction::DeleteDataOfStore,
         };
         (action, store_name(state, vault, self.store))
@@ -66,7 +69,7 @@ impl JobKind for StoreJob {
             StoreTask::Verify(_) => "verifies",
             StoreTask::Test => "tests whether a point can be restored from",
             StoreTask::Empty => "deletes the data in",
-            StoreTask::Check => "checks which points can be restored from",
+            StoreTask::Check | StoreTask::FullCheck => "checks which points can be restored from",
         };
         format!("{does} store {url} of vault {}", names.vault)
     }
@@ -80,21 +83,28 @@ impl JobKind for StoreJob {
         Ok(AttemptEnding::Done(match (done.outcome, self.task) {
             (Outcome::Copied { counts, copied }, StoreTask::Copy) => {
                 state.take_copied(done.index, (vault, store), done.session, copied)?;
+                state.change_store_integrity(vault, store, |row| {
+                    row.repair_after = row.repair_after.filter(|index| *index > done.session.0);
+                });
                 let read = done.placed.map_or(&[][..], |placed| &placed.whole_in);
                 state.note_keyed((vault, store), done.session, read);
                 *counts
             }
-            (Outcome::Examined(found), StoreTask::Verify(_) | StoreTask::Test) => {
+            (Outcome::Examined(found) | Outcome::Inspected(found, _), StoreTask::Verify(_) | StoreTask::Test) => {
                 check_batch("harmed", &found.harmed)?;
+                if let StoreTask::Verify(level) = self.task {
+                    state.note_read(done, store, level, found.counts.bytes_read);
+                }
                 state.take_store_findings(
                     done.index,
                     (done.job, state.first_session(done.job, done.session)),
                     (vault, store, self.task),
                     found,
+                    done.outcome.reading(),
                 );
                 found.counts
             }
-            (Outcome::Examined(found), StoreTask::Check) => {
+            (Outcome::Examined(found), StoreTask::Check | StoreTask::FullCheck) => {
                 check_batch("harmed", &found.harmed)?;
                 let surprises = found
                     .harmed
@@ -121,7 +131,7 @@ fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Re
         StoreTask::Verify(level) => (values::StoreTask::Verify, level.word()),
         StoreTask::Test => (values::StoreTask::Test, ""),
         StoreTask::Empty => (values::StoreTask::Empty, ""),
-        StoreTask::Check => (values::StoreTask::Check, ""),
+        StoreTask::Check | StoreTask::FullCheck => (values::StoreTask::Check, ""),
     };
     let superseded = state.sites.get(&vault).and_then(|site| site.record.superseded());
     Ok(v1::StoreWork {

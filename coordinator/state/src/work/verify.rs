@@ -87,15 +87,19 @@ impl JobKind for VerifyJob {
                     is_all: *is_all,
                     findings: *findings,
                     damage: None,
+                    store: None,
+                    reading: None,
                 },
             ),
-            Outcome::Examined(found) => (
+            Outcome::Examined(found) | Outcome::Inspected(found, _) => (
                 found.counts,
                 VerifyFindings {
                     harmed: &found.harmed,
                     is_all: found.is_all,
                     findings: found.findings,
                     damage: Some((&found.damage, found.damage_is_all)),
+                    store: None,
+                    reading: done.outcome.reading(),
                 },
             ),
             _ => return Err(Completed::mismatch()),
@@ -103,6 +107,9 @@ impl JobKind for VerifyJob {
         check_batch("harmed", said.harmed)?;
         // `admit` checked the level. An unknown one would prove the least.
         let level = Level::of(&self.level).unwrap_or(Level::Names);
+        if let (None, [only]) = (self.point, &state.store_numbers(done.vault)[..]) {
+            state.note_read(done, *only, level, counts.bytes_read);
+        }
         state.take_findings(
             done.index,
             (done.job, state.first_session(done.job, done.session)),

@@ -76,6 +76,9 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Cluster, &|said| duplicates::vms(seen, said));
     tell(WarningTopic::Cluster, &|said| duplicates::workers(seen, said));
     tell(WarningTopic::Vault, &|said| many_places(seen, said));
+    tell(WarningTopic::Store, &|said| {
+        crate::integrity::warnings(seen.state, said);
+    });
     tell(WarningTopic::Cluster, &|said| clock(seen, said));
     tell(WarningTopic::Vault, &|said| vaults(seen, said));
     tell(WarningTopic::Store, &|said| stores::sentences(seen, said));
@@ -159,7 +162,8 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
                 ("points", "are")
             };
             said.push(format!(
-                "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}"
+                "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}. Back up each item, and run: tresor vault verify {name} --level all. \
+                 To give up a point that stays damaged, run `tresor point remove POINT --forget`, and verify again."
             ));
         }
     }

@@ -17,6 +17,7 @@
 mod errors;
 mod media;
 mod opening;
+pub(super) mod page_cache;
 mod put;
 mod threads;
 mod transfer;

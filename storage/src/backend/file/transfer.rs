@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::put::{BufferCursor, PendingPut, PutFailure};
 use super::threads::{BlockingDrop, Threads};
-use super::{BackendError, FileBackend, Root, check_name, map_errno, range_length};
+use super::{BackendError, FileBackend, Root, check_name, map_errno, page_cache, range_length};
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::buffers::{Aligned, Pool};
 use crate::throttle::{Direction, ThrottleChain};
@@ -122,10 +122,14 @@ impl FileBackend {
     ) -> Result<Bytes, BackendError> {
         let pace = self.pace.of_request();
         let (pace_there, buffers) = (pace.clone(), Arc::clone(&self.buffers));
+        let bypasses_cache = page_cache::is_bypassed();
         let mut fetched = self
             .run("read", name, move |root, name| {
                 let (fd, range) = open(root, name)?;
                 let length = range_length(name, &range)?;
+                if bypasses_cache {
+                    page_cache::evict(&fd, &range);
+                }
                 let mut fetched = PendingRead {
                     file: fd.into(),
                     bytes: match buffers.of(length) {

@@ -239,7 +239,7 @@ async fn of_recipes(walk: &mut Walk<'_>, manifests: &[Manifest]) -> Result<Optio
     walk.item(manifests).await?;
     let found = std::mem::take(&mut walk.found);
     Ok(
-        (found.faults.is_empty() && found.harms.is_empty()).then(|| ScreenedItem {
+        (found.faults.is_empty() && found.harms.is_empty() && found.replaced.is_empty()).then(|| ScreenedItem {
             disks: found.disks,
             chunks: found.chunks,
             ..ScreenedItem::default()

@@ -30,7 +30,9 @@ use tresor_proto::damage::Damage;
 use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::batches::Divider;
-use tresor_storage::copy::{CopyOutcome, JoinContext, LocationOverlap, Sources, find_place, join, mend};
+use tresor_storage::copy::{
+    CopyOutcome, JoinContext, LocationOverlap, Sources, find_place, join, mend, reporting_sources,
+};
 use tresor_storage::ids::{ListId, PackId};
 use tresor_storage::keys::{OpenedKeys, RevisionObject};
 use tresor_storage::sweep::{List, PackStatus};
@@ -161,7 +163,10 @@ pub async fn run_copy(engine: &CopyEngine, steering: Steering) -> Result<CopyJob
     // Boxed, so that this crate compiles it, and not each crate that awaits it.
     #[inline(never)]
     fn boxed(engine: &CopyEngine, steering: Steering) -> BoxFuture<'_, Result<CopyJobResult, WorkerError>> {
-        Box::pin(copy_until_cancelled(engine, steering))
+        Box::pin(reporting_sources(
+            Arc::clone(&engine.vault),
+            copy_until_cancelled(engine, steering),
+        ))
     }
     boxed(engine, steering).await
 }

@@ -22,6 +22,7 @@ use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
 use tresor_worker_pipeline::backup::writer_of;
 use tresor_worker_pipeline::control::lists::read_unless_missing;
+use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::damage::by_pack;
 use tresor_worker_pipeline::error::WorkerError;
@@ -71,6 +72,9 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
     // If the list is damaged, the previous list decides what is deleted. The next run also starts from that one, and deletes the rest.
     let Some(list) = read_unless_missing(&engine.vault, id).await? else {
+        if is_there(engine.vault.backend.as_ref(), &names::list(id)).await? {
+            delete_damaged_list(engine, id).await?;
+        }
         return Ok(SweepJobResult {
             freed: Some(DeletionTotals::default()),
             ..SweepJobResult::default()

@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_proto::damage::{Damage, FrameAt};
 use tresor_storage::Error;
+use tresor_storage::backend::uncached;
 use tresor_storage::ids::{Location, PackId};
 use tresor_storage::sweep::{List, read_moved};
 use tresor_storage::vault::{Vault, VaultReader, names};
@@ -136,7 +137,7 @@ async fn survivors(here: &Vault, list: Option<&List>, damage: &Damage, pack: Pac
 /// Whether a frame is intact. An outage is an error.
 async fn check(reader: &VaultReader, at: Location) -> Result<(FrameAt, bool), Error> {
     let is_archived = |error: &Error| matches!(cause(error), Error::Backend(error) if error.is_archived());
-    let is_intact = match reader.check_frame(at).await {
+    let is_intact = match uncached(reader.check_frame(at)).await {
         Ok(()) => true,
         Err(_) if !holds(Rule::RedirectTarget) => true,
         Err(error) if error.is_lost() || is_archived(&error) => {

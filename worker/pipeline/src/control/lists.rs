@@ -48,12 +48,12 @@ pub async fn read_or_before(vault: &Vault, id: ListId) -> Result<List> {
     read_list(vault, before).await
 }
 
-/// As [`read_or_before`], but `None` if the store has neither this list nor an earlier one.
+/// As [`read_or_before`], but `None` if this list is lost and the store has no earlier one.
 ///
 /// Garbage collection then marks anew. That is safe: nobody can start to delete by a list that is gone, and all packs count as good again.
 pub async fn read_unless_missing(vault: &Vault, id: ListId) -> Result<Option<List>> {
     match read_or_before(vault, id).await {
-        Err(error) if error.is_missing() && before(vault, id).await?.is_none() => {
+        Err(error) if error.is_lost() && before(vault, id).await?.is_none() => {
             tracing::error!(list = %id, error = chain(&error), "the store has lost its pack lists");
             Ok(None)
         }

@@ -14,6 +14,7 @@ use tresor_storage::vault::claim::{ListedClaim, check_standing, holder};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
 use tresor_storage::vault::revisions::read_revisions;
+use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
@@ -230,14 +231,34 @@ pub(super) async fn open_at(
     open_in(home, entry, (objects, url, vec![counters]), source).await
 }
 
+/// Falls back to the spare if header or keys are damaged.
 async fn open_in(
+    home: Option<&Home>,
+    entry: Option<&VaultEntry>,
+    place: (Objects, String, Vec<Arc<Counters>>),
+    source: &dyn UnlockSource,
+) -> Result<OpenVault, HomeError> {
+    let error = match Box::pin(open_with(home, entry, place.clone(), source, None)).await {
+        Err(error) if Spare::may_help(error.kind()) => error,
+        opened => return opened,
+    };
+    match Box::pin(Spare::if_needed(place.0.backend.as_ref())).await {
+        Some(spare) => Box::pin(open_with(home, entry, place, source, Some(&spare)))
+            .await
+            .or(Err(error)),
+        None => Err(error),
+    }
+}
+
+async fn open_with(
     home: Option<&Home>,
     entry: Option<&VaultEntry>,
     (objects, url, counters): (Objects, String, Vec<Arc<Counters>>),
     source: &dyn UnlockSource,
+    spare: Option<&Spare>,
 ) -> Result<OpenVault, HomeError> {
     let backend = Arc::clone(&objects.backend);
-    let header = async {
+    let header = || async {
         let read = |backend: Arc<dyn Backend>| {
             let url = &url;
             async move { open_header(backend.as_ref(), url).await }
@@ -248,7 +269,10 @@ async fn open_in(
         }
     };
     // Read both concurrently, because latency may be high. If there is no vault, the header's error is reported.
-    let (header, revisions) = join(header, read_revisions(backend.as_ref())).await;
+    let (header, revisions) = match spare {
+        Some(spare) => (spare.header(), Ok(spare.revisions())),
+        None => join(header(), read_revisions(backend.as_ref())).await,
+    };
     let (header, header_hash) = header?;
     check_vault(entry, &header, &url)?;
     let name = match (entry, home) {
@@ -259,7 +283,7 @@ async fn open_in(
     let profile: Profile = header.profile.parse()?;
     let (keys, unlock) = unlock(
         home,
-        (backend.as_ref(), revisions?),
+        (spare.is_none().then_some(backend.as_ref()), revisions?),
         (header.vault, &name),
         &header_hash,
         source,

@@ -55,13 +55,15 @@ impl UnlockSource for HomeKeys {
 /// A damaged or outdated key file is an error, because a passphrase prompt would hide the problem.
 pub(super) async fn unlock(
     home: Option<&Home>,
-    (backend, mut revisions): (&dyn Backend, Revisions),
+    (backend, mut revisions): (Option<&dyn Backend>, Revisions),
     (vault, name): (VaultId, &str),
     header_hash: &ObjectHash,
     source: &dyn UnlockSource,
 ) -> Result<(OpenedKeys, Unlock), HomeError> {
     let (found, key_file) = find(home, &revisions, (vault, name), source).await?;
-    if found.iter().any(|unlock| matches!(unlock, Unlock::Passphrase(_))) {
+    if let Some(backend) = backend
+        && found.iter().any(|unlock| matches!(unlock, Unlock::Passphrase(_)))
+    {
         // The keys may have changed while the user typed the passphrase.
         revisions = read_revisions(backend).await?;
     }

@@ -1,14 +1,19 @@
-//! An index for sessions that write to several stores.
+//! An index whose answers are checked in the stores: for sessions that write to several, or to one that was rolled back.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use tresor_storage::backend::Copies;
+use futures::future::try_join_all;
+use tresor_storage::backend::{Backend, Copies};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
+use tresor_storage::vault::names;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_host::blocking::lock;
+
+use crate::control::stores::is_there;
 
 /// Answers only with packs that the session's anchor store has.
 ///
@@ -16,12 +21,49 @@ use tresor_vocabulary::rule::{Rule, holds};
 /// So each answer is checked in the stores, and the session remembers on which packs it relies.
 pub struct Relying {
     index: Arc<dyn ChunkIndex>,
-    copies: Arc<Copies>,
+    stores: CheckedStores,
+}
+
+enum CheckedStores {
+    Replicas(Arc<Copies>),
+    /// With the packs that this session has looked for.
+    RolledBack(Arc<dyn Backend>, Mutex<BTreeMap<PackId, bool>>),
+}
+
+impl CheckedStores {
+    async fn present(&self, packs: &BTreeSet<PackId>) -> tresor_storage::Result<BTreeSet<PackId>> {
+        let (store, known) = match self {
+            Self::Replicas(copies) => return Ok(copies.rely_on(packs).await?),
+            Self::RolledBack(store, known) => (store, known),
+        };
+        let unknown = Vec::from_iter(packs.iter().copied().filter(|pack| !lock(known).contains_key(pack)));
+        let look = |pack: PackId| async move {
+            is_there(store.as_ref(), &names::pack(pack))
+                .await
+                .map(|is_there| (pack, is_there))
+        };
+        let found = try_join_all(unknown.into_iter().map(look)).await?;
+        let mut known = lock(known);
+        known.extend(found);
+        Ok(packs.iter().copied().filter(|pack| known[pack]).collect())
+    }
 }
 
 impl Relying {
     pub fn new(index: Arc<dyn ChunkIndex>, copies: Arc<Copies>) -> Self {
-        Self { index, copies }
+        Self {
+            index,
+            stores: CheckedStores::Replicas(copies),
+        }
+    }
+
+    /// ◆ Looks for each pack anew, because a rollback also outdates what other sessions have seen.
+    #[doc(hidden)]
+    pub fn after_rollback(index: Arc<dyn ChunkIndex>, store: Arc<dyn Backend>) -> Self {
+        Self {
+            index,
+            stores: CheckedStores::RolledBack(store, Mutex::default()),
+        }
     }
 
     /// Marks these entries as lost, so that the next stored copy replaces them.
@@ -48,7 +90,7 @@ impl ChunkIndex for Relying {
         if packs.is_empty() || !holds(Rule::Rely) {
             return Ok(answers);
         }
-        let there = self.copies.rely_on(&packs).await.unwrap_or_else(|error| {
+        let there = self.stores.present(&packs).await.unwrap_or_else(|error| {
             tracing::warn!(
                 error = chain(&error),
                 "a store does not say which packs it has; storing their chunks again"

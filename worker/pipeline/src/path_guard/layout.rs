@@ -69,6 +69,7 @@ pub(super) static STORE: Layout = Layout {
             names::LISTS,
             names::MOVED,
             names::CYCLES,
+            names::SPARES,
             "#staging",
         ],
     )],

@@ -1,6 +1,7 @@
 //! Backs up an item for a lease.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::try_join3;
 use tresor_storage::index::ChunkIndex;
@@ -92,7 +93,11 @@ pub(super) async fn open_engine(
     let _ = control.harmed.set(harmed);
     let index = vault.to_rely_on(index);
 
-    let helpers = helpers(job, work, (&vault, claim), routed.as_ref());
+    // ◆ A released helper would trust the index.
+    let trusted = routed
+        .as_ref()
+        .filter(|_| !vault.distrusts_index.load(Ordering::Relaxed));
+    let helpers = helpers(job, work, (&vault, claim), trusted);
     let engine = Engine {
         vault: Arc::clone(&vault.vault),
         reader: vault.reader(Some(Arc::clone(&index))),

@@ -4,20 +4,27 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use async_trait::async_trait;
 use tresor_proto::v1;
+use tresor_proto::v1::report_store_request::Finding;
+use tresor_storage::backend::uncached;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader};
+use tresor_storage::verify::{self, Options, Progress, Scope, Target};
+use tresor_storage::{ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
+use tresor_vocabulary::level::Level;
 use tresor_vocabulary::lineage::Lineage;
 use tresor_worker_host::blocking::lock;
 use tresor_worker_pipeline::backup::{self, BackupRequest, Steering, point_copy, point_source};
 use tresor_worker_pipeline::control::manifests::read_logged;
 use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
+use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::backup::{log, open_engine};
 use super::{AttemptSuccess, JobProfile, Mode};
+use crate::agent::damage_reports;
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::port::LeaseVault;
@@ -32,6 +39,7 @@ pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptS
     let id = PointId::from_slice(&work.copy).map_err(|_| invalid("id for the copy"))?;
     let (mut engine, parent, _vault) = Box::pin(open_engine(job, &target)).await?;
 
+    Box::pin(read_earlier_copies(job, &engine.vault, target.item, work)).await?;
     let meter = OnceLock::new();
     let opening = job.vaults.open_with(job.lease.id.job, source, Vec::new(), &meter);
     let opened = Box::pin(job.unless_stopped(opening))
@@ -57,7 +65,11 @@ pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptS
                 error => error.into(),
             })
     };
-    let request = job.unless_stopped(Box::pin(preparing)).await?;
+    let request = job.unless_stopped(Box::pin(preparing)).await;
+    if request.is_err() {
+        damage_reports::send_of(job, source, &opened.vault).await;
+    }
+    let request = request?;
     let request = BackupRequest {
         item: target.item,
         item_name: target.item_name,
@@ -86,7 +98,9 @@ pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptS
         progress: job.activity.count(),
         cancel: job.stop.token(),
     };
-    let outcome = backup::run(&engine, request, steering).await.map_err(|error| {
+    let outcome = backup::run(&engine, request, steering).await;
+    damage_reports::send_of(job, source, &opened.vault).await;
+    let outcome = outcome.map_err(|error| {
         let error = lock(&failure).take().unwrap_or(error);
         match point_source::read_error(&error) {
             Some(error) => source_error(source, error),
@@ -95,6 +109,60 @@ pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptS
     })?;
     log(&outcome);
     Ok(AttemptSuccess::Committed)
+}
+
+/// ◆ Fails unless the earlier copies of a move are still intact. Their originals may be given up with this attempt's commit.
+async fn read_earlier_copies(
+    job: &Job,
+    vault: &Arc<Vault>,
+    item: ItemId,
+    work: &v1::BackupCopyWork,
+) -> Result<(), JobError> {
+    if work.earlier_copies.is_empty() {
+        return Ok(());
+    }
+    job.enter(Stage::Verifying);
+    let copies = work
+        .earlier_copies
+        .iter()
+        .map(|copy| PointId::from_slice(copy).map(|copy| (item, copy)));
+    let options = Options {
+        scope: Scope::Item(item),
+        expected: copies
+            .collect::<Result<_, _>>()
+            .map_err(|_| invalid("id of an earlier copy"))?,
+        ..Options::default()
+    };
+    let (target, progress) = (Target::opened(Arc::clone(vault), None), Progress::default());
+    let report = job
+        .unless_stopped(Box::pin(verify::run_confirmed(
+            &target,
+            Level::All,
+            &options,
+            &progress,
+        )))
+        .await?;
+    super::verify::check(&report)?;
+    let harmed = report.harmed();
+    let Some((_, copy)) = options
+        .expected
+        .iter()
+        .find(|(_, copy)| harmed.contains(copy) || report.findings_more > 0)
+    else {
+        return Ok(());
+    };
+    // The failure starts a verify, which reads these packs and marks the copies. The next move then makes them again.
+    job.reports()
+        .offer(
+            &job.lease.vault.url,
+            Finding::Unreadable(damage::found(&report.marks).to_bytes().into()),
+        )
+        .await;
+    let damaged = Err(FormatError::Malformed(
+        "backup copy",
+        "is damaged, so all originals stay",
+    ));
+    Ok(damaged.doing(|| format!("read the earlier copy {copy}"))?)
 }
 
 async fn read_origin(source: &LeaseVault, vault: &Vault, work: &v1::BackupCopyWork) -> Result<Manifest, JobError> {
@@ -133,7 +201,13 @@ impl VerifyingControl {
         let copy = read_logged(&self.vault, commit.item, commit.point, &commit.manifest_hash).await?;
         // A new reader has no cached frames. It has no index either, like a restore with only the store and a key.
         let reader = Arc::new(VaultReader::new(Arc::clone(&self.vault), None));
-        point_copy::verify(&self.request, &reader, &copy, self.is_parent_verified).await
+        uncached(point_copy::verify(
+            &self.request,
+            &reader,
+            &copy,
+            self.is_parent_verified,
+        ))
+        .await
     }
 }
 

@@ -42,6 +42,7 @@ pub(super) async fn run(job: &Job, index: u64) -> Result<AttemptSuccess, JobErro
     job.enter(Stage::Cataloguing);
     let checking = vault.lists.check(&vault.vault, claim.cluster, job.lease.session);
     let bytes = Box::pin(write(&job.asking(), &vault.vault, (claim, checking), index)).await?;
+    Box::pin(super::retired_stores::mark(job)).await;
     let counts = Counts {
         bytes_stored: bytes,
         ..Counts::default()

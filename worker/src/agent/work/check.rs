@@ -2,12 +2,12 @@
 //!
 //! ◆ The log knows only what was written. Since then the store may have been emptied, thinned out by an expiry rule, or unmounted.
 //! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It writes nothing.
-//! It reads chunks only from packs with known damage. Before another store is emptied, it reads all packs of a directory.
+//! Before another store is given up, it reads all packs. If the user waives that, it reads only those with known damage.
 
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
-use tresor_proto::damage::{Damage, Span};
+use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::bounds::PACK_MAX;
@@ -29,6 +29,7 @@ use tresor_worker_pipeline::error::WorkerError;
 
 use super::store::refuse_empty_folder;
 use super::{AttemptSuccess, verify as verifying};
+use crate::agent::damage_reports;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Work;
@@ -48,22 +49,23 @@ pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<AttemptSuccess,
     // ◆ A resync reads no pack unless the log knows of its damage.
     report_new_corruption(job, store, &known, &for_log).await?;
     let stores = job.lease.vault.stores.iter();
-    let suspects = known.with(&stores.flat_map(|other| corrupt_frames(&other.damage)).collect());
-    if suspects.is_empty() {
+    let suspects = stores.fold(known.clone(), |all, other| all.with(&other.damage));
+    let reads_all = job.integrity().is_some_and(|told| told.reads_survivor);
+    if suspects.is_empty() && !reads_all {
         return Ok(verifying::done(&vault, &for_log, false));
     }
-    let for_caller = Box::pin(examine(job, &vault, store, PacksToRead::Within(suspects))).await?;
+    let packs = if reads_all {
+        PacksToRead::All
+    } else {
+        PacksToRead::Within(suspects)
+    };
+    let for_caller = Box::pin(examine(job, &vault, store, packs)).await?;
     report_new_corruption(job, store, &known, &for_caller).await?;
     let mut success = verifying::done(&vault, &for_log, false);
     if let AttemptSuccess::Report { report, .. } = &mut success {
         *report = Some(verifying::details(&for_caller));
     }
     Ok(success)
-}
-
-/// The spans of single frames. The others mostly stand for missing packs, which the first pass finds.
-fn corrupt_frames(damage: &Damage) -> impl Iterator<Item = Span> {
-    damage.spans().iter().copied().filter(|span| span.first == span.last)
 }
 
 /// The packs that exist and are damaged, even if only in a footer. No copy job would replicate them.
@@ -93,16 +95,24 @@ async fn report_new_corruption(
     if new.is_empty() {
         return Ok(false);
     }
-    let why = "a check found corrupt data there";
-    job.ask("report corrupt data", || {
-        job.coordinator.doubt_store(job.lease.id, store.number, why, &new)
-    })
-    .await?;
+    let told = damage_reports::report(job, &job.lease.vault, store.number, &new).await;
+    told.map_err(|error| JobError::of_call("report corrupt data", error))?;
     Ok(true)
 }
 
+/// Evidence that this attempt has checked a store which needs nothing from the leaving one. Only [`refuse_last_copy`] makes one.
+pub(super) struct SurvivorProof<'a> {
+    leaving: &'a VaultStore,
+}
+
+impl SurvivorProof<'_> {
+    pub(super) fn leaving_url(&self) -> &str {
+        &self.leaving.url
+    }
+}
+
 /// ◆ Fails unless some other store needs nothing from the store that will be emptied. Hours may have passed since the removal was checked.
-pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<(), JobError> {
+pub(super) async fn refuse_last_copy<'a>(job: &Job, leaving: &'a VaultStore) -> Result<SurvivorProof<'a>, JobError> {
     let last_copy = |why: String| JobError::LastCopy {
         url: leaving.url.clone(),
         why,
@@ -113,8 +123,11 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     for other in stores.filter(|other| other.standing == LeaseStoreState::Counts) {
         let lacking = async {
             let vault = job.open_vault().await?;
-            // A bucket may bill these reads, and the user has not agreed to that.
-            let packs = match other.url.starts_with("file:") {
+            // A released log cannot record a waiver, so no bucket is billed for these reads there.
+            let packs = match job
+                .integrity()
+                .map_or(other.url.starts_with("file:"), |told| told.reads_survivor)
+            {
                 true => PacksToRead::All,
                 false => PacksToRead::Within(Damage::default()),
             };
@@ -133,7 +146,7 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
             job.unless_stopped(pair.first_lacking(&report)).await
         };
         why = match Box::pin(lacking).await {
-            Ok(None) => return Ok(()),
+            Ok(None) => return Ok(SurvivorProof { leaving }),
             Ok(Some(object)) => format!("store {} lacks {object}", other.url),
             Err(error @ JobError::Worker(WorkerError::Interrupted)) => return Err(error),
             Err(error) => format!("could not check store {}: {}", other.url, chain(&error)),
@@ -177,7 +190,7 @@ impl StorePair<'_> {
         Ok(repairable.map(|name| format!("an intact copy of {name}")))
     }
 
-    /// Compares both copies of each pack with known damage. The verify of a bucket reads no chunks, so it misses most of that damage.
+    /// Compares both copies of each pack with known damage. After a waiver the verify reads no chunks, and misses most of that damage.
     async fn first_repairable(&self) -> Result<Option<String>, Error> {
         if self.damage.is_empty() {
             return Ok(None);
@@ -251,16 +264,17 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, packs: PacksTo
     };
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(shared)));
-    let target = Target::opened(there, None).with_suspect_packs(move |pack| match &packs {
-        PacksToRead::All => true,
-        PacksToRead::Within(damage) => is_in(damage, pack),
-    });
+    let target = Target::opened(there, None);
+    let (target, level) = match packs {
+        PacksToRead::All => (target, Level::All),
+        PacksToRead::Within(damage) => (verifying::rereading(target, Level::Recipes, &damage), Level::Recipes),
+    };
     let target = verifying::surveyed(job, target, &store.url).await?;
     // ◆ Batches read the job's own store. A job that empties a store examines the others.
     let is_own = matches!(job.lease.work, Work::Store(work) if work.store == store.number);
     let target = if is_own { target } else { target.with_divider(None) };
     let progress = job.activity.count_verify();
-    let verifying = Box::pin(verify::run(&target, Level::Recipes, &options, &progress));
+    let verifying = Box::pin(verify::run_confirmed(&target, level, &options, &progress));
     let report = job.unless_stopped(verifying).await?;
     verifying::check(&report)?;
     Ok(report)

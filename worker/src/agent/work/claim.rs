@@ -24,6 +24,7 @@ use tresor_storage::vault::claim::{self, Claimant, ListedClaim, SETTLING, check_
 use tresor_storage::vault::create::{CreatedVault, NewVault, PreparedVault, has_objects, open_header};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::revisions::delete_strays;
+use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _, FormatError};
 use tresor_vocabulary::causes::chain;
@@ -37,6 +38,7 @@ use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::cause;
 use tresor_worker_pipeline::home::{PROGRAM, now};
 
+use super::critical_objects::write_spare;
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -72,7 +74,10 @@ async fn claim(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<Attempt
     let store = job.unless_stopped(opening).await?;
     if let Some(slot) = make.filter(|_| job.lease.attempt <= 1) {
         match Box::pin(job.unless_stopped(make_vault(job, &store, slot))).await {
-            Ok(made) => return Ok(done(of_making(made.claim, made.header_hash))),
+            Ok(made) => {
+                write_spare(job, store.backend.as_ref(), &made.keys.revision, made.keys.hash).await;
+                return Ok(done(of_making(made.claim, made.header_hash)));
+            }
             Err(error) if matches!(vault_error(&error), Some(VaultError::VaultExists { .. })) => {}
             Err(error) => return Err(error),
         }
@@ -83,6 +88,8 @@ async fn claim(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<Attempt
     {
         Ok(_) => None,
         Err(error) if matches!(vault_error(&error), Some(VaultError::NoVault { .. })) => Some(make.ok_or(error)?),
+        // The spare may still open the vault.
+        Err(error) if make.is_none() && Spare::may_help(error.kind()) => None,
         Err(error) => return Err(error),
     };
     if let Some(slot) = missing {
@@ -226,14 +233,16 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
     // ◆ From now on the log trusts only the main store, so only its content counts. Another store may have more points, or delete by a newer
     // pack list. That store is resynced later, and its points are adopted then.
     let main = Vault::in_main(&vault.vault);
-    let catalogue = job.unless_stopped(read_newest_whole(&main)).await?.catalogue;
-    let list = job.unless_stopped(list_of_former(&main, &catalogue)).await?;
-    let points_unreadable = adopt(job, &main, &catalogue, list.as_ref()).await?;
+    let newest = job.unless_stopped(read_newest_whole(&main)).await?;
+    let catalogue = &newest.catalogue;
+    let list = job.unless_stopped(list_of_former(&main, catalogue)).await?;
+    let points_unreadable = adopt(job, &main, catalogue, list.as_ref()).await?;
     if let Some(list) = &list {
         give_up(job, &main, list).await?;
     }
-    inherit(job, &catalogue).await?;
-    report_doubt(job, &catalogue, list.as_ref()).await;
+    inherit(job, catalogue).await?;
+    Box::pin(super::accounting::report(job, &main, &newest, list.as_ref())).await?;
+    report_doubt(job, catalogue, list.as_ref()).await;
     job.unless_stopped(check_standing(backend, vault.vault.id, claim))
         .await?;
     Ok(done(Claimed {
@@ -241,9 +250,9 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
         header: vault.header_hash,
         points_unreadable,
         // Do not rely on anything that the former owner found damaged.
-        damage: damage::of_catalogue(&catalogue),
-        list: list_in_effect(&catalogue, list.as_ref()),
-        stores: catalogue.stores,
+        damage: damage::of_catalogue(catalogue),
+        list: list_in_effect(catalogue, list.as_ref()),
+        stores: newest.catalogue.stores,
     }))
 }
 

@@ -4,14 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::backend::{Backend, BackendError, uncached};
 use tresor_storage::bounds::SMALL_OBJECT_MAX;
+use tresor_storage::keys::{ObjectHash, Revision};
 use tresor_storage::vault::names;
+use tresor_storage::vault::spares::Spare;
 use tresor_storage::verify::{DamageSite, Finding, FindingKind, Report};
 use tresor_storage::{Error, ErrorContext as _, manifest};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
+use crate::agent::job::Job;
 use crate::agent::vaults::JobVault;
 
 /// The BLAKE3 hashes of the copies that have opened the vault, by object name.
@@ -32,7 +35,11 @@ impl CriticalObjects {
     /// Adds the damage in a store's copies to the report of its verify.
     pub(super) async fn check(&self, store: &dyn Backend, report: &mut Report) -> Result<(), Error> {
         for (name, hash) in &self.0 {
-            let what = match store.read(name, SMALL_OBJECT_MAX).await {
+            let read = || uncached(store.read(name, SMALL_OBJECT_MAX));
+            if read().await.is_ok_and(|bytes| manifest::hash(&bytes) == *hash) {
+                continue;
+            }
+            let what = match read().await {
                 Ok(bytes) if manifest::hash(&bytes) == *hash => continue,
                 Ok(_) => String::from("its hash is wrong, so no key opens this store alone"),
                 // The verify reports a store without header or keys. A new revision may still be on its way.
@@ -51,5 +58,20 @@ impl CriticalObjects {
             });
         }
         Ok(())
+    }
+}
+
+/// Gives a store the spare of a key revision. A failure is only logged, because each verify tries again.
+pub(super) async fn write_spare(job: &Job, store: &dyn Backend, revision: &Revision, hash: ObjectHash) {
+    let writing = async {
+        match Spare::of(store, revision, hash).await? {
+            Some(spare) => spare.write(store).await,
+            None => Ok(false),
+        }
+    };
+    if job.integrity().is_some_and(|told| told.writes_spares)
+        && let Err(error) = Box::pin(job.unless_stopped(writing)).await
+    {
+        tracing::warn!(error = chain(&error), "could not write the spare of header and keys");
     }
 }

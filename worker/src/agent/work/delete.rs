@@ -14,12 +14,13 @@ use tresor_storage::vault::VaultError;
 use tresor_storage::vault::claim::{ListedClaim, check_standing};
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::names::{
-    CATALOGUE, CLUSTER, CYCLES, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS, REPORTS, SLOTS,
+    CATALOGUE, CLUSTER, CYCLES, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS, REPORTS, SLOTS, SPARES,
 };
 use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::{VaultId, hex};
 
+use super::check::SurvivorProof;
 use super::claim::vault_error;
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
@@ -31,8 +32,8 @@ const DELETES_IN_FLIGHT: usize = 16;
 /// How many object names to keep in memory.
 const BATCH: usize = 10_000;
 /// All directories except the claims, in order of deletion.
-const FOLDERS: [&str; 10] = [
-    REPORTS, POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, KEYS,
+const FOLDERS: [&str; 11] = [
+    REPORTS, POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, SPARES, KEYS,
 ];
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("delete", Mode::NeedsLease);
@@ -62,10 +63,10 @@ pub(super) async fn run(job: &Job, is_empty: bool) -> Result<AttemptSuccess, Job
 }
 
 /// Deletes everything in one of several stores.
-pub(super) async fn empty(job: &Job, url: &str) -> Result<AttemptSuccess, JobError> {
+pub(super) async fn empty(job: &Job, proof: SurvivorProof<'_>) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Deleting);
     let claim = job.claim()?;
-    let store = open(job, url).await?;
+    let store = open(job, proof.leaving_url()).await?;
     let backend = store.backend.as_ref();
     // An earlier attempt may have deleted everything without getting a reply to its report.
     let may_be_gone = job.lease.attempt > 1;

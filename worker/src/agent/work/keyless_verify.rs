@@ -5,10 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tresor_proto::v1::StoreReading;
 use tresor_storage::vault::names;
 use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
 use tresor_vocabulary::level::Level;
 
+use super::inspection::{Inspected, reading_of, scrub_share};
 use super::{AttemptSuccess, verify as verifying};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -28,12 +30,12 @@ pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Attem
         ..verifying::expect(Scope::Vault, &logged)
     };
     job.enter(Stage::Verifying);
-    let mut target = Target::keyless(Arc::clone(&store.backend), lease.id);
+    let mut target = Target::keyless(Arc::clone(&store.backend), lease.id).with_scrub(scrub_share(job));
     if let Some(named) = lease.stores.iter().find(|store| store.number == number) {
         target = verifying::surveyed(job, target, &named.url).await?;
     }
     let progress = job.activity.count_verify();
-    let verifying = verify::run(&target, level, &options, &progress);
+    let verifying = verify::run_confirmed(&target, level, &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
     verifying::check(&report)?;
     // ◆ The log schedules repairs for named packs, and a resync if none is named. Only a resync restores other missing objects.
@@ -41,5 +43,14 @@ pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Attem
     if !report.findings.iter().any(is_beside) {
         report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());
     }
-    Ok(verifying::done_after(meter.requests(), &report, true))
+    let reading = job.integrity().map(|told| StoreReading {
+        scrubbed: told.scrub.is_some(),
+        ..reading_of(&report)
+    });
+    Ok(Inspected {
+        report,
+        reading,
+        repaired: 0,
+    }
+    .done(meter.requests(), true))
 }

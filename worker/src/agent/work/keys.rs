@@ -13,6 +13,7 @@ use tresor_storage::vault::revisions::put_change;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::values::SlotAction;
 
+use super::critical_objects::write_spare;
 use super::{AttemptSuccess, JobProfile, Mode, key_slots};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -49,9 +50,20 @@ pub(super) async fn run(job: &Job, work: &v1::KeysWork) -> Result<AttemptSuccess
     };
     let (main, header, unlock, next) = (Vault::in_main(&vault.vault), &vault.header_hash, &unlock, &next);
     let id = main.id;
+    let revision = &vault.keys.check_next(next).ok();
     let put = |store: Arc<dyn Backend>| async move {
         let putting = put_change(store.as_ref(), id, header, claim, unlock, next);
-        Box::pin(putting).await
+        Box::pin(putting).await?;
+        if let Some(revision) = revision {
+            write_spare(
+                job,
+                store.as_ref(),
+                revision,
+                tresor_storage::manifest::hash(&next.bytes),
+            )
+            .await;
+        }
+        Ok::<_, tresor_storage::Error>(())
     };
     job.unless_stopped(put(Arc::clone(&main.backend))).await?;
     let outcome = match proof {

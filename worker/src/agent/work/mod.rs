@@ -1,5 +1,6 @@
 //! Runs the pipeline for each kind of lease.
 
+mod accounting;
 mod backup;
 mod backup_copy;
 mod batch;
@@ -9,8 +10,10 @@ mod claim;
 mod critical_objects;
 mod dates;
 mod delete;
+mod derived_objects;
 mod drill;
 mod files;
+mod inspection;
 mod key_slots;
 mod keyless_verify;
 mod keys;
@@ -18,12 +21,14 @@ mod locks;
 mod machine;
 mod provider_restore;
 mod restore;
+mod retired_stores;
 mod serve;
 mod site;
 mod standby;
 mod standby_reports;
 mod start;
 mod store;
+mod store_repair;
 mod sweep;
 mod verify;
 

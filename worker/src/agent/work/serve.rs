@@ -186,7 +186,23 @@ impl<'a> PointServer<'a> {
             return Ok(vec![None; ids.len()]);
         };
         let found = self.job.unless_stopped(index.locate(ids)).await?;
+        Box::pin(self.report_losses(&vault, &found)).await;
         Ok(found.into_iter().map(|at| at.map(WireLocation::from)).collect())
+    }
+
+    /// The process asks only for pieces that it could not read. It has no coordinator, so this reads their frames again and reports them.
+    async fn report_losses(&self, vault: &JobVault, places: &[Option<tresor_storage::ids::Location>]) {
+        let (job, reader) = (self.job, vault.reader(None));
+        let mut frames = Vec::from_iter(places.iter().flatten().copied());
+        frames.retain(|at| !vault.damage.has(tresor_worker_pipeline::damage::frame_of(at)));
+        frames.dedup_by_key(|at| (at.pack, at.frame_offset));
+        for at in frames {
+            if let Err(error) = reader.check_frame(at).await {
+                vault.vault.note_loss("an export", &error);
+            }
+        }
+        job.reports().flush(Some(&vault.vault)).await;
+        crate::agent::damage_reports::send_of(job, &job.lease.vault, &vault.vault).await;
     }
 
     /// Connects to the process of an earlier attempt, or starts one.

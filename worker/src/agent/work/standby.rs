@@ -233,6 +233,7 @@ pub(super) async fn claim(job: &Job, work: &v1::SiteWork, above_rival: bool) -> 
     let list = list_of_former(&main, &newest.catalogue).await?;
     if work.standby {
         report_doubt(job, &newest.catalogue, list.as_ref()).await;
+        Box::pin(super::accounting::report(job, &main, &newest, list.as_ref())).await?;
     }
     let list = list_in_effect(&newest.catalogue, list.as_ref());
     check_standing(main.backend.as_ref(), main.id, claim).await?;

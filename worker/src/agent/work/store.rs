@@ -1,19 +1,19 @@
 //! Maintains one store of a replicated vault, for a lease.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::FutureExt as _;
+
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::batches::Divider;
-use tresor_storage::copy::{CopyOutcome, LocationOverlap, Sources, find_place_of_full, mend, mend_object};
-use tresor_storage::ids::PackId;
+use tresor_storage::copy::{LocationOverlap, find_place_of_full};
+
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::verify::{self, Finding, FindingKind, Options, Scope, Target, plan_marks};
+use tresor_storage::verify::{Finding, Options, Scope};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -27,7 +27,8 @@ use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, Session};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
-use super::critical_objects::CriticalObjects;
+use super::critical_objects::write_spare;
+use super::inspection::Inspection;
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::attempt_client::AttemptClient;
@@ -67,13 +68,13 @@ async fn run_task(job: &Job, work: &StoreWork) -> Result<AttemptSuccess, JobErro
             keeps,
             superseded,
         } => copy(job, store, from, keeps, superseded).await,
-        StoreTask::Verify(level) => verify(job, store, Some(level)).await,
-        StoreTask::Test => verify(job, store, None).await,
+        StoreTask::Verify(level) => Box::pin(verify(job, store, Some(level))).await,
+        StoreTask::Test => Box::pin(verify(job, store, None)).await,
         StoreTask::Check => Box::pin(check::run(job, store)).await,
         StoreTask::Empty => {
             refuse_shared_place(job, store).await?;
-            Box::pin(check::refuse_last_copy(job, store)).await?;
-            delete::empty(job, &store.url).await
+            let proof = Box::pin(check::refuse_last_copy(job, store)).await?;
+            delete::empty(job, proof).await
         }
     }
 }
@@ -169,6 +170,14 @@ async fn copy(
         cancel: job.stop.token(),
     };
     let copied = Box::pin(run_copy(&engine, steering)).await?;
+    if copied.is_compared
+        && job.integrity().is_some()
+        && let Some(member) = vault.vault.copies().and_then(|copies| copies.member(store.number))
+    {
+        job.unless_stopped(super::retired_stores::unmark(member.backend.as_ref()))
+            .await?;
+        write_spare(job, member.backend.as_ref(), &vault.keys.revision, vault.keys.hash).await;
+    }
     let stored = job.activity.totals().pipeline.bytes_stored;
     Ok(AttemptSuccess::Report {
         outcome: Outcome::Copied(copied),
@@ -228,71 +237,24 @@ async fn is_emptied(store: &dyn Backend) -> Result<bool, Error> {
     Ok(!has_objects(store, names::PACKS).await?)
 }
 
-/// Verifies one store, and repairs its damage from the others. Reports only the damage that remains.
+/// Verifies one store, or tests one point there. Reports only the damage that remains after repairs.
 async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
-    let copies = vault.vault.copies();
-    let member = copies.and_then(|copies| Some((copies, copies.member(store.number)?)));
-    let (copies, member) = member.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", store.number)))?;
-    let logged = job
-        .ask("list the points", || job.coordinator.points(job.lease.id, None))
-        .await?;
-    let scope = match level {
-        Some(_) => Scope::Vault,
-        None => match tested(&logged, job.lease.session) {
-            Some(point) => Scope::Point(point),
-            // There is nothing to restore yet.
-            None => Scope::Vault,
-        },
-    };
+    let inspection = Inspection::of_replica(job, &vault, store)?;
+    let logged = inspection.expected_points().await?;
+    // Without a point, a test verifies the whole store.
+    let scope = tested(&logged, job.lease.session)
+        .filter(|_| level.is_none())
+        .map_or(Scope::Vault, Scope::Point);
     let options = Options {
         is_copy: store.url != job.lease.vault.url,
         ..verifying::expect(scope, &logged)
     };
-    job.enter(Stage::Verifying);
-    let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
-    let (mut target, progress) = (Target::opened(there, None), job.activity.count_verify());
-    if let Some(level) = level {
-        target = verifying::rereading(target, level, &vault.damage.with(&store.damage));
-        target = verifying::surveyed(job, target, &store.url)
-            .await?
-            .resumable(&store.url);
-    }
-    let verifying = verify::run(&target, level.unwrap_or(Level::Recipes), &options, &progress);
-    let mut report = job.unless_stopped(Box::pin(verifying)).await?;
-    let critical = CriticalObjects::of(&vault);
-    job.unless_stopped(critical.check(member.backend.as_ref(), &mut report))
-        .await?;
-    verifying::check(&report)?;
-    verifying::excuse_evicted(job, &mut report);
-
-    let others = copies.members().iter().filter(|other| other.number != store.number);
-    let others: Vec<Arc<dyn Backend>> = others.map(|other| Arc::clone(&other.backend)).collect();
-    let mender = StoreRepairer {
-        sources: Sources {
-            vault: vault.vault.id,
-            stores: &others,
-        },
-        target: member.backend.as_ref(),
-        hashes: &options.manifests,
-        critical: &critical,
-    };
-    let damaged_packs = BTreeSet::from_iter(
-        report
-            .findings
-            .iter()
-            .filter(|finding| finding.kind != FindingKind::Missing)
-            .filter_map(|finding| names::parse_pack(&finding.object)),
-    );
-    let repaired;
-    (report.findings, repaired) = job.unless_stopped(mender.mend(report.findings)).await?;
-    job.unless_stopped(check_other_copies(&vault.vault, &others, &damaged_packs).map(Ok::<_, JobError>))
-        .await?;
-    report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());
+    let inspected = Box::pin(inspection.run(level, &options)).await?;
     // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
     let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
-    if !report.marks.damage.is_empty() && report.findings.iter().any(is_beside) {
+    if !inspected.report.marks.damage.is_empty() && inspected.report.findings.iter().any(is_beside) {
         let (why, nowhere) = ("a verify misses more there than packs", Damage::default());
         let doubted = job.ask("have the store compared", || {
             job.coordinator.doubt_store(job.lease.id, store.number, why, &nowhere)
@@ -303,32 +265,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
             Err(error) => return Err(error),
         }
     }
-    let mut success = verifying::done(&vault, &report, level.is_some());
-    if let AttemptSuccess::Report {
-        report: Some(details), ..
-    } = &mut success
-        && let Some(verify) = &mut details.verify
-    {
-        verify.repaired = repaired;
-    }
-    Ok(success)
-}
-
-/// Reads the other stores' copies of damaged packs. The vault collects their corruption, and the job reports it.
-///
-/// ◆ A repair may have assembled the pack from several damaged copies. The repaired store then has the only intact one, and must not be removed.
-async fn check_other_copies(vault: &Vault, others: &[Arc<dyn Backend>], packs: &BTreeSet<PackId>) {
-    for other in others {
-        let there = vault.in_store(Arc::clone(other));
-        for pack in packs {
-            if let Err(error) = there.check_pack(*pack).await
-                && !error.is_lost()
-            {
-                tracing::warn!(%pack, error = chain(&error), "cannot check another store's copy of a damaged pack");
-                break;
-            }
-        }
-    }
+    Ok(inspected.done(vault.meter().requests(), level.is_some()))
 }
 
 /// Picks the newest visible point of one item. The item varies with the session. An item's points are listed newest first.
@@ -339,64 +276,6 @@ fn tested(logged: &[LoggedPoint], session: SessionId) -> Option<PointId> {
     }
     let number = session.0.checked_rem(newest.len() as u64)?;
     newest.into_values().nth(usize::try_from(number).ok()?)
-}
-
-/// Replaces a store's damaged objects with intact copies.
-struct StoreRepairer<'a> {
-    sources: Sources<'a>,
-    target: &'a dyn Backend,
-    hashes: &'a BTreeMap<PointId, [u8; 32]>,
-    critical: &'a CriticalObjects,
-}
-
-impl StoreRepairer<'_> {
-    /// Returns the findings that could not be repaired, and the number of objects that were replaced.
-    async fn mend(&self, findings: Vec<Finding>) -> Result<(Vec<Finding>, u64), JobError> {
-        let (mut left, mut mended) = (Vec::new(), 0);
-        for finding in findings {
-            if !finding.kind.is_damage() {
-                left.push(finding);
-                continue;
-            }
-            match self.replace(&finding.object).await {
-                Some(CopyOutcome::Put(_)) => mended += 1,
-                Some(CopyOutcome::There) => {}
-                _ => left.push(finding),
-            }
-        }
-        if mended > 0 {
-            tracing::warn!(objects = mended, "repaired damaged objects of a store from another one");
-        }
-        Ok((left, mended))
-    }
-
-    async fn replace(&self, name: &str) -> Option<CopyOutcome> {
-        // ◆ If a manifest or a pack's redirect is missing, the store may also lack the data behind it. Copying only that object would publish a
-        // point that the store cannot restore. So the store gets a resync, which copies everything in the right order.
-        let needs_more = names::parse_point(name).is_some() || names::parse_moved(name).is_some();
-        if needs_more && !is_there(self.target, name).await.unwrap_or(false) {
-            return None;
-        }
-        let mended = match names::parse_pack(name) {
-            Some(pack) => mend(&self.sources, self.target, pack).await,
-            None => {
-                let point = names::parse_point(name).map(|(_, point)| point);
-                let hash = point.and_then(|point| self.hashes.get(&point)).copied();
-                mend_object(&self.sources, self.target, name, hash.or(self.critical.hash(name))).await
-            }
-        };
-        match mended {
-            Ok(outcome) => Some(outcome),
-            Err(error) => {
-                tracing::warn!(
-                    object = name,
-                    error = chain(&error),
-                    "could not repair a damaged object"
-                );
-                None
-            }
-        }
-    }
 }
 
 /// The copy job's port to the coordinator, under one lease.

@@ -16,8 +16,9 @@ use tresor_vocabulary::level::Level;
 use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::WorkerError;
 
+use super::inspection::{Inspected, Inspection, reading_of};
 use super::{AttemptSuccess, JobProfile, Mode};
-use crate::agent::job::{INDEX_PATIENCE, Job};
+use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
 use crate::agent::progress::Stage;
@@ -38,27 +39,34 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
     let level = Level::of(&work.level)
         .ok_or_else(|| JobError::Lease(format!("this version knows no verify level {:?}", work.level)))?;
     let vault = job.open_vault().await?;
-    let options = options(job, work).await?;
-    let index = Box::pin(job.index_for_reading(&vault, INDEX_PATIENCE)).await;
-    job.enter(Stage::Verifying);
-    let mut target = Target::opened(Arc::clone(&vault.vault), index);
-    let mut lost_list = None;
-    if work.point.is_none() {
-        lost_list = job.unless_stopped(missing_list(&vault)).await?;
-        target = rereading(target, level, &vault.damage);
-        target = surveyed(job, target, &job.lease.vault.url)
-            .await?
-            .resumable(&job.lease.vault.url);
-    }
-    let progress = job.activity.count_verify();
-    let mut report = job
-        .unless_stopped(Box::pin(verify::run(&target, level, &options, &progress)))
-        .await?;
-    check(&report)?;
-    excuse_evicted(job, &mut report);
-    report.findings.extend(lost_list);
-    mark(job, &vault, &report).await;
-    Ok(done(&vault, &report, work.point.is_none()))
+    let inspected = match work.point {
+        Some(point) => {
+            let options = options(job, work, point).await?;
+            job.enter(Stage::Verifying);
+            let (target, progress) = (
+                Target::opened(Arc::clone(&vault.vault), None),
+                job.activity.count_verify(),
+            );
+            let mut report = job
+                .unless_stopped(Box::pin(verify::run_confirmed(&target, level, &options, &progress)))
+                .await?;
+            check(&report)?;
+            excuse_evicted(job, &mut report);
+            let reading = job.integrity().map(|_| reading_of(&report));
+            Inspected {
+                report,
+                reading,
+                repaired: 0,
+            }
+        }
+        None => {
+            let inspection = Inspection::of_vault(job, &vault);
+            let options = expect(Scope::Vault, &inspection.expected_points().await?);
+            Box::pin(inspection.run(Some(level), &options)).await?
+        }
+    };
+    mark(job, &vault, &inspected.report).await;
+    Ok(inspected.done(vault.meter().requests(), work.point.is_none()))
 }
 
 /// Lets a verify of recipes also read the packs with known damage, so that it names their points.
@@ -73,7 +81,7 @@ pub(super) fn rereading(target: Target, level: Level, known: &Damage) -> Target 
 }
 
 /// The finding that no store has the pack list in effect. Only the log knows which list that is.
-async fn missing_list(vault: &JobVault) -> Result<Option<Finding>, Error> {
+pub(super) async fn missing_list(vault: &JobVault) -> Result<Option<Finding>, Error> {
     let Some(object) = vault.lists.newest.map(|list| names::list(list.id)) else {
         return Ok(None);
     };
@@ -154,14 +162,7 @@ pub(super) fn details(report: &Report) -> v1::Report {
     }
 }
 
-/// Gets the expected points from the log. Call this before any listing, so that a point created meanwhile is not expected.
-async fn options(job: &Job, work: &VerifyWork) -> Result<Options, JobError> {
-    let Some(point) = work.point else {
-        let logged = job
-            .ask("list the points", || job.coordinator.points(job.lease.id, None))
-            .await?;
-        return Ok(expect(Scope::Vault, &logged));
-    };
+async fn options(job: &Job, work: &VerifyWork, point: PointId) -> Result<Options, JobError> {
     let logged = match work.expected {
         Some((item, manifest)) => vec![LoggedPoint {
             point,
@@ -257,5 +258,6 @@ fn findings(report: &Report, is_of_vault: bool) -> Findings {
         what,
         damage: damage::found(&report.marks),
         damage_is_all: is_of_vault && report.names_all_damage(),
+        reading: None,
     }
 }

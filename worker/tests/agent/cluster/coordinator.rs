@@ -147,6 +147,7 @@ impl Fake {
         let vault = LeaseVault {
             locks: Default::default(),
             storage_classes: Default::default(),
+            integrity: None,
             keys: Default::default(),
             id: VaultId::random(),
             name: String::from("main"),

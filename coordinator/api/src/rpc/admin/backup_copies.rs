@@ -2,6 +2,7 @@
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{CommandKind, Work};
+use tresor_coordinator_state::integrity::Risk;
 use tresor_coordinator_state::work::{BackupCopyJob, CopyPurpose};
 use tresor_coordinator_view::backup_copies::{copy_job, move_job};
 use tresor_coordinator_view::{fields, resolve};
@@ -37,6 +38,11 @@ impl Services {
             let vault = resolve::vault(state, &message.to_vault)?;
             Ok((vault, move_job(state, item, vault)?))
         };
+        // The retry of a finished move resolves no longer, and gets its cached answer below.
+        if let Ok((vault, job)) = self.look(&build).await {
+            self.set_waiver(caller, vault, Risk::UnreadMove(job.source, message.skip_read))
+                .await?;
+        }
         self.start_copying(caller, &message.idempotency_key, JobKind::Move, build)
             .await
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tresor_coordinator_leader::placement::has_worker;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, StoreFinding, StoreTask, Work};
 use tresor_coordinator_state::entry::{Actor, IdempotencyKey};
+use tresor_coordinator_state::integrity::Risk;
 use tresor_coordinator_state::rows::{Job, JobState};
 use tresor_coordinator_state::work::StoreJob;
 use tresor_coordinator_state::{BATCH_MAX, State};
@@ -35,6 +36,19 @@ pub(super) struct StoreChecks {
 }
 
 impl Services {
+    /// Records whether a request waives its read. Each request does that, so that no waiver outlives a failed command.
+    pub(super) async fn set_waiver(&self, caller: &Caller, vault: VaultId, risk: Risk) -> Answer<()> {
+        if self
+            .handle
+            .read(|state| state.has_damage_tables() && state.is_new_risk(vault, risk))
+        {
+            self.handle
+                .change(caller.actor.clone(), None, Command::AcceptRisk { vault, risk })
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Runs a check job on each store. Fails with [`Refused::Checking`] while a check is queued or running.
     pub(super) async fn check_stores(
         &self,
@@ -42,8 +56,9 @@ impl Services {
         key: &IdempotencyKey,
         vault: VaultId,
         stores: Vec<u16>,
+        task: StoreTask,
     ) -> Answer<StoreChecks> {
-        let (task, mut queued) = (StoreTask::Check, BTreeMap::new());
+        let mut queued = BTreeMap::new();
         for store in stores {
             let key = key_for(key, store);
             let earlier = self.handle.read(|state| {
@@ -160,7 +175,9 @@ impl Services {
         if needed.is_empty() {
             return Ok(needed);
         }
-        let own = self.check_stores(caller, key, vault, vec![leaving]).await?;
+        let own = self
+            .check_stores(caller, key, vault, vec![leaving], StoreTask::Check)
+            .await?;
         let damaged_there = BTreeSet::from_iter(self.whole_nowhere(&own, leaving)?);
         let may_be_intact = |point: &&PointId| !own.has_ended_well(leaving) || !damaged_there.contains(point);
         match needed.iter().find(may_be_intact) {

@@ -5,6 +5,7 @@ use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, StoreChange, StoreSpec, StoreTask, Work};
 use tresor_coordinator_state::entry::IdempotencyKey;
+use tresor_coordinator_state::integrity::Risk;
 use tresor_coordinator_state::rows::{Job, VaultState};
 use tresor_coordinator_state::stores::{Store, Stores};
 use tresor_coordinator_state::work::StoreJob;
@@ -79,6 +80,19 @@ impl Services {
             })
         });
         let vault = changed!(Vault, add.await?)?;
+        let replaced = self.handle.read(|state| {
+            state
+                .stores()
+                .get(&vault)?
+                .stores
+                .values()
+                .find(|store| store.url == url)?
+                .replaces
+        });
+        if let Some(old) = replaced {
+            self.set_waiver(caller, vault, Risk::UnreadSurvivor(old, message.skip_read))
+                .await?;
+        }
         self.copy_what_is_due(vault).await?;
         self.store_now(vault, &url)
     }
@@ -255,7 +269,16 @@ impl Services {
         let Some((vault, store, others)) = asked.await? else {
             return Ok(Default::default());
         };
-        let checked = self.check_stores(caller, &key, vault, others).await?;
+        if !message.lost {
+            self.set_waiver(caller, vault, Risk::UnreadSurvivor(store, message.skip_read))
+                .await?;
+        }
+        // A lost store leaves no choice. The job that deletes a store's data reads the survivor itself, just before.
+        let task = match message.lost || message.delete_data {
+            true => StoreTask::Check,
+            false => self.handle.read(|state| state.check_before_removal(vault, store)),
+        };
+        let checked = self.check_stores(caller, &key, vault, others, task).await?;
         let refusal = self.handle.read(|state| {
             let is_enough = match message.lost {
                 true => !checked.saw_nothing(),
@@ -299,6 +322,29 @@ impl Services {
             self.handle.change(caller.actor.clone(), None, command).await?;
         }
         Ok(())
+    }
+
+    pub(crate) async fn accept_loss(&self, caller: &Caller, message: v1::AcceptLossRequest) -> Answer<v1::Vault> {
+        let build = |state: &State| {
+            Ok(Command::AcceptRisk {
+                vault: resolve::vault(state, &message.vault)?,
+                risk: Risk::Loss,
+            })
+        };
+        let id = changed!(
+            Vault,
+            self.change(caller, Kind::AcceptRisk, &message.idempotency_key, build)
+                .await?
+        )?;
+        let presence = self.presence();
+        self.handle.read(|state| {
+            Ok(convert::vault(
+                state,
+                &presence,
+                id,
+                found(state.vaults().get(&id), "vault", id)?,
+            ))
+        })
     }
 
     pub(crate) async fn verify_store(&self, caller: &Caller, message: v1::VerifyStoreRequest) -> Answer<v1::Job> {
@@ -419,7 +465,9 @@ impl Services {
                     };
                     to.iter().copied().filter(counts).collect()
                 });
-                let checked = self.check_stores(caller, &key, vault, counting).await?;
+                let checked = self
+                    .check_stores(caller, &key, vault, counting, StoreTask::Check)
+                    .await?;
                 self.doubt_incomplete(&checked).await?;
                 if let Some(refusal) = self.handle.read(|state| checked.refusal(state)) {
                     return Err(refusal);

@@ -25,6 +25,9 @@ impl AgentService {
         let finding = request
             .finding
             .ok_or_else(|| Refused::invalid("finding", "is not known"))?;
+        if let Finding::Accounting(report) = &finding {
+            self.account(worker, vault, report).await?;
+        }
         let commands = self.services.look(|state| {
             let store = resolve::store(state, vault, &request.url)?;
             let mut findings = Vec::new();
@@ -202,6 +205,9 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
         Finding::Unreadable(packs) => Some(StoreFinding::Unreadable(report_parsing::damage(&packs)?)),
         Finding::Evicting(packs) => Some(StoreFinding::Evicting(report_parsing::damage(&packs)?)),
         Finding::Evicted(bytes) => Some(StoreFinding::Evicted(bytes)),
+        Finding::Corrupt(ranges) => Some(StoreFinding::Corrupt(report_parsing::damage(&ranges)?)),
+        Finding::RolledBack(object) => Some(StoreFinding::RolledBack(report_parsing::cut(&object))),
+        Finding::Accounting(_) => None,
     })
 }
 
@@ -215,7 +221,7 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
     let (store, point) = match &job.spec.work {
         Work::Store(StoreJob {
             store,
-            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
+            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check | StoreTask::FullCheck,
         }) if is_unread => (*store, None),
         Work::Verify(VerifyJob { point: None, .. }) if is_unread => (main, None),
         Work::Sweep(_) if is_loss => (main, None),

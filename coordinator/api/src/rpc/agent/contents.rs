@@ -136,7 +136,7 @@ impl AgentService {
                     // The log knows no points of a store that needs a resync. So the check looks for all points.
                     Work::Store(StoreJob {
                         store,
-                        task: StoreTask::Check,
+                        task: StoreTask::Check | StoreTask::FullCheck,
                     }) => handle.read(|state| {
                         state
                             .stores()

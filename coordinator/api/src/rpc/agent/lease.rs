@@ -3,7 +3,7 @@
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::Work;
 use tresor_coordinator_state::rows::{Job, Vault, VaultState};
-use tresor_coordinator_state::stores::Stores;
+
 use tresor_coordinator_state::sweeps::ListRow;
 use tresor_coordinator_state::work::Grant;
 use tresor_proto::damage::Damage;
@@ -68,6 +68,7 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
             damage: damage(state, job).to_bytes().into(),
             stores: stores::of_lease(state, job.spec.vault, parents.as_deref()),
             list,
+            integrity: super::integrity::of_lease(state, job, attempt.started),
             ..told
         }),
         source: source.transpose()?,
@@ -82,27 +83,14 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
 /// The data that the job must not rely on. For a backup this includes packs that none of its target stores has, so it uploads their data again.
 fn damage(state: &State, job: &Job) -> Damage {
     let vault = job.spec.vault;
-    let known = state.known_damage(vault);
+
     match state.stores().get(&vault) {
         Some(row) if job.spec.work.writes_packs() && !matches!(job.spec.work, Work::Sweep(_)) => {
             let elsewhere = state.only_elsewhere(vault, &row.writing());
-            known.with(&elsewhere).with(&unrepaired(row))
+            state.health(vault).unreliable_in(&row.writing()).with(&elsewhere)
         }
-        _ => known,
+        _ => state.known_damage(vault),
     }
-}
-
-/// Damage in single stores that a backup avoids. ◆ All stores may have the same damage, which the log learns only from a later copy job.
-///
-/// In a replica that the backup does not write to, only corrupt frames count. If it has lost all its packs, backups must not upload everything again.
-fn unrepaired(row: &Stores) -> Damage {
-    let writing = row.writing();
-    let spans = row.stores.iter().flat_map(|(number, store)| {
-        let is_target = writing.contains(number);
-        let spans = store.damage.spans().iter().copied();
-        spans.filter(move |span| is_target || span.first == span.last)
-    });
-    spans.collect()
 }
 
 /// The vault details that a worker needs for reading, without the key.

@@ -18,11 +18,13 @@
 //! - `regrant`: new grants after an owner lost its slot data;
 //! - `report_parsing`: conversion of messages to commands.
 
+mod accounting;
 mod batches;
 mod conditions;
 mod contents;
 mod detached;
 mod health;
+mod integrity;
 pub mod lease;
 mod leave;
 mod machines;

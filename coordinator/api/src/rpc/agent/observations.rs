@@ -149,6 +149,14 @@ impl AgentService {
         }
     }
 
+    /// The first upgraded worker raises the log to the version with damage tables, once all coordinators know it.
+    pub(super) async fn record_protocol_level(&self, worker: WorkerId, level: u32) -> Answer<()> {
+        if self.services.handle.read(|state| state.protocol_level(worker)) == level {
+            return Ok(());
+        }
+        self.observe(Observation::ProtocolLevel(worker, level)).await
+    }
+
     /// Records the points that a worker's detached processes read without an open job.
     pub(super) async fn record_reads(&self, worker: WorkerId, points: BTreeSet<PointId>) -> Answer<()> {
         let is_known = self

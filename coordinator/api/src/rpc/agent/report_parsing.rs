@@ -17,6 +17,7 @@ use tresor_coordinator_state::command::{
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::key_slots::{ListedSlot, SlotListing};
 use tresor_coordinator_state::limits::LimitSubject;
+use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_view::fields::{line, path};
 use tresor_proto::damage::{DAMAGE_BYTES_MAX, Damage};
 use tresor_proto::drill::DrillResult;
@@ -285,14 +286,18 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
             // Points beyond one entry are reported right afterwards, which marks them again.
             let is_all = harmed.len() < HARMED_TOLD_MAX;
             harmed_after = harmed.split_off(harmed.len().min(HARMED_AN_ENTRY));
-            Outcome::Examined(VerifyOutcome {
+            let found = VerifyOutcome {
                 counts,
                 harmed,
                 findings: findings.count,
                 is_all,
                 damage: damage(&findings.damage)?,
                 damage_is_all: findings.damage_is_all,
-            })
+            };
+            match &findings.reading {
+                Some(reading) => Outcome::Inspected(found, Box::new(Tagged(super::integrity::reading(reading)?))),
+                None => Outcome::Examined(found),
+            }
         }
         Some(OutcomeMessage::Claimed(claimed)) => claim(claimed)?,
         Some(OutcomeMessage::Site(report)) => Outcome::Site(

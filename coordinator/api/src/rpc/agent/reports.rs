@@ -396,6 +396,10 @@ impl AgentService {
                 }) => AdoptionScope::Points,
                 Work::Site(_) if state.is_standby(row.spec.vault) => AdoptionScope::All,
                 Work::Catalogue => AdoptionScope::Dates,
+                // A verify looks for the points that a takeover has missed.
+                _ if super::integrity::verified_store(state, row) == Some(state.main_store(row.spec.vault)) => {
+                    AdoptionScope::Points
+                }
                 Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
                     ..

@@ -46,6 +46,7 @@ impl AgentService {
         let kept_life = report_parsing::kept_life(&request.kept_life)?;
         let skills = report_parsing::skills(request.lists, request.copies, request.key_loans);
         let (ids, is_displaced) = (request.host_ids.clone(), request.displaced);
+        let level = request.protocol_level;
         let facts = report_parsing::facts(request)?;
         let host = host_identity(&facts.host, &ids.clone().unwrap_or_default());
         let _registering = self.registrations[worker.0 as usize % REGISTRATION_LOCKS].lock().await;
@@ -75,6 +76,7 @@ impl AgentService {
                 .note_owners(true, self.services.clock.monotonic_ms());
         }
         self.record_host(worker, ids.as_ref()).await?;
+        self.record_protocol_level(worker, level).await?;
         let (name, coordinators) = self.services.handle.read(|state| {
             let name = state.workers().get(&worker).map(|row| row.name.clone());
             (name, convert::coordinators(state))
@@ -481,6 +483,7 @@ impl AgentService {
         self.record_reads(worker, read).await?;
         // The worker may have registered while a coordinator had an older version.
         self.record_host(worker, request.host_ids.as_ref()).await?;
+        self.record_protocol_level(worker, request.protocol_level).await?;
         let claim_checks = self.services.handle.read(|state| match request.checks_claims {
             true => tresor_coordinator_leader::checks::claim_checks(state, &mut self.services.known(), worker, now),
             false => Vec::new(),

@@ -29,7 +29,7 @@ fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> 
             None => store_state(state, id, *number).word(),
         },
         behind: state.behind(id, *number),
-        read: store.read_at().unwrap_or(store.added),
+        read: state.store_read_at(id, *number).unwrap_or(store.added),
     });
     let only = state.vaults().get(&id).filter(|_| row.is_none());
     let only = only.map(|only| Row {

@@ -54,14 +54,16 @@ impl Player {
                 };
                 Outcome::Copied { counts, copied }
             }
-            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => Outcome::Examined(VerifyOutcome {
-                counts,
-                harmed: Vec::new(),
-                findings: self.dice.below(2),
-                is_all: true,
-                damage: Damage::default(),
-                damage_is_all: true,
-            }),
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check | StoreTask::FullCheck => {
+                Outcome::Examined(VerifyOutcome {
+                    counts,
+                    harmed: Vec::new(),
+                    findings: self.dice.below(2),
+                    is_all: true,
+                    damage: Damage::default(),
+                    damage_is_all: true,
+                })
+            }
             StoreTask::Empty => Outcome::Done { counts },
         }
     }

@@ -49,7 +49,14 @@ fn no_verify_lifts_the_fence_of_an_eviction_and_earlier_sessions_are_known() {
         note(FIRST_STORE, StoreFinding::Evicting(packs.clone())),
     );
     let mut state = bench.state.clone();
-    state.note_damage(VAULT, &Damage::default(), true);
+    let verified = crate::damage::Verified {
+        store: None,
+        began: SessionId(u64::MAX),
+        found: &Damage::default(),
+        is_all: true,
+        reading: None,
+    };
+    state.record_damage(VAULT, crate::damage::Event::Verified(verified));
     assert_eq!(state.known_damage(VAULT), packs);
     assert!(state.precedes_eviction(VAULT, SessionId(bench.index - 1)));
     assert!(!state.precedes_eviction(VAULT, SessionId(bench.index + 1)));

@@ -88,6 +88,7 @@ fn lease_vault(id: VaultId) -> LeaseVault {
     LeaseVault {
         locks: Default::default(),
         storage_classes: Default::default(),
+        integrity: None,
         id,
         keys: Default::default(),
         name: String::from("main"),

@@ -413,6 +413,7 @@ async fn points_that_go_with_a_lost_store_are_named() {
     cluster.fills(1);
     let point = cluster.makes_point_in(web, &[0]);
     let remove = |number, dry_run| v1::RemoveStoreRequest {
+        skip_read: false,
         idempotency_key: key(number),
         vault: String::from("main"),
         store: String::from("0"),

@@ -21,6 +21,7 @@ fn damage() -> Damage {
 fn found(lease: &v1::Lease, damage: &[u8]) -> v1::CompleteRequest {
     v1::CompleteRequest {
         outcome: Some(Outcome::Findings(v1::Findings {
+            reading: None,
             harmed: Vec::new(),
             count: 1,
             what: vec![String::from("corrupt: packs/…")],

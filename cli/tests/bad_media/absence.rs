@@ -1,0 +1,107 @@
+//! Stores that deny objects, or go back in time.
+
+use serde_json::json;
+
+use super::{
+    CHECK, Fault, SWEEP, VERIFY, assert_restores_alone, copy_folder, end_wrong_answers, first_in, home, take_over,
+};
+use crate::common::node::{Node, points, until};
+use crate::common::{Site, files, noise};
+use crate::stores::back_up;
+
+/// A store that denies the manifest of this held point.
+fn without_held_point() -> (Site, (String, Vec<u8>)) {
+    let site = home(&["a"]);
+    let held = back_up(&site, 1);
+    let manifest = first_in(&site, "a/points");
+    back_up(&site, 2);
+    site.json(&["point", "hold", &held.0, "--reason", "audit"]);
+    Fault::WrongAbsence.inject(&site, &manifest, 0);
+    (site, held)
+}
+
+#[test]
+fn a_point_that_a_takeover_has_missed_returns_with_its_data_and_its_hold() {
+    let (site, held) = without_held_point();
+    assert_eq!(take_over(&site, "a").code, 0);
+    let status = site.run(&CHECK);
+    assert!(
+        status.code != 0 && status.stdout.contains("tresor vault accept-loss main"),
+        "{status}"
+    );
+    site.says(&SWEEP, 6, &["nothing is deleted"]);
+    site.json(&["restore", "web", "--to", "newest.img"]);
+
+    end_wrong_answers(&site);
+    site.json(&VERIFY);
+    site.json(&SWEEP);
+    site.says(&["point", "remove", &held.0], 6, &["audit"]);
+    assert_restores_alone(&site, "a", &held);
+    site.says(&CHECK, 0, &[]);
+}
+
+#[test]
+fn garbage_collection_runs_once_the_named_loss_is_accepted() {
+    let (site, held) = without_held_point();
+    assert_eq!(take_over(&site, "a").code, 0);
+    site.says(&["vault", "accept-loss", "main"], 2, &[&held.0, "--yes"]);
+    assert_eq!(
+        site.json(&["vault", "accept-loss", "main", "--yes"])["points"],
+        json!([held.0])
+    );
+    site.json(&SWEEP);
+    assert_eq!(files(&site.path("a/packs")).len(), 1);
+    site.says(&CHECK, 0, &[]);
+    site.says(&["vault", "accept-loss", "main", "--yes"], 6, &["misses nothing"]);
+}
+
+#[test]
+fn a_seed_names_what_its_source_has_denied() {
+    let (site, held) = without_held_point();
+    let seed = ["vault", "seed", &site.url("a"), &site.url("b")];
+    site.says(&seed, 3, &[&held.0]);
+    end_wrong_answers(&site);
+    site.json(&seed);
+    assert_restores_alone(&site, "b", &held);
+}
+
+#[test]
+fn backups_restore_after_a_rollback_of_the_only_store_beneath_a_running_worker() {
+    let site = home(&["a"]);
+    let _node = Node::start(&site);
+    back_up(&site, 1);
+    copy_folder(&site, "a", "older");
+    let vanished = back_up(&site, 2);
+    copy_folder(&site, "older", "a");
+    let clone = site.json(&["backup", &site.file("clone.img", &vanished.1)]);
+    assert_restores_alone(&site, "a", &(clone["point"].as_str().unwrap().to_owned(), vanished.1));
+    assert_restores_alone(&site, "a", &back_up(&site, 2));
+    until("the vanished point is marked", || {
+        points(&site)
+            .iter()
+            .any(|point| point["point"] == vanished.0 && point["harmed"] == true)
+    });
+}
+
+#[test]
+fn chunks_that_were_stored_again_repair_an_older_point_for_the_kit_too() {
+    let site = home(&["a"]);
+    let mut disk = noise(1, 400_000);
+    let first = site.json(&["backup", &site.file("web.img", &disk)]);
+    let only_chunks = first_in(&site, "a/packs");
+    disk.extend(noise(2, 100_000));
+    let second = site.json(&["backup", &site.file("web.img", &disk)]);
+    site.json(&["point", "remove", first["point"].as_str().unwrap(), "--forget", "--yes"]);
+    Fault::Loss.inject(&site, &only_chunks, 0);
+    site.says(&VERIFY, 3, &[]);
+    let third = site.json(&["backup", "web.img"]);
+    site.run(&VERIFY);
+    site.says(&CHECK, 0, &[]);
+
+    let point = (second["point"].as_str().unwrap().to_owned(), disk);
+    assert_restores_alone(&site, "a", &point);
+    site.json(&["point", "remove", third["point"].as_str().unwrap(), "--forget", "--yes"]);
+    site.json(&SWEEP);
+    assert_restores_alone(&site, "a", &point);
+    site.says(&VERIFY, 0, &[]);
+}

@@ -1,0 +1,61 @@
+//! No small object is a single point of failure.
+
+use super::{CHECK, Fault, SWEEP, VERIFY, assert_restores_alone, copy_folder, first_in, home};
+use crate::common::files;
+use crate::stores::{assert_restores, back_up};
+
+#[test]
+fn the_only_store_survives_damage_to_its_header_keys_or_spare() {
+    let site = home(&["a"]);
+    let point = back_up(&site, 1);
+    for fault in [Fault::FlippedBit, Fault::BadSector, Fault::Loss] {
+        for object in [
+            site.path("a/vault.pb"),
+            first_in(&site, "a/keys"),
+            first_in(&site, "a/spares"),
+        ] {
+            let intact = std::fs::read(&object).unwrap();
+            fault.inject(&site, &object, 90);
+            assert_restores_alone(&site, "a", &point);
+            assert_restores(&site, &point, &[]);
+            site.json(&VERIFY);
+            assert!(std::fs::read(&object).unwrap() == intact);
+        }
+    }
+    site.says(&CHECK, 0, &[]);
+}
+
+#[test]
+fn a_spare_never_brings_a_removed_key_back() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&["vault", "key", "add", "guest", "--new-key-file", "guest.key"]);
+    let as_guest = ["point", "list", "--store", &site.url("a"), "--key-file", "guest.key"];
+    site.json(&as_guest);
+    let old_spare = first_in(&site, "a/spares");
+    copy_folder(&site, "a/spares", "old-spares");
+    site.json(&["vault", "key", "remove", "guest"]);
+    assert!(!old_spare.exists());
+
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/keys"), 50);
+    assert_ne!(site.run(&as_guest).code, 0);
+    // A store that undoes the deletion does not help either.
+    copy_folder(&site, "old-spares", "a/spares");
+    assert_ne!(site.run(&as_guest).code, 0);
+}
+
+#[test]
+fn damage_to_a_derived_object_only_warns_and_the_printed_cure_ends_it() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&SWEEP);
+    for folder in ["a/index", "a/lists", "a/catalog"] {
+        Fault::FlippedBit.inject(&site, &files(&site.path(folder)).pop().unwrap(), 50);
+        site.says(&VERIFY, 0, &["damaged"]);
+        site.says(&CHECK, 0, &[]);
+        site.json(&SWEEP);
+        site.json(&VERIFY);
+        let status = site.says(&CHECK, 0, &[]);
+        assert!(!status.stdout.contains("damage"), "{status}");
+    }
+}

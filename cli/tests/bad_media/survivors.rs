@@ -1,0 +1,63 @@
+//! A command that gives up one copy for another reads the survivor first.
+
+use super::{Fault, assert_restores_alone, first_in, home};
+use crate::stores::{assert_restores, back_up};
+
+#[test]
+fn a_move_reads_the_copies_that_an_interrupted_move_has_verified() {
+    let site = home(&["a"]);
+    let first = back_up(&site, 1);
+    let first_pack = first_in(&site, "a/packs");
+    back_up(&site, 2);
+    site.json(&["vault", "create", "archive", "--store", &site.url("archive")]);
+    // The absence of the second point's pack ends the move after its first point.
+    let packs = crate::common::files(&site.path("a/packs"));
+    Fault::WrongAbsence.inject(&site, packs.iter().find(|pack| **pack != first_pack).unwrap(), 0);
+    let move_item = ["item", "move", "web", "--to", "archive"];
+    assert_ne!(site.run(&move_item).code, 0);
+    super::end_wrong_answers(&site);
+    site.json(&super::VERIFY);
+
+    Fault::FlippedBit.inject(&site, &first_in(&site, "archive/packs"), 10);
+    assert_ne!(site.run(&move_item).code, 0);
+    assert_restores(&site, &first, &[]);
+
+    site.run(&["vault", "verify", "archive", "--level", "all"]);
+    site.json(&move_item);
+    let moved = site.json(&["point", "list", "--vault", "archive"]);
+    let oldest = moved["points"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .rfind(|point| point["harmed"] == false)
+        .unwrap();
+    assert_restores(
+        &site,
+        &(oldest["point"].as_str().unwrap().to_owned(), first.1),
+        &["--vault", "archive"],
+    );
+}
+
+#[test]
+fn a_move_names_the_replicas_that_it_leaves_behind() {
+    let site = home(&["a", "b"]);
+    back_up(&site, 1);
+    site.json(&["vault", "create", "archive"]);
+    site.says(&["item", "move", "web", "--to", "archive"], 0, &["warning", "replica"]);
+}
+
+#[test]
+fn a_removal_reads_the_survivor_unless_the_user_waives_that() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    site.json(&super::VERIFY);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 10);
+    let remove = ["vault", "store", "remove", "main", "1", "--yes"];
+    site.says(&remove, 6, &[]);
+    site.json(&super::VERIFY);
+    assert_restores_alone(&site, "a", &point);
+
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 10);
+    site.json(&[&remove[..], &["--skip-read"]].concat());
+    site.says(&["audit", "list"], 0, &["waive read"]);
+}

@@ -1,0 +1,109 @@
+//! Tells a job what it must read of its stores, and parses what it has read.
+
+use std::collections::BTreeSet;
+
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{StoreTask, Work};
+use tresor_coordinator_state::damage::{MORE_OBJECTS, OBJECTS_MAX, Reading};
+use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::rows::Job;
+use tresor_coordinator_state::work::{StoreJob, VerifyJob};
+use tresor_proto::{protocol_level, v1};
+use tresor_vocabulary::ids::VaultId;
+
+use super::report_parsing::damage;
+use crate::rpc::refused::Answer;
+
+/// No object of a vault has a longer name.
+const NAME_BYTES_MAX: usize = 128;
+
+/// The store that a job verifies whole and alone.
+pub(super) fn verified_store(state: &State, job: &Job) -> Option<u16> {
+    match job.spec.work {
+        Work::Store(StoreJob {
+            store,
+            task: StoreTask::Verify(_),
+        }) => Some(store),
+        Work::Verify(VerifyJob { point: None, .. }) if state.stores_of(job.spec.vault).len() == 1 => {
+            Some(state.main_store(job.spec.vault))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::LeaseIntegrity> {
+    if !state.has_damage_tables() {
+        return None;
+    }
+    let (vault, work, verified) = (job.spec.vault, &job.spec.work, verified_store(state, job));
+    let row = state.integrity(vault);
+    let mut told = verified.map(|store| of_verify(state, vault, store)).unwrap_or_default();
+    told.scrub = verified
+        .filter(|_| job.by == Actor::Cluster)
+        .map(|store| state.scrub_share(vault, store, started));
+    told.distrusts_index = state.distrusts_index(vault);
+    told.writes_spares = matches!(work, Work::Claim | Work::Keys(_) | Work::Verify(_) | Work::Store(_))
+        && state.all_workers_reach(protocol_level::INTEGRITY);
+    if let Some(id) = row.and_then(|row| row.newest_point)
+        && let Some(point) = state.points().get(&id)
+        && state.restores(vault, state.main_store(vault), id)
+    {
+        (told.newest_item, told.newest_point) = (point.item.0.to_vec().into(), id.0.to_vec().into());
+    }
+    match work {
+        Work::Store(StoreJob {
+            task: StoreTask::FullCheck,
+            ..
+        }) => told.reads_survivor = true,
+        Work::Store(StoreJob {
+            store,
+            task: StoreTask::Empty,
+        }) => told.reads_survivor = !state.store_integrity(vault, *store).is_read_waived,
+        Work::Catalogue => told
+            .retired_stores
+            .extend(row.into_iter().flat_map(|row| row.retired.keys().cloned())),
+        _ => {}
+    }
+    Some(told)
+}
+
+fn of_verify(state: &State, vault: VaultId, store: u16) -> v1::LeaseIntegrity {
+    let (ranges, objects) = state.damage_table(vault).to_read(store);
+    let unaccounted = state.unaccounted(vault).filter(|_| store == state.main_store(vault));
+    v1::LeaseIntegrity {
+        recorded: ranges.to_bytes().into(),
+        recorded_objects: objects.into_iter().collect(),
+        missing_points: unaccounted
+            .into_iter()
+            .flat_map(|row| &row.points)
+            .map(|missing| missing.point.0.to_vec().into())
+            .collect(),
+        keeps_versions: state.store_locks(vault, store).is_some(),
+        ..Default::default()
+    }
+}
+
+pub(super) fn reading(message: &v1::StoreReading) -> Answer<Reading> {
+    Ok(Reading {
+        examined: damage(&message.examined)?,
+        examined_objects: valid_names(&message.examined_objects).take(OBJECTS_MAX + 1).collect(),
+        missing: damage(&message.missing)?,
+        missing_objects: damaged_names(&message.missing_objects),
+        corrupt_objects: damaged_names(&message.corrupt_objects),
+        harmless: message.harmless,
+        is_scrubbed: message.scrubbed,
+    })
+}
+
+fn valid_names(names: &[String]) -> impl Iterator<Item = String> {
+    names
+        .iter()
+        .filter(|name| name.len() <= NAME_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic()))
+        .cloned()
+}
+
+fn damaged_names(names: &[String]) -> BTreeSet<String> {
+    let named = Vec::from_iter(valid_names(names).take(OBJECTS_MAX));
+    let more = (named.len() < names.len()).then(|| MORE_OBJECTS.to_owned());
+    named.into_iter().chain(more).collect()
+}

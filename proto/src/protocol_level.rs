@@ -1,0 +1,8 @@
+//! The protocol level says what a worker's version can do. The log has one for each worker, and new code asks only that.
+//!
+//! Workers up to version 0.2.0 report none, and have level 0.
+
+/// The worker scrubs, reads a surviving copy before another one is given up, and deletes the spares of old keys.
+pub const INTEGRITY: u32 = 1;
+/// The level of this version.
+pub const CURRENT: u32 = INTEGRITY;
