@@ -359,6 +359,7 @@ fn a_backup_leaves_its_numbers_for_prometheus() {
 
     let lost = site.run(&["backup", &site.text("nothing.img"), "--metrics-file", &metrics]);
     assert_eq!(lost.code, 4, "{lost}");
+    std::fs::remove_dir_all(site.path("home/stores/main/spares")).unwrap();
     site.file("home/stores/main/vault.pb", b"broken");
     let failed = site.run(&["backup", &image, "--metrics-file", &metrics]);
     assert_ne!(failed.code, 0, "{failed}");

@@ -153,6 +153,7 @@ fn a_guest_of_a_command_hears_at_once_of_an_attempt_that_nobody_will_repeat() {
     site.json(&["vault", "create", "main"]);
     site.json(&["vault", "create", "second"]);
     let host = host(&site);
+    std::fs::remove_dir_all(site.path("home/stores/second/spares")).unwrap();
     std::fs::rename(site.path("home/stores/second/vault.pb"), site.path("away")).unwrap();
     let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(25));
     let failed = site.run(&["--json", "--vault", "second", "backup", &image]);

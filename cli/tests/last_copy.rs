@@ -333,8 +333,13 @@ fn corruption_in_both_stores_stays_in_the_status_after_a_resync_and_a_removal() 
         site.json(&["backup", &site.file("other.img", noise(2, 4096))]);
         site.says(&["status", "--check"], 3, &["damage"]);
 
-        let removed = site.json(&[&["vault", "store", "remove", "main", "0"], options].concat());
-        assert_eq!(removed["damaged"][0]["point"], point.as_str(), "{removed}");
+        // Damage in one store has had the other one read, so the point is marked before the removal.
+        let marked = &site.json(&["point", "list", "web"])["points"][0];
+        assert!(
+            marked["point"] == point.as_str() && marked["harmed"] == true,
+            "{marked}"
+        );
+        site.json(&[&["vault", "store", "remove", "main", "0"], options].concat());
         site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);
     }
 }
@@ -436,6 +441,7 @@ fn a_vault_without_its_header_is_not_called_absent_and_none_is_made_over_it() {
     back_up(&site, 1);
     let (url, kit) = (site.url("home/stores/main"), site.text("kit"));
     site.json(&["vault", "recovery-kit", "main", "--out", &kit]);
+    std::fs::remove_dir_all(site.path("home/stores/main/spares")).unwrap();
     std::fs::remove_file(site.path("home/stores/main/vault.pb")).unwrap();
     let words = ["its header vault.pb is gone", "do not make a new vault"];
     site.says(

@@ -166,6 +166,7 @@ fn an_attempt_that_fails_is_told_at_once_where_nobody_would_try_again() {
     let image = site.file("web.img", disk(1));
     site.json(&["backup", &image]);
     Node::start(&site).stop();
+    std::fs::remove_dir_all(site.path("home/stores/main/spares")).unwrap();
     std::fs::rename(site.path("home/stores/main/vault.pb"), site.path("away")).unwrap();
     let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(60));
     let failed = site.run(&["--json", "backup", &image]);

@@ -105,3 +105,15 @@ fn chunks_that_were_stored_again_repair_an_older_point_for_the_kit_too() {
     assert_restores_alone(&site, "a", &point);
     site.says(&VERIFY, 0, &[]);
 }
+
+#[test]
+fn no_command_waits_for_an_inherited_garbage_collection_that_may_not_delete() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&SWEEP);
+    Fault::Loss.inject(&site, &first_in(&site, "a/points"), 0);
+    assert_eq!(take_over(&site, "a").code, 0);
+    back_up(&site, 2);
+    site.says(&SWEEP, 6, &["nothing is deleted"]);
+    assert!(site.run(&["vault", "sweep", "main"]).stderr.contains("accept-loss"));
+}

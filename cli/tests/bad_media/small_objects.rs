@@ -1,6 +1,6 @@
 //! No small object is a single point of failure.
 
-use super::{CHECK, Fault, SWEEP, VERIFY, assert_restores_alone, copy_folder, first_in, home};
+use super::{CHECK, Fault, SWEEP, VERIFY, assert_restores_alone, copy_folder, first_in, home, take_over};
 use crate::common::files;
 use crate::stores::{assert_restores, back_up};
 
@@ -23,6 +23,23 @@ fn the_only_store_survives_damage_to_its_header_keys_or_spare() {
         }
     }
     site.says(&CHECK, 0, &[]);
+}
+
+#[test]
+fn a_takeover_and_its_key_change_keep_what_only_the_spare_has() {
+    let site = home(&["a"]);
+    let point = back_up(&site, 1);
+    for folder in [None, Some("a/keys"), Some("a/cluster")] {
+        for fault in [Fault::FlippedBit, Fault::BadSector] {
+            let object = folder.map_or(site.path("a/vault.pb"), |folder| {
+                files(&site.path(folder)).pop().unwrap()
+            });
+            fault.inject(&site, &object, 50);
+            let taken = take_over(&site, "a");
+            assert_eq!(taken.code, 0, "{taken}");
+            assert_restores_alone(&site, "a", &point);
+        }
+    }
 }
 
 #[test]
@@ -58,4 +75,14 @@ fn damage_to_a_derived_object_only_warns_and_the_printed_cure_ends_it() {
         let status = site.says(&CHECK, 0, &[]);
         assert!(!status.stdout.contains("damage"), "{status}");
     }
+}
+
+#[test]
+fn a_seed_takes_damaged_keys_and_header_from_their_spare() {
+    let site = home(&["a"]);
+    let point = back_up(&site, 1);
+    Fault::FlippedBit.inject(&site, &site.path("a/vault.pb"), 50);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/keys"), 50);
+    site.json(&["vault", "seed", &site.url("a"), &site.url("b")]);
+    assert_restores_alone(&site, "b", &point);
 }

@@ -13,7 +13,7 @@ fn a_move_reads_the_copies_that_an_interrupted_move_has_verified() {
     // The absence of the second point's pack ends the move after its first point.
     let packs = crate::common::files(&site.path("a/packs"));
     Fault::WrongAbsence.inject(&site, packs.iter().find(|pack| **pack != first_pack).unwrap(), 0);
-    let move_item = ["item", "move", "web", "--to", "archive"];
+    let move_item = ["item", "move", "web", "--to", "archive", "--yes"];
     assert_ne!(site.run(&move_item).code, 0);
     super::end_wrong_answers(&site);
     site.json(&super::VERIFY);
@@ -43,7 +43,11 @@ fn a_move_names_the_replicas_that_it_leaves_behind() {
     let site = home(&["a", "b"]);
     back_up(&site, 1);
     site.json(&["vault", "create", "archive"]);
-    site.says(&["item", "move", "web", "--to", "archive"], 0, &["warning", "replica"]);
+    site.says(
+        &["item", "move", "web", "--to", "archive", "--yes"],
+        0,
+        &["vault main has 2 stores, and vault archive has only 1"],
+    );
 }
 
 #[test]
@@ -60,4 +64,20 @@ fn a_removal_reads_the_survivor_unless_the_user_waives_that() {
     Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 10);
     site.json(&[&remove[..], &["--skip-read"]].concat());
     site.says(&["audit", "list"], 0, &["waive read"]);
+}
+
+#[test]
+fn a_point_that_a_later_backup_has_healed_counts_in_both_stores_again() {
+    let site = home(&["a", "b"]);
+    back_up(&site, 1);
+    for packs in ["a/packs", "b/packs"] {
+        Fault::Loss.inject(&site, &first_in(&site, packs), 0);
+    }
+    for _ in 0..3 {
+        site.run(&["backup", &site.file("other.img", b"other")]);
+    }
+    site.says(&super::VERIFY, 3, &["1 recovery point damaged"]);
+    back_up(&site, 1);
+    site.json(&super::VERIFY);
+    site.says(&super::CHECK, 0, &[]);
 }

@@ -498,7 +498,9 @@ impl State {
             self.stores_changed(vault);
         }
         let is_harmed = |point: &PointId| self.points.get(point).is_none_or(|point| point.harmed);
-        let has_harmed = !copied.harmed.iter().all(is_harmed);
+        // ◆ A running verify has not expected these points in this store, so it must not clear their flags.
+        let has_left_out = self.has_damage_tables() && !copied.harmed.is_empty();
+        let has_harmed = has_left_out || !copied.harmed.iter().all(is_harmed);
         if self.record_damage(vault, Event::Lost(&copied.lost)) || has_harmed {
             self.note_findings(index, vault, &copied.harmed);
         }

@@ -97,7 +97,7 @@ impl State {
         self.forget_left_out_if(id, number, |state, point| !state.is_whole_in(id, number, point));
     }
 
-    fn forget_left_out_if(&mut self, id: VaultId, number: u16, ends: impl Fn(&Self, PointId) -> bool) {
+    pub(super) fn forget_left_out_if(&mut self, id: VaultId, number: u16, ends: impl Fn(&Self, PointId) -> bool) {
         let lacking = self.left_out_in(id).filter(|(_, lacking)| lacking.contains(&number));
         let points = lacking.map(|(point, _)| point).filter(|point| ends(self, *point));
         for point in points.collect::<Vec<PointId>>() {

@@ -361,7 +361,7 @@ impl State {
         }
         // ◆ Damage in one store affects no point while another store is intact.
         if others.all(|(_, other)| !other.damage.is_empty()) {
-            let why = "what is damaged in the other stores is to be mended from this one first; wait, or say that the store is lost";
+            let why = "this store may have the last intact copy of what is damaged in the others; wait until that is mended, run `tresor vault verify --level all`, or say that the store is lost";
             return Err(Refusal::held(why));
         }
         // ◆ The store may have points that the log does not know.

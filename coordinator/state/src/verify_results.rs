@@ -263,9 +263,12 @@ impl State {
             .is_ok_and(|(_, store)| store.stands_since() < began.0)
             && self.vaults.get(&id).is_some_and(|row| row.findings < began.0);
         let flagged = self.views.harmed_in.get(&id).into_iter().flatten().copied();
-        let unseen = flagged.filter(|point| !is_current || !self.restores(id, number, *point));
-        let still_harmed = Vec::from_iter(unseen.chain(harmed_there.iter().copied()));
+        let is_intact =
+            |state: &Self, point| is_current && state.is_whole_in(id, number, point) && !harmed_there.contains(&point);
+        let still_harmed = Vec::from_iter(flagged.filter(|point| !is_intact(self, *point)));
         self.clear_harm(id, None, &still_harmed);
+        // The verify also expects the points that a copy job has left out. A later backup may have stored their data again.
+        self.forget_left_out_if(id, number, is_intact);
     }
 
     /// ◆ Flags the points that no store can restore, so that retention keeps an intact one instead.

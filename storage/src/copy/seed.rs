@@ -11,6 +11,7 @@ use crate::backend::{Backend, BackendError};
 use crate::error::{ErrorContext, Result};
 use crate::vault::create::{exists, open_header};
 use crate::vault::names;
+use crate::vault::spares::Spare;
 use crate::verify::{Phase, Progress};
 
 /// Packs and index segments that are copied at the same time.
@@ -53,7 +54,11 @@ pub struct SeedReport {
 /// Copies all objects of a vault. A repeated run copies only the missing ones.
 /// Fails with `NoVault` if `from` has no vault, and with `VaultExists` if `to` has another one.
 pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress) -> Result<SeedReport> {
-    let (header, _) = open_header(from.as_ref(), "the first store").await?;
+    let spare = Box::pin(Spare::if_needed(from.as_ref())).await;
+    let (header, _) = match &spare {
+        Some(spare) => spare.header()?,
+        None => open_header(from.as_ref(), "the first store").await?,
+    };
     match open_header(to, "the other store").await {
         Ok((there, _)) if there == header => {}
         Err(error) if error.is_missing() => {}
@@ -105,6 +110,12 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
                     return Ok(seeded);
                 }
             }
+        }
+        if !has_gone && let Some(spare) = &spare {
+            Box::pin(spare.write_originals(to)).await?;
+            seeded.damaged.retain(|name| !name.starts_with(names::KEYS));
+            seeded.is_complete = true;
+            return Ok(seeded);
         }
         if !has_gone {
             let header = sources.object(to, names::HEADER, None).await?;

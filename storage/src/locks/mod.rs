@@ -36,7 +36,7 @@ const PROBE: &str = "probe/lock-";
 const IN_FLIGHT: usize = 16;
 
 /// Whether a put locks this object. Catalogues change too often, so only the round locks them.
-/// Index segments and pack lists are locked, because a verify reports their loss as damage.
+/// Index segments and pack lists are locked, because a verify reports their loss, and readers find duplicates through the segments.
 pub fn is_locked_at_put(name: &str) -> bool {
     [
         names::PACKS,

@@ -298,7 +298,7 @@ impl Marker {
                     None => None,
                 };
                 // ◆ Readers also find the copies that the index does not know.
-                if copy.is_none() && holds(Rule::Damage) {
+                if copy.is_none() && holds(Rule::Damage) && holds(Rule::Follow) {
                     for duplicate in self.reader.duplicates(*id).await? {
                         if copy.is_none() && duplicate != *lost {
                             copy = self.usable(*lost, duplicate).await?;

@@ -349,7 +349,9 @@ async fn first_of(
                 },
                 // The claim was withdrawn after the listing. That happens if two processes create a vault in the same store.
                 Err(BackendError::NotFound(..)) if listings < LISTINGS_MAX => continue 'list,
-                Err(BackendError::NotFound(..) | BackendError::TooLarge(..)) => return Ok(Some((listed, None))),
+                Err(BackendError::NotFound(..) | BackendError::TooLarge(..) | BackendError::Unreadable(..)) => {
+                    return Ok(Some((listed, None)));
+                }
                 Err(error) => return Err(error).doing(|| format!("read {name}")),
             }
         }

@@ -85,6 +85,16 @@ impl VaultReader {
         }
     }
 
+    /// Turns the search for duplicates off. Simulations check with such a reader that no point depends on a lucky duplicate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_search(self) -> Self {
+        Self {
+            duplicates: Arc::new(Duplicates::none()),
+            ..self
+        }
+    }
+
     /// Shares an existing cache of moved pieces' locations.
     #[must_use]
     pub fn led_by(self, moves: Arc<RelocationResolver>) -> Self {

@@ -150,6 +150,7 @@ pub async fn put_change(
     next: &RevisionObject,
 ) -> Result<()> {
     check_standing(backend, vault, ours).await?;
+    Box::pin(super::spares::repair_originals(backend, header_hash)).await?;
     let opened = open_keys(backend, vault, header_hash, unlock).await?;
     let name = &next.name;
     let revision = opened.check_next(next).doing(|| format!("check {name}"))?;
@@ -178,7 +179,7 @@ pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock
 /// Deletes superseded revisions, so that old secrets open nothing. If an immutable store refuses, logs a warning; the key change still counts.
 /// Leftovers are deleted the next time.
 pub async fn delete_superseded(backend: &dyn Backend, current: &Revision) -> Result<()> {
-    super::spares::delete_before(backend, current.number()).await?;
+    super::spares::delete_before(backend, current.number(), current.header_hash()).await?;
     let revisions = read_revisions(backend).await?;
     for name in &current.superseded(&revisions.objects) {
         let is_gone = delete_if_allowed(backend, name).await;

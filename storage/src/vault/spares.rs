@@ -14,10 +14,10 @@ use futures::TryStreamExt as _;
 use futures::future::try_join;
 use tresor_vocabulary::failure::Kind;
 
-use super::create::has_objects;
+use super::create::{has_objects, open_header};
 use super::header::{Header, header_hash};
 use super::names;
-use super::revisions::Revisions;
+use super::revisions::{Revisions, read_revisions};
 use crate::backend::{Backend, BackendError, ListedObject, delete_if_allowed, uncached};
 use crate::bounds::{HEADER_MAX, KEY_REVISION_MAX};
 use crate::error::{Error, ErrorContext, FormatError, Result};
@@ -86,6 +86,12 @@ impl Spare {
         }
     }
 
+    /// Writes the header and the revision into a new copy of the vault. The header comes last, because it makes the copy a vault.
+    pub(crate) async fn write_originals(&self, copy: &dyn Backend) -> Result<()> {
+        replace(copy, &self.revision.name, &self.revision.bytes).await?;
+        replace(copy, names::HEADER, &self.header).await
+    }
+
     /// Writes this spare, unless the store has it intact. Returns whether it did.
     pub async fn write(&self, store: &dyn Backend) -> Result<bool> {
         let (name, bytes) = (names::spare(&self.revision.name), self.encode());
@@ -94,7 +100,7 @@ impl Spare {
             replace(store, &name, &bytes).await?;
         }
         if let Some((newest, _)) = listed(store, names::KEYS).await?.pop() {
-            delete_before(store, newest).await?;
+            delete_before(store, newest, &header_hash(&self.header)).await?;
         }
         Ok(is_needed)
     }
@@ -172,11 +178,45 @@ impl Spare {
     }
 }
 
+/// Reads the header and the key revisions of a store, from their spare if one of them is damaged.
+pub async fn read_header_and_keys(store: &dyn Backend, url: &str) -> Result<((Header, ObjectHash), Revisions)> {
+    match Box::pin(Spare::if_needed(store)).await {
+        Some(spare) => Ok((spare.header()?, spare.revisions())),
+        None => Ok((open_header(store, url).await?, read_revisions(store).await?)),
+    }
+}
+
+/// Repairs the header with this hash and the newest key revision from their spare. ◆ The caller must hold the claim in this store.
+pub async fn repair_originals(store: &dyn Backend, header: &ObjectHash) -> Result<()> {
+    match Spare::read_newest(store).await? {
+        Some(spare) if header_hash(&spare.header) == *header => spare.repair(store).await.map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// ◆ An old spare may have the store's only intact header. So the header is read, and repaired, before that spare is deleted.
+async fn rescue_header(store: &dyn Backend, spare: &str, header: &ObjectHash) -> Result<()> {
+    if read(store, names::HEADER)
+        .await?
+        .is_some_and(|bytes| header_hash(&bytes) == *header)
+    {
+        return Ok(());
+    }
+    match read(store, spare)
+        .await?
+        .and_then(|bytes| Spare::decode(spare, &bytes).ok())
+    {
+        Some(spare) if header_hash(&spare.header) == *header => replace(store, names::HEADER, &spare.header).await,
+        _ => Ok(()),
+    }
+}
+
 /// Deletes the spares of the revisions before this one. A store that refuses also keeps the old revisions themselves.
-pub(super) async fn delete_before(store: &dyn Backend, revision: u32) -> Result<()> {
+pub(super) async fn delete_before(store: &dyn Backend, revision: u32, header: &ObjectHash) -> Result<()> {
     for (number, writer) in listed(store, names::SPARES).await? {
         if number < revision {
             let name = names::spare(&names::key_revision(number, writer));
+            Box::pin(rescue_header(store, &name, header)).await?;
             delete_if_allowed(store, &name)
                 .await
                 .doing(|| format!("delete {name}"))?;

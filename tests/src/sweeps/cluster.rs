@@ -482,7 +482,7 @@ impl Cluster {
     pub async fn broken(&self, with_index: bool) -> BTreeMap<PointId, String> {
         let index: Arc<dyn ChunkIndex> = Arc::clone(&self.indexes[0]) as _;
         let vault = Arc::clone(&self.ground.stage.vault);
-        let reader = VaultReader::new(vault, with_index.then_some(index));
+        let reader = VaultReader::new(vault, with_index.then_some(index)).without_search();
         self.broken_for(&Arc::new(reader)).await
     }
 

@@ -276,7 +276,7 @@ impl Locked {
             .stage
             .vault
             .in_store(Arc::new(AsOf::new(copy, StoreTime::MAX)));
-        let reader = Arc::new(VaultReader::new(Arc::new(survivors), None));
+        let reader = Arc::new(VaultReader::new(Arc::new(survivors), None).without_search());
         self.cluster.ground.restores(&reader, item, point).await.err()
     }
 
@@ -380,7 +380,7 @@ impl Locked {
             .retain(|_, (.., lock)| lock.is_some_and(|lock| lock.until.0 > end));
         self.suffers("", true);
         self.suffers("", false);
-        let reader = Arc::new(VaultReader::new(Arc::new(self.survivors()), None));
+        let reader = Arc::new(VaultReader::new(Arc::new(self.survivors()), None).without_search());
         for (item, point, _) in self.promised().into_iter().filter(|_| is_fresh) {
             if let Err(why) = self.cluster.ground.restores(&reader, item, point).await {
                 return Some(why);

@@ -306,7 +306,7 @@ impl Cluster {
     pub async fn restored_by(&self, store: u16) -> BTreeSet<PointId> {
         let (ground, vault) = (&self.ground, &self.ground.stage.vault);
         let there = Arc::new(vault.in_store(Arc::new(ground.memory(store))));
-        let reader = VaultReader::new(there, None);
+        let reader = VaultReader::new(there, None).without_search();
         let (points, broken) = (self.points(), self.broken_for(&Arc::new(reader)).await);
         let whole = points.into_iter().filter(|point| !broken.contains_key(point));
         whole.collect()
@@ -353,7 +353,7 @@ impl Cluster {
             return Some(format!("store {store} does not show point {point}"));
         }
         let there = Arc::new(vault.in_store(Arc::new(memory)));
-        let reader = Arc::new(VaultReader::new(there, None));
+        let reader = Arc::new(VaultReader::new(there, None).without_search());
         for (point, item) in shown {
             if let Err(why) = ground.restores(&reader, item, point).await {
                 return Some(format!(
@@ -376,7 +376,7 @@ impl Cluster {
         });
         let copies = Copies::new(members.collect(), FIRST_STORE, FIRST_STORE, Arc::default());
         let vault = vault.in_store(ground.backend(first)).in_copies(Arc::new(copies));
-        let reader = Arc::new(VaultReader::new(Arc::new(vault), None));
+        let reader = Arc::new(VaultReader::new(Arc::new(vault), None).without_search());
         first_of(self.broken_for(&reader).await)
     }
 }

@@ -20,9 +20,7 @@ use tracing::Instrument as _;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_storage::FormatError;
-use tresor_storage::backend::{
-    Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore, Traffic,
-};
+use tresor_storage::backend::{Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore};
 use tresor_storage::chunk::Profile;
 use tresor_storage::index::{ActivePackList, ChunkIndex, IndexError, Stamp};
 use tresor_storage::keys::{ObjectHash, OpenedKeys};
@@ -35,7 +33,6 @@ use tresor_storage::vault::revisions::{open_with_any, read_revisions};
 use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
 use tresor_worker_disk::unfinished::UnfinishedDisks;
 use tresor_worker_host::blocking::{alone, blocking, lock};
@@ -53,6 +50,7 @@ use tresor_worker_pipeline::{files, index};
 use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
 use super::unfinished_disks::UnfinishedDiskProbe;
+pub use crate::meter::Meter;
 use crate::slots::IndexNumbers;
 
 /// Timeout for the check that an open directory is still the one at its URL.
@@ -141,41 +139,6 @@ impl SlotVault {
     /// The throttled vault, for large transfers. Drop it afterwards, because it holds a share of the store's limits.
     pub(crate) fn limited(&self) -> Arc<Vault> {
         (self.limited)()
-    }
-}
-
-/// Counts a job's store requests, as the shared counters minus their values at the job's start.
-#[derive(Debug, Clone)]
-pub struct Meter(Vec<(Arc<Counters>, Traffic)>);
-
-impl Meter {
-    fn begin(stores: Vec<Arc<Counters>>) -> Self {
-        let stores = stores.into_iter().map(|counters| {
-            let before = counters.snapshot();
-            (counters, before)
-        });
-        Self(stores.collect())
-    }
-
-    /// Whether a store has refused to read an archived object since the job began.
-    pub fn has_met_archived(&self) -> bool {
-        let mut stores = self.0.iter();
-        stores.any(|(counters, before)| counters.snapshot().errors.archived > before.errors.archived)
-    }
-
-    pub fn bytes_read(&self) -> u64 {
-        let stores = self.0.iter();
-        stores
-            .map(|(counters, before)| counters.snapshot().bytes_got - before.bytes_got)
-            .sum()
-    }
-
-    pub fn requests(&self) -> Requests {
-        let mut requests = Requests::default();
-        for (counters, before) in &self.0 {
-            requests += Requests::from(counters.snapshot()).since((*before).into());
-        }
-        requests
     }
 }
 

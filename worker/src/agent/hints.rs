@@ -54,6 +54,11 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             "you can still read the vault. To write to it from here again, stop the other writer first. In a cluster, keep the vault's key file, because removing the vault deletes the cluster's copy of the key. Then run `tresor item unprotect ITEM` for its items, `tresor vault remove {vault}`, which keeps the data, and `tresor vault take-over {vault} --store {url}`"
         );
     }
+    if matches!(vault_error(error), Some(VaultError::ClaimGone(..))) {
+        return format!(
+            "check that the store's disk is mounted. If the claim stays lost, keep a copy of the vault's key, and claim the vault again: `tresor item unprotect ITEM` for its items, `tresor vault remove {vault}`, which keeps the data, and `tresor vault take-over {vault} --store {url}`"
+        );
+    }
     if let Some(error) = error.component::<LiveError>() {
         return error.hint().or_else(|| of_machine(error.kind())).unwrap_or_default();
     }
@@ -125,12 +130,22 @@ fn of_component(error: &WorkerError, vault: &str) -> Option<String> {
 
 /// Whether another cluster now owns the vault, so that a retry cannot help.
 fn is_taken_over(error: &JobError) -> bool {
-    match error {
-        JobError::Worker(WorkerError::Control(ControlError::Fenced { .. } | ControlError::Left { .. })) => true,
-        JobError::Worker(WorkerError::Storage(error) | WorkerError::Control(ControlError::Storage(error))) => {
-            matches!(cause(error), Error::Vault(VaultError::TakenOver { .. }))
-        }
-        _ => false,
+    matches!(
+        error,
+        JobError::Worker(WorkerError::Control(
+            ControlError::Fenced { .. } | ControlError::Left { .. }
+        ))
+    ) || matches!(vault_error(error), Some(VaultError::TakenOver { .. }))
+}
+
+fn vault_error(error: &JobError) -> Option<&VaultError> {
+    let JobError::Worker(WorkerError::Storage(error) | WorkerError::Control(ControlError::Storage(error))) = error
+    else {
+        return None;
+    };
+    match cause(error) {
+        Error::Vault(error) => Some(error),
+        _ => None,
     }
 }
 

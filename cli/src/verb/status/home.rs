@@ -15,6 +15,7 @@ use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListItemsRequest};
 use tresor_storage::keys::{KeyError, KeySlotKind, names_slot_kind};
 use tresor_storage::vault::create::open_header;
+use tresor_storage::vault::names;
 use tresor_storage::vault::revisions::read_revisions;
 use tresor_vocabulary::causes::chain;
 
@@ -269,15 +270,27 @@ async fn look(app: &App, home: &Home, entry: VaultEntry, known_items: &[v1::Item
             for ignored in &vault.keys.ignored {
                 warn(format!("{} is ignored: {}", ignored.name, ignored.why));
             }
-            status.unreadable = points.damaged_total;
-            if points.damaged_total > 0 {
+            let derived = Vec::from_iter(
+                points
+                    .damaged
+                    .iter()
+                    .filter(|object| !object.name.starts_with(names::POINTS)),
+            );
+            for object in &derived {
+                warn(format!(
+                    "cannot read {}, which no restore needs; `tresor vault verify {}` says more",
+                    object.name, entry.name
+                ));
+            }
+            status.unreadable = points.damaged_total - derived.len();
+            if status.unreadable > 0 {
                 let verify = format!("tresor vault verify {}", entry.name);
-                let manifests = human::many(points.damaged_total, "manifest");
+                let manifests = human::many(status.unreadable, "manifest");
                 warn(format!("cannot read {manifests}; `{verify}` says more"));
             }
             // An unreadable manifest is not listed either, and has its warning already.
             let missing = missing_points(&entry.name, known_items, &points);
-            if missing > points.damaged_total {
+            if missing > status.unreadable {
                 status.unreadable = missing;
                 let verify = format!("tresor vault verify {} --level names", entry.name);
                 let items = human::many(missing, "item");

@@ -105,9 +105,15 @@ impl<'a> SweepWatcher<'a> {
         self.cluster.sweep_vault(request).await
     }
 
+    /// What a takeover has not found. The run that it has inherited waits until a user settles that.
+    async fn unaccounted(&self) -> Result<Option<String>, ClusterError> {
+        let missing = self.cluster.get_vault(&self.id).await?.unaccounted;
+        Ok(Some(missing).filter(|text| !text.is_empty()))
+    }
+
     async fn runs(&self) -> Result<bool, ClusterError> {
         let vault = self.cluster.get_vault(&self.id).await?;
-        Ok(vault.sweep.is_some_and(|sweep| !sweep.step.is_empty()))
+        Ok(vault.unaccounted.is_empty() && vault.sweep.is_some_and(|sweep| !sweep.step.is_empty()))
     }
 
     /// Starts a run and waits for it to end. A vault has one run at a time, so this first waits for any active run.
@@ -170,6 +176,15 @@ impl<'a> SweepWatcher<'a> {
                 return Ok(sweep);
             }
             has_run = true;
+            if sweep.job == 0
+                && let Some(missing) = self.unaccounted().await?
+            {
+                return if why == WaitReason::ByTheWay {
+                    Ok(sweep)
+                } else {
+                    Err(failure(missing))
+                };
+            }
             if sweep.job > 0 {
                 moved = Instant::now();
                 let job = self.cluster.get_job(sweep.job).await?;

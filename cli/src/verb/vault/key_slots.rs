@@ -10,8 +10,7 @@ use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_storage::keys::{Grant, Key, KeyFile, KeySlotKind, StretchedPassphrase, Unlock, standby_secrets};
-use tresor_storage::vault::create::open_header;
-use tresor_storage::vault::revisions::read_revisions;
+use tresor_storage::vault::spares::read_header_and_keys;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::key_file;
@@ -423,8 +422,8 @@ pub(super) async fn existing_key(
 /// Reads the wrapped secrets from a store. That needs no key. A standby gets those of its own slot first, and others get them last.
 pub(crate) async fn managed_slots(app: &App, url: &str, is_standby: bool) -> Result<v1::ManagedSlots, CliError> {
     let store = app.stores.open(url, false)?.backend;
-    let vault = open_header(store.as_ref(), url).await?.0.vault;
-    let revisions = read_revisions(store.as_ref()).await?;
+    let ((header, _), revisions) = read_header_and_keys(store.as_ref(), url).await?;
+    let vault = header.vault;
     let (mut slots, of_standby) = (
         app.secrets.managed_slots(vault, &revisions),
         standby_secrets(vault, &revisions.objects),

@@ -163,7 +163,7 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
             };
             said.push(format!(
                 "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}. Back up each item, and run: tresor vault verify {name} --level all. \
-                 To give up a point that stays damaged, run `tresor point remove POINT --forget`, and verify again."
+                 To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name}`, and verify again."
             ));
         }
     }

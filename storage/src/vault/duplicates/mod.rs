@@ -37,6 +37,14 @@ impl Duplicates {
         }
     }
 
+    /// A search that finds nothing.
+    pub(super) fn none() -> Self {
+        Self {
+            table: OnceCell::from(Arc::new(PackTable::new())),
+            ..Self::new()
+        }
+    }
+
     /// All locations that footers give for a piece. Nothing has read the piece there.
     pub(super) async fn of(&self, vault: &Vault, id: ChunkId) -> Result<Vec<Location>> {
         let table = Arc::clone(self.table.get_or_try_init(|| read_segments(vault)).await?);

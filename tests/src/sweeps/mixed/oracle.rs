@@ -74,7 +74,7 @@ impl MixedLife {
         });
         let copies = Arc::new(Copies::new(members.collect(), 0, 0, Arc::default()));
         let vault = ground.stage.vault.in_store(ground.backend(0)).in_copies(copies);
-        let reader = Arc::new(VaultReader::new(Arc::new(vault), None));
+        let reader = Arc::new(VaultReader::new(Arc::new(vault), None).without_search());
         for ((item, _), team) in self.items.iter().zip(TEAMS) {
             let is_safe = self.is_safe_for(team);
             if is_safe

@@ -22,9 +22,8 @@ use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{Key, Unlock};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::Vault;
-use tresor_storage::vault::create::open_header;
-use tresor_storage::vault::revisions::{open_keys_in, read_revisions};
-use tresor_storage::vault::spares::Spare;
+use tresor_storage::vault::revisions::open_keys_in;
+use tresor_storage::vault::spares::read_header_and_keys;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
@@ -251,10 +250,7 @@ type Failed = Box<dyn std::error::Error + Send + Sync>;
 async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Result<(Arc<Vault>, Manifest), Failed> {
     let objects = Objects::to_read(&access.stores, access.main, |url| stores.open(url, false))?;
     let store = objects.backend.as_ref();
-    let ((header, hash), revisions) = match Box::pin(Spare::if_needed(store)).await {
-        Some(spare) => (spare.header()?, spare.revisions()),
-        None => (open_header(store, access.url()).await?, read_revisions(store).await?),
-    };
+    let ((header, hash), revisions) = read_header_and_keys(store, access.url()).await?;
     let unlock = Unlock::Slot(Key::from_bytes(access.secret));
     let keys = open_keys_in(revisions, orders.vault, &hash, &unlock).await?;
     let profile: Profile = header.profile.parse()?;

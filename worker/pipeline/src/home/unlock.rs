@@ -3,8 +3,8 @@
 use tresor_storage::Error;
 use tresor_storage::backend::Backend;
 use tresor_storage::keys::{KeyError, KeyFile, KeySlotKind, ObjectHash, OpenedKeys, Unlock, names_slot_kind};
-use tresor_storage::vault::create::open_header;
-use tresor_storage::vault::revisions::{Revisions, open_keys, open_with_any, read_revisions};
+use tresor_storage::vault::revisions::{Revisions, open_keys_in, open_with_any, read_revisions};
+use tresor_storage::vault::spares::{Spare, read_header_and_keys};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker_host::blocking::blocking;
@@ -106,8 +106,8 @@ pub async fn settle_key(home: &Home, entry: &VaultEntry, stores: &dyn Stores) ->
     }
     let unlock = KeyFile::load_durable(&new, Some(id))?.unlock();
     let store = stores.open(&entry.url, false)?;
-    let (_, header_hash) = open_header(store.backend.as_ref(), &store.url).await?;
-    match open_keys(store.backend.as_ref(), id, &header_hash, &unlock).await {
+    let ((_, header_hash), revisions) = read_header_and_keys(store.backend.as_ref(), &store.url).await?;
+    match open_keys_in(revisions, id, &header_hash, &unlock).await {
         Ok(_) => Ok(KeyFile::replace(&new, &home.key_path(id))?),
         // The new key never reached the vault.
         Err(error) if error.kind() == Kind::Denied => Ok(()),
@@ -122,8 +122,14 @@ pub async fn set_aside_key(home: &Home, open: &OpenVault) -> Result<(), HomeErro
     if !path.exists() {
         return Ok(());
     }
+    // A flipped bit in the keys would look like a wrong key file.
+    let store = open.vault.backend.as_ref();
+    let revisions = match Box::pin(Spare::if_needed(store)).await {
+        Some(spare) => spare.revisions(),
+        None => read_revisions(store).await?,
+    };
     match KeyFile::load(&path, Some(id)) {
-        Ok(file) => match open_keys(open.vault.backend.as_ref(), id, &open.header_hash, &file.unlock()).await {
+        Ok(file) => match open_keys_in(revisions, id, &open.header_hash, &file.unlock()).await {
             // The store can also return `Denied`, which says nothing about the key.
             Err(error) if matches!(cause(&error), Error::Key(error) if error.kind() == Kind::Denied) => {}
             opened => return Ok(opened.map(drop)?),

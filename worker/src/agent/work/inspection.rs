@@ -280,7 +280,10 @@ impl<'a> Inspection<'a> {
             return Ok(());
         };
         // ◆ Only the vault's owner writes.
-        if check_standing(store, self.there.id, claim).await.is_err() {
+        if let Err(error) = check_standing(store, self.there.id, claim).await {
+            report
+                .notes
+                .push(format!("no job can write to this store: {}", chain(&error)));
             return Ok(());
         }
         let is_critical =

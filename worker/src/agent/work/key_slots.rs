@@ -12,6 +12,7 @@ use tresor_storage::keys::{
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::revisions::{delete_superseded, open_keys, read_revisions};
+use tresor_storage::vault::spares::repair_originals;
 use tresor_vocabulary::key_manager::secret_id;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_vocabulary::values::{KeyGrant, SlotAction};
@@ -133,6 +134,8 @@ fn check(draft: &Draft, change: &Change, own: &[Key], allows_single: bool) -> Re
 pub(super) async fn list(job: &Job, vault: &JobVault, unlock: &Unlock) -> Result<v1::SlotListing, JobError> {
     let (main, header) = (Vault::in_main(&vault.vault), &vault.header_hash);
     let store = main.backend.as_ref();
+    check_standing(store, main.id, job.claim()?).await?;
+    Box::pin(repair_originals(store, header)).await?;
     let keys = open_keys(store, main.id, header, unlock).await?;
     check_standing(store, main.id, job.claim()?).await?;
     delete_superseded(store, &keys.revision).await?;
