@@ -471,6 +471,10 @@ impl Story {
 
     fn assert_cure_works(&self) {
         let mut next = self.run(&["backup", "web.img", "--vault", "main"]);
+        if next.stderr.contains("item web exists already in vault archive") {
+            // The same data must still be safe in the faulty vault.
+            next = self.run(&["backup", &self.site.file("twin.img", disk(NEWEST)), "--vault", "main"]);
+        }
         if next.code != 0 && next.stderr.contains("claim the vault again") {
             for item in ["web", "other"] {
                 self.run(&["item", "unprotect", item, "--yes", "--vault", "main"]);
@@ -540,7 +544,18 @@ impl Story {
                 }
                 self.run(&["point", "remove", &id, "--forget", "--yes", "--vault", "main"]);
             }
-            self.run(&["vault", "sweep", "main"]);
+        }
+        if status.contains("tresor vault sweep main --now") {
+            let swept = self.run(&SWEEP).stderr;
+            if swept.contains("delete it if the point is lost") {
+                let object = swept
+                    .split([' ', ','])
+                    .find(|word| word.starts_with("points/"))
+                    .unwrap();
+                for store in ["a", "b"] {
+                    let _ = std::fs::remove_file(self.site.path(store).join(object));
+                }
+            }
             self.run(&VERIFY);
         }
     }

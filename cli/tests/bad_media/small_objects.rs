@@ -86,3 +86,31 @@ fn a_seed_takes_damaged_keys_and_header_from_their_spare() {
     site.json(&["vault", "seed", &site.url("a"), &site.url("b")]);
     assert_restores_alone(&site, "b", &point);
 }
+
+#[test]
+fn a_takeover_repairs_the_damaged_header_of_a_replica() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    site.json(&VERIFY);
+    Fault::BadSector.inject(&site, &site.path("b/vault.pb"), 50);
+    assert_eq!(take_over(&site, "a").code, 0);
+    site.json(&SWEEP);
+    assert_restores_alone(&site, "b", &point);
+}
+
+#[test]
+fn garbage_collection_goes_on_without_a_corrupt_redirect() {
+    let site = home(&["a"]);
+    let points = [1, 2, 3, 4].map(|seed| back_up(&site, seed));
+    site.json(&SWEEP);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/moved"), 50);
+    site.json(&VERIFY);
+    for seed in 5..8 {
+        back_up(&site, seed);
+        site.json(&SWEEP);
+    }
+    site.says(&CHECK, 0, &[]);
+    for point in &points {
+        assert_restores_alone(&site, "a", point);
+    }
+}

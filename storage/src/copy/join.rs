@@ -11,6 +11,7 @@ use crate::vault::claim::{Claim, check_below, check_standing, list_claims, put_c
 use crate::vault::create::{exists, fit};
 use crate::vault::header::header_hash;
 use crate::vault::revisions::{delete_superseded, read_revisions};
+use crate::vault::spares::Spare;
 use crate::vault::{VaultError, names};
 
 /// The vault that a new store joins.
@@ -48,10 +49,15 @@ pub async fn join(new: &dyn Backend, joining: &JoinContext<'_>) -> Result<()> {
         Err(BackendError::NotFound(..)) => {
             fit(new, url).await?;
         }
-        Ok(there) => {
-            if header_hash(&there) != header {
-                // If our claim is there, the header is ours but damaged.
-                if !list_claims(new).await?.listed.contains(&claim.listed) {
+        there @ (Ok(_) | Err(BackendError::Unreadable(..))) => {
+            if !there.is_ok_and(|there| header_hash(&there) == header) {
+                // If our claim or our spare is there, the header is ours but damaged.
+                let spare = Box::pin(Spare::if_needed(new))
+                    .await
+                    .and_then(|spare| spare.header().ok());
+                if spare.is_none_or(|(_, hash)| hash != header)
+                    && !list_claims(new).await?.listed.contains(&claim.listed)
+                {
                     return Err(exists(new, url).await.into());
                 }
                 mend_object(&from, new, names::HEADER, Some(header)).await?;

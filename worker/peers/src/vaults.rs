@@ -457,7 +457,7 @@ impl Vaults {
         let vault = objects.vault(|backend| Vault::new(lease.id, profile, backend, keys.keyring.clone()));
         if spare.is_some() {
             // The job reports this, and the verify that follows repairs the originals.
-            vault.note_loss("header or keys", &FormatError::Checksum("original of the spare").into());
+            vault.note_loss("header or keys", &FormatError::Checksum("one of them").into());
         }
         Ok(JobVault {
             url,

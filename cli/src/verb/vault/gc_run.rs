@@ -15,7 +15,7 @@ use tresor_cli_base::signals::{Interrupts, end_at_next};
 use tresor_proto::v1::{self, Job, SweepVaultRequest};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
-use tresor_vocabulary::values::{JobState, SweepAction};
+use tresor_vocabulary::values::{JobState, StoreState, SweepAction};
 
 use crate::verb::job::{done, is_put_off, put_off_text};
 
@@ -105,10 +105,25 @@ impl<'a> SweepWatcher<'a> {
         self.cluster.sweep_vault(request).await
     }
 
-    /// What a takeover has not found. The run that it has inherited waits until a user settles that.
-    async fn unaccounted(&self) -> Result<Option<String>, ClusterError> {
-        let missing = self.cluster.get_vault(&self.id).await?.unaccounted;
-        Ok(Some(missing).filter(|text| !text.is_empty()))
+    /// Why a run without a job cannot go on before this command ends.
+    async fn obstacle(&self) -> Result<Option<String>, ClusterError> {
+        let vault = self.cluster.get_vault(&self.id).await?;
+        if !vault.unaccounted.is_empty() {
+            return Ok(Some(vault.unaccounted));
+        }
+        for store in vault.stores.iter().filter(|_| self.app.is_node_brief()) {
+            if store.state() == Some(StoreState::Doubted)
+                && !store.error.is_empty()
+                && store.job > 0
+                && begins_late(&self.cluster.get_job(store.job).await?, Timestamp::now())
+            {
+                return Ok(Some(format!(
+                    "store {} needs a resync first, which fails: {}",
+                    store.url, store.error
+                )));
+            }
+        }
+        Ok(None)
     }
 
     async fn runs(&self) -> Result<bool, ClusterError> {
@@ -177,12 +192,13 @@ impl<'a> SweepWatcher<'a> {
             }
             has_run = true;
             if sweep.job == 0
-                && let Some(missing) = self.unaccounted().await?
+                && moved.elapsed() > LOOK
+                && let Some(obstacle) = self.obstacle().await?
             {
                 return if why == WaitReason::ByTheWay {
                     Ok(sweep)
                 } else {
-                    Err(failure(missing))
+                    Err(failure(obstacle))
                 };
             }
             if sweep.job > 0 {

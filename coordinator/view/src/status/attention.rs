@@ -163,7 +163,7 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
             };
             said.push(format!(
                 "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}. Back up each item, and run: tresor vault verify {name} --level all. \
-                 To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name}`, and verify again."
+                 To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name} --now`, and verify again."
             ));
         }
     }
@@ -175,7 +175,8 @@ fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
         if let Some(verified) = seen.state.found_wrong(id) {
             let things = if verified.findings == 1 { "thing" } else { "things" };
             said.push(format!(
-                "A verify of vault {name} found {} {things} wrong: tresor job show {}",
+                "A verify of vault {name} found {} {things} wrong: tresor job show {}. To repair and check again, run: tresor vault verify {name} --level all. \
+                 If no listed point is damaged and the finding stays, first run: tresor vault sweep {name} --now",
                 verified.findings, verified.job
             ));
         }

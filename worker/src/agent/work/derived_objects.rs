@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use tresor_storage::index::segment_repair;
 use tresor_storage::vault::claim::{Claim, ListedClaim};
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::verify::{Finding, FindingKind};
+use tresor_storage::verify::{Finding, FindingKind, Level, Report};
 use tresor_storage::{ErrorContext as _, Result};
 use tresor_worker_pipeline::control::catalogue::read_newest_whole;
+use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::home::{PROGRAM, now};
 
 /// Only the name of a claim fences. A corrupt one has lost its description, and no more.
@@ -66,6 +67,32 @@ pub(super) async fn rebuild(there: &Vault, findings: &[Finding]) -> Result<Vec<S
         }
     }
     Ok(rebuilt)
+}
+
+/// Deletes the corrupt objects in `moved/` that no point needs, and returns their names. Each one would stop garbage collection.
+///
+/// ◆ The verify must just have read all points without them. Marking then keeps the same duplicates, as it does after a lost object.
+/// ◆ The old pack must be gone. Without its object in `moved/`, it would count as unused.
+pub(super) async fn delete_corrupt_redirects(there: &Vault, report: &Report) -> Result<Vec<String>> {
+    let mut deleted = Vec::new();
+    if report.level != Level::All || !report.harms_known || report.findings_more > 0 || !report.harmed().is_empty() {
+        return Ok(deleted);
+    }
+    for Finding { object, kind, .. } in &report.findings {
+        if let Some(pack) = names::parse_moved(object)
+            && kind.is_damage()
+            && !matches!(kind, FindingKind::Missing | FindingKind::Unreadable)
+            && !is_there(there.backend.as_ref(), &names::pack(pack)).await?
+        {
+            there
+                .backend
+                .delete(object)
+                .await
+                .doing(|| format!("delete {object}"))?;
+            deleted.push(object.clone());
+        }
+    }
+    Ok(deleted)
 }
 
 /// ◆ The newest catalogue stays even if it is damaged. It tells the next owner that the older ones may lack holds.

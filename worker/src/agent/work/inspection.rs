@@ -298,7 +298,8 @@ impl<'a> Inspection<'a> {
         }
         write_spare(self.job, store, &keys.revision, keys.hash).await;
         if report.level.resolves() && !keeps_versions {
-            let rebuilt = BTreeSet::from_iter(derived_objects::rebuild(&self.there, &report.findings).await?);
+            let mut rebuilt = BTreeSet::from_iter(derived_objects::rebuild(&self.there, &report.findings).await?);
+            rebuilt.extend(derived_objects::delete_corrupt_redirects(&self.there, report).await?);
             report.findings.retain(|finding| !rebuilt.contains(&finding.object));
             report.notes.extend(
                 rebuilt
