@@ -68,7 +68,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Point(PointVerb::Hold { .. } | PointVerb::Lock { .. } | PointVerb::Copy(_))
             | Verb::Approval(_)
             | Verb::Item(ItemVerb::Move(_))
-            | Verb::Vault(VaultVerb::Store(StoreVerb::Remove(_) | StoreVerb::Replace(_)))
+            | Verb::Vault(VaultVerb::Verify(_) | VaultVerb::Store(StoreVerb::Remove(_) | StoreVerb::Replace(_)))
     );
     let result = Box::pin(dispatch(app, verb)).await;
     if result.is_ok() {

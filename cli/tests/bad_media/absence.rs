@@ -117,3 +117,14 @@ fn no_command_waits_for_an_inherited_garbage_collection_that_may_not_delete() {
     site.says(&SWEEP, 6, &["nothing is deleted"]);
     assert!(site.run(&["vault", "sweep", "main"]).stderr.contains("accept-loss"));
 }
+
+#[test]
+fn a_takeover_that_sees_no_catalogue_deletes_nothing() {
+    let site = home(&["a"]);
+    let (point, _) = back_up(&site, 1);
+    site.json(&["point", "hold", &point, "--reason", "audit"]);
+    std::fs::remove_dir_all(site.path("a/catalog")).unwrap();
+    let taken = take_over(&site, "a");
+    assert!(taken.stderr.contains("may have lost points or holds"), "{taken}");
+    site.says(&SWEEP, 6, &["nothing is deleted"]);
+}

@@ -510,7 +510,7 @@ impl Story {
 
     /// Does what the status says, and nothing else.
     fn follow_cures(&self, status: &str) {
-        if status.contains("Back up") || status.contains("tresor backup") || status.contains("the last job failed") {
+        if status.contains("Back up") || status.contains("tresor backup") || status.contains("failing") {
             self.run(&["backup", "other.img", "--vault", "main"]);
         }
         for printed in BTreeSet::from_iter(
@@ -550,7 +550,7 @@ impl Story {
             if swept.contains("delete it if the point is lost") {
                 let object = swept
                     .split([' ', ','])
-                    .find(|word| word.starts_with("points/"))
+                    .find(|word| word.starts_with("points/") && word.ends_with(".pb"))
                     .unwrap();
                 for store in ["a", "b"] {
                     let _ = std::fs::remove_file(self.site.path(store).join(object));
@@ -588,6 +588,20 @@ fn random_cells_keep_the_three_rules() {
         eprintln!("=== {cell:?}");
         Story::new(cell.stores, cell.format).play(cell);
     });
+}
+
+#[test]
+fn a_takeover_resyncs_a_replica_that_shares_the_damage_of_a_small_object() {
+    let story = Story::new(Stores::Both, 2);
+    for object in [Object::Keys, Object::PackList] {
+        story.play(Cell {
+            mishap: Mishap::In(object, Fault::Truncation),
+            stores: Stores::Both,
+            finder: Finder::Nobody,
+            follower: Follower::Takeover,
+            format: 2,
+        });
+    }
 }
 
 #[test]

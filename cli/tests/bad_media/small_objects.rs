@@ -114,3 +114,14 @@ fn garbage_collection_goes_on_without_a_corrupt_redirect() {
         assert_restores_alone(&site, "a", point);
     }
 }
+
+#[test]
+fn a_verify_writes_the_holds_of_a_damaged_catalogue_again() {
+    let site = home(&["a"]);
+    let (point, _) = back_up(&site, 1);
+    site.json(&["point", "hold", &point, "--reason", "audit"]);
+    Fault::FlippedBit.inject(&site, &files(&site.path("a/catalog")).pop().unwrap(), 50);
+    site.json(&VERIFY);
+    assert_eq!(take_over(&site, "a").code, 0);
+    site.says(&["point", "remove", &point], 6, &["audit"]);
+}

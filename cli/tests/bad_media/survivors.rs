@@ -81,3 +81,15 @@ fn a_point_that_a_later_backup_has_healed_counts_in_both_stores_again() {
     site.json(&super::VERIFY);
     site.says(&super::CHECK, 0, &[]);
 }
+
+#[test]
+fn a_restore_reports_the_bad_sector_that_a_replica_hides() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    Fault::BadSector.inject(&site, &first_in(&site, "a/packs"), 10);
+    assert_restores(&site, &point, &[]);
+    site.says(&super::CHECK, 1, &["has damage"]);
+    back_up(&site, 2);
+    super::assert_restores_alone(&site, "a", &point);
+    site.says(&super::CHECK, 0, &[]);
+}

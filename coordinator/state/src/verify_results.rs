@@ -324,6 +324,10 @@ impl State {
         if misses_more && number == self.main_store(id) {
             self.note_rollback(id);
         }
+        // The damaged object may be the only catalogue with the newest holds.
+        if !reading.corrupt_objects.is_subset(&known) {
+            self.publish_protections(id);
+        }
         // Only a verify of all recipes rebuilds derived objects.
         if !level.resolves() && (misses_more || !reading.corrupt_objects.is_subset(&known)) {
             self.request_reread(id, number);

@@ -1,6 +1,7 @@
 //! Describes the scrub, damage that affects no point, and what a takeover has missed. Pure.
 
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::damage::{Cause, DamageEntry};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::{human, shell};
@@ -38,6 +39,19 @@ pub(crate) fn scrubs(state: &State, id: VaultId) -> Vec<v1::StoreScrub> {
     state.stores_of(id).into_iter().map(of_store).collect()
 }
 
+/// Whether a store has corrupt data whose other copies are unknown.
+pub(crate) fn has_unconfirmed_damage(state: &State, id: VaultId, store: u16) -> bool {
+    // Entries from released rows have no index. An upgrade alone changes no verdict.
+    if state.damage_table(id).entries().iter().all(|entry| entry.index == 0) {
+        return false;
+    }
+    let health = state.health(id);
+    health
+        .repairable
+        .get(&store)
+        .is_some_and(|damage| !damage.intersection(&health.unknown).is_empty())
+}
+
 /// Warns of the entries of damage tables that the verdict does not show.
 pub(crate) fn warnings(state: &State, said: &mut Vec<String>) {
     for (name, id) in state.vaults_by_name() {
@@ -45,17 +59,23 @@ pub(crate) fn warnings(state: &State, said: &mut Vec<String>) {
             continue;
         }
         let (table, vault) = (state.damage_table(id), shell::word(name));
+        // No point is damaged, so backups have stored the data of lost packs again. Nothing is left to repair or to delete.
+        let lost = state.health(id).lost;
+        let is_healed = |entry: &DamageEntry| {
+            entry.cause == Cause::Missing && entry.objects.is_empty() && lost.covers(&entry.ranges)
+        };
         for (number, url) in state.stores_of(id) {
-            let is_suspected = state
-                .condition(id, number)
-                .is_some_and(|known| !known.suspicions.is_empty());
+            let is_suspected = has_unconfirmed_damage(state, id, number)
+                || state
+                    .condition(id, number)
+                    .is_some_and(|known| !known.suspicions.is_empty());
             let entry = table
                 .entries()
                 .iter()
-                .find(|entry| entry.store == number && entry.is_damage());
+                .find(|entry| entry.store == number && entry.is_damage() && !is_healed(entry));
             if let Some(entry) = entry.filter(|_| !is_suspected) {
                 said.push(format!(
-                    "Store {} of vault {name} has damage in {}, and no point is known to need it there. Run: tresor vault verify {vault} --level all. If the damage stays, first run: tresor vault sweep {vault} --now",
+                    "Store {} of vault {name} has damage in {}, but no point is known to be lost. Run: tresor vault verify {vault} --level all. If the damage stays, first run: tresor vault sweep {vault} --now",
                     shown(url), entry.objects.first().map_or("packs", String::as_str)));
             }
         }

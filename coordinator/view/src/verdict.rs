@@ -57,6 +57,10 @@ pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
             crate::integrity::unaccounted(state, id).filter(|_| store == state.main_store(id))
         {
             (None, what, cure)
+        } else if crate::integrity::has_unconfirmed_damage(state, id, store) {
+            let what = String::from("has damage, and no verify has read the other copies of those data since");
+            let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");
+            (None, what, cure)
         } else if let Some(suspicion) = known?.suspicions.first() {
             let what = format!("may have lost data: {}", shown(&suspicion.why));
             let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");

@@ -32,6 +32,11 @@ impl DamageReports {
         }
     }
 
+    pub(crate) fn add_all(&self, other: &Self) {
+        let sites = other.all();
+        self.found().extend(sites);
+    }
+
     pub(crate) fn all(&self) -> Vec<PackDamage> {
         self.found().iter().copied().collect()
     }

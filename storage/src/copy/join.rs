@@ -11,7 +11,7 @@ use crate::vault::claim::{Claim, check_below, check_standing, list_claims, put_c
 use crate::vault::create::{exists, fit};
 use crate::vault::header::header_hash;
 use crate::vault::revisions::{delete_superseded, read_revisions};
-use crate::vault::spares::Spare;
+use crate::vault::spares::{Spare, repair_originals};
 use crate::vault::{VaultError, names};
 
 /// The vault that a new store joins.
@@ -74,6 +74,8 @@ pub async fn join(new: &dyn Backend, joining: &JoinContext<'_>) -> Result<()> {
         put => put?,
     }
     check_standing(new, claim.vault, claim.listed).await?;
+    // A superseded revision is known by its hash. A damaged one would stay, with the slots of removed keys.
+    Box::pin(repair_originals(new, &header)).await?;
     bring_keys(new, &from, keys).await?;
     bring(new, &from, names::HEADER, header).await?;
     check_standing(new, claim.vault, claim.listed).await?;

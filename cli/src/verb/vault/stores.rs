@@ -276,7 +276,7 @@ fn name_billed_reads<'u>(app: &App, vault: &v1::Vault, is_waived: bool, survivor
     {
         let (size, url) = (human::size(stored_bytes(vault)), human::url(url));
         app.screen.say(&format!(
-            "this reads about {size} from {url}, which its provider may bill; --skip-read waives that"
+            "this reads the whole vault ({size} counted so far) from {url}, which its provider may bill; --skip-read waives that"
         ));
     }
 }

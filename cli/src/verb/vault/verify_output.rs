@@ -52,11 +52,14 @@ struct AllVerified {
 impl Verified {
     pub(super) fn new(app: &App, cluster: &Cluster, job: v1::Job) -> Self {
         let findings = job.findings;
-        if findings > 0 && cluster.is_of_home() {
+        let in_detail = job.report.clone().and_then(|report| report.verify);
+        let is_harmless = in_detail
+            .as_ref()
+            .is_some_and(|report| report.points_known && report.points_harmed.is_empty());
+        if findings > 0 && !is_harmless && cluster.is_of_home() {
             app.screen
                 .note("the next backup stores lost data again, where the disks still have it");
         }
-        let in_detail = job.report.clone().and_then(|report| report.verify);
         let repaired = in_detail
             .as_ref()
             .map(|report| report.repaired)

@@ -162,7 +162,7 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
                 ("points", "are")
             };
             said.push(format!(
-                "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}. Back up each item, and run: tresor vault verify {name} --level all. \
+                "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name} --all. Back up each item, and run: tresor vault verify {name} --level all. \
                  To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name} --now`, and verify again."
             ));
         }

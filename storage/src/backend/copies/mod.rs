@@ -609,11 +609,29 @@ impl Backend for Copies {
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
         let (start, end) = (range.start, range.end);
+        let met = &DamageReports::default();
         let reading = |member: Member| async move {
-            let read = member.backend.read_range(name, start..end).await;
-            read.map_err(Error::from)
+            let read = || async { member.backend.read_range(name, start..end).await.map_err(Error::from) };
+            match names::parse_pack(name) {
+                Some(pack) => {
+                    met.read(
+                        PackDamage {
+                            store: member.number,
+                            pack,
+                            frame: None,
+                        },
+                        read,
+                    )
+                    .await
+                }
+                None => read().await,
+            }
         };
         let read = self.nearest(name, end.saturating_sub(start), reading).await;
+        // ◆ The caller never sees a bad sector that another store hides. After a failure, it finds the damaged frames itself.
+        if read.is_ok() {
+            self.damage.add_all(met);
+        }
         read.map_err(|error| of_backend("read", name, error))
     }
 

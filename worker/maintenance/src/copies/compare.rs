@@ -514,6 +514,10 @@ impl Copier<'_> {
         logged: &LoggedPointSet,
         elsewhere: &mut Vec<PointId>,
     ) -> Result<bool, WorkerError> {
+        // Some findings name a folder.
+        if !names::is_known(name) {
+            return Ok(false);
+        }
         if let Some(pack) = names::parse_pack(name) {
             let copied = self.sources().pack(self.target(), pack).await?;
             return self.take_pack(pack, copied).await;

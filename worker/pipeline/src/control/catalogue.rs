@@ -101,6 +101,14 @@ async fn read_part(vault: &Vault, id: CatalogueId, number: u16, part: StatePart)
 #[doc(hidden)]
 pub async fn read_newest_whole(vault: &Vault) -> Result<NewestCatalogue> {
     let mut found = read_newest(vault).await?;
+    // ◆ One listing may omit the newest catalogue, or all of them.
+    if list(vault)
+        .await?
+        .first()
+        .is_some_and(|newest| Some(*newest) != found.id)
+    {
+        found = read_newest(vault).await?;
+    }
     let Some(newest) = found.id else { return Ok(found) };
     let lost = add_overflow(vault, newest, &mut found.catalogue).await?;
     if lost.is_empty() {

@@ -6,6 +6,7 @@ use futures::TryStreamExt as _;
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_storage::ErrorContext as _;
 use tresor_storage::sweep::List;
+use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_maintenance::sweep::{ManifestProbe, read_found};
@@ -54,9 +55,10 @@ pub(super) async fn report(
     let undeleted = logged
         .iter()
         .filter(|logged| logged.hidden_at.is_some() && !catalogue.hidden.contains_key(&logged.point));
+    let lacks_catalogue = newest.id.is_none() && !found.is_empty() && job.unless_stopped(had_catalogue(main)).await?;
     let mut accounting = v1::Accounting {
         missing: missing.take(NAMED_MAX).map(named).collect(),
-        is_incomplete: !newest.damaged.is_empty(),
+        is_incomplete: lacks_catalogue || !newest.damaged.is_empty(),
         undeleted: undeleted
             .take(UNDELETED_MAX)
             .map(|logged| logged.point.0.to_vec().into())
@@ -77,6 +79,12 @@ pub(super) async fn report(
         .send(&job.lease.vault.url, Finding::Accounting(accounting))
         .await;
     sent.map_err(|error| JobError::of_call("account for the points of the vault", error))
+}
+
+/// The first release wrote no catalogue before it needed one. The versions that write pack lists or spares do.
+async fn had_catalogue(main: &Vault) -> tresor_storage::Result<bool> {
+    let store = main.backend.as_ref();
+    Ok(has_objects(store, names::LISTS).await? || has_objects(store, names::SPARES).await?)
 }
 
 /// Looks again for the points that the takeover has missed, and has the log adopt those that it finds.
