@@ -119,7 +119,12 @@ fn a_delayed_deletion_keeps_a_pack_that_the_log_calls_lost() {
         // Without a running node, the next backup starts the resync. That repairs nothing in the other store.
         site.json(&["backup", &site.file("other.img", noise(2, 4096))]);
         site.says(&remove, HELD, &["last intact copy", "vault verify"]);
-        site.says(&VERIFY, 0, &["repaired 1 damaged object"]);
+        // A copy job may repair the pack before this verify does.
+        site.json(&VERIFY);
+        let bytes_in = |store: &str| {
+            std::fs::read(site.path(store).join(before[0].strip_prefix(site.path("a")).unwrap())).unwrap()
+        };
+        assert!(bytes_in("b") == bytes_in("a"));
         site.says(
             &[&remove[..], &["--delete-data"]].concat(),
             0,

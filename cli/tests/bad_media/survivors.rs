@@ -78,7 +78,7 @@ fn a_point_that_a_later_backup_has_healed_counts_in_both_stores_again() {
     }
     site.says(&super::VERIFY, 3, &["1 recovery point damaged"]);
     back_up(&site, 1);
-    site.json(&super::VERIFY);
+    site.says(&super::VERIFY, 3, &["0 recovery points damaged"]);
     site.says(&super::CHECK, 0, &[]);
 }
 

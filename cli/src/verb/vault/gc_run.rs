@@ -109,7 +109,10 @@ impl<'a> SweepWatcher<'a> {
     async fn obstacle(&self) -> Result<Option<String>, ClusterError> {
         let vault = self.cluster.get_vault(&self.id).await?;
         if !vault.unaccounted.is_empty() {
-            return Ok(Some(vault.unaccounted));
+            return Ok(Some(format!(
+                "{}; `tresor vault accept-loss {}` says more",
+                vault.unaccounted, self.name
+            )));
         }
         for store in vault.stores.iter().filter(|_| self.app.is_node_brief()) {
             if store.state() == Some(StoreState::Doubted)

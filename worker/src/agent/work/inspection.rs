@@ -165,6 +165,11 @@ impl<'a> Inspection<'a> {
             scrubbed: told.scrub.is_some(),
             ..reading_of(&report)
         };
+        // An older pack list stays while a catalogue names it. Nothing can cure its damage, so it gets only a note.
+        let in_effect = self.vault.lists.newest.map(|list| list.id);
+        reading
+            .corrupt_objects
+            .retain(|name| names::parse_list(name).is_none_or(|list| Some(list) == in_effect));
         // ◆ Garbage collection keeps a duplicate only while the log knows that the original is lost.
         let named = found(&report.marks);
         report.replaced.retain(|pack| !is_in(&named, *pack));
