@@ -208,6 +208,7 @@ fn long_a_node_that_is_served_has_a_vault_as_soon_as_its_store_is_back() {
     let image = site.file("web.img", disk(1));
     site.json(&["backup", &image]);
     without_node(&site);
+    std::fs::remove_dir_all(site.path("home/stores/main/spares")).unwrap();
     let (there, away) = (site.path("home/stores/main/vault.pb"), site.path("away"));
     std::fs::rename(&there, &away).unwrap();
     let node = Node::start(&site);
