@@ -1,6 +1,7 @@
 //! Disks rot beneath a home's stores. The oracle is a restore from one store and the recovery kit alone.
 
 mod absence;
+mod exports;
 mod matrix;
 mod scrub;
 mod small_objects;

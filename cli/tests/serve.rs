@@ -8,7 +8,7 @@ use tresor_testkit::wait::Wait;
 use crate::common::{Site, noise};
 
 /// Starts to serve, and returns the first line that the command prints.
-fn serve(site: &Site, args: &[&str]) -> (Child, String) {
+pub(crate) fn serve(site: &Site, args: &[&str]) -> (Child, String) {
     let mut command = site.command(args);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut line = String::new();
@@ -18,7 +18,7 @@ fn serve(site: &Site, args: &[&str]) -> (Child, String) {
     (child, line.trim().to_owned())
 }
 
-fn is_equal(address: &str, file: &str) -> bool {
+pub(crate) fn is_equal(address: &str, file: &str) -> bool {
     let words = ["compare", "-f", "raw", "-F", "raw", address, file];
     Command::new("qemu-img").args(words).output().unwrap().status.success()
 }

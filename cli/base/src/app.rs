@@ -16,6 +16,8 @@ use crate::config::address::Target;
 use crate::config::{Origin, Settings, StoreTables};
 use crate::embedded::{Access, NodeHandle};
 use crate::error::{CliError, ResultContext as _};
+use crate::named_points;
+use crate::point_reads::PointReads;
 use crate::resolve::{is_tied, resolve_point};
 use crate::screen::Screen;
 use crate::signals::{self, Signals};
@@ -30,6 +32,7 @@ pub struct App {
     /// Limits what this process itself writes to disks.
     pub disks: Arc<Throttle>,
     pub secrets: Secrets,
+    pub point_reads: PointReads,
     /// The values of `--store`.
     given: Vec<String>,
     node: Mutex<Option<Arc<NodeHandle>>>,
@@ -54,6 +57,7 @@ impl App {
             stores,
             disks: Arc::default(),
             secrets,
+            point_reads: PointReads::default(),
             given: args.store.clone(),
             node: Mutex::default(),
             switched_vault: Mutex::default(),
@@ -339,11 +343,25 @@ impl App {
         }
     }
 
-    /// All points of a vault. Prints a warning for each manifest that it cannot read.
+    /// All points of a vault. Warns of each manifest that it cannot read, and of named points that two listings have omitted.
     pub async fn points(&self, vault: &OpenVault) -> Result<Points, CliError> {
-        let points = home::load_points(&vault.vault)
-            .await
-            .doing(|| String::from("could not read the recovery points"))?;
+        let load = async || {
+            let loaded = Box::pin(home::load_points(&vault.vault)).await;
+            loaded.doing(|| String::from("could not read the recovery points"))
+        };
+        let mut points = load().await?;
+        let suspected = named_points::missing(&points);
+        if !suspected.is_empty() {
+            // A backup may also have ended between the listing and the read of the catalogue.
+            points = load().await?;
+            let missing = &named_points::missing(&points) & &suspected;
+            if let Some(first) = missing.first() {
+                self.screen.say(&format!(
+                    "warning: the store does not list {} of the vault's catalogue, such as {first}",
+                    human::many(missing.len(), "point")
+                ));
+            }
+        }
         self.tell_damaged(&points);
         Ok(points)
     }

@@ -123,6 +123,7 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
     app.secrets.stop_at_revocation(&vault);
     let points = app.points(&vault).await?;
     let point = &app.resolve(&points, &args.point)?.manifest;
+    app.point_reads.begin(&vault.vault, point.point);
     let home = &app.settings.home.value;
     let socket = args.listen.as_deref().map(Path::new);
     let traces = home.join("traces");

@@ -22,6 +22,7 @@ use tresor_cli_base::cluster::SavedLogin;
 use tresor_cli_base::config::Origin;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::Code;
+use tresor_cli_base::point_reads;
 use tresor_cli_base::screen::Answer;
 use tresor_cli_commands::{
     apply, approval, audit, catalogue_summary, completion, disk_location, disks, explain, files, hosts, item, job,
@@ -70,7 +71,11 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
             | Verb::Item(ItemVerb::Move(_))
             | Verb::Vault(VaultVerb::Verify(_) | VaultVerb::Store(StoreVerb::Remove(_) | StoreVerb::Replace(_)))
     );
-    let result = Box::pin(dispatch(app, verb)).await;
+    let result = tokio::select! {
+        result = Box::pin(dispatch(app, verb)) => result,
+        never = Box::pin(point_reads::keep_reporting(app)) => match never {},
+    };
+    Box::pin(point_reads::report(app)).await;
     if result.is_ok() {
         Box::pin(bootstrap::put_catalogues(app, protects)).await;
     }

@@ -190,6 +190,7 @@ impl Source {
                 let mut known = here.points.points.iter();
                 let known = known.find(|known| known.manifest.point.to_string() == point.id);
                 let manifest = &known.expect("the point is one of these").manifest;
+                app.point_reads.begin(&here.vault.vault, manifest.point);
                 let _bar = app.screen.follow(&point.item);
                 let opening = OpenPoint::open(&here.vault.reader, manifest, &here.image, passphrases);
                 let opened = Box::pin(opening).await?;

@@ -117,6 +117,7 @@ impl HomeFiles {
         let vault = app.open_for_reading("console", Some(&vault)).await?;
         let points = app.points(&vault).await?;
         let manifest = app.resolve(&points, &text)?.manifest.clone();
+        app.point_reads.begin(&vault.vault, point);
         Ok(self.here.open(Arc::clone(&vault.reader), manifest, image))
     }
 }

@@ -8,6 +8,7 @@ use tresor_cli_base::app::App;
 use tresor_cli_base::args::VaultSeedArgs;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
+use tresor_cli_base::named_points;
 use tresor_cli_base::screen::Answer;
 use tresor_storage::backend::OpenStore;
 use tresor_storage::copy::seed;
@@ -48,7 +49,10 @@ pub(super) async fn run(app: &App, args: &VaultSeedArgs) -> Result<Answer, CliEr
     };
     drop(watch);
     let copied = copied.doing(|| format!("could not copy the vault to {}", human::url(&to.url)))?;
-    let missing = tokio::select! { missing = Box::pin(find_missing(app, &to, copied.vault)) => missing, () = cancel.cancelled() => return Err(CliError::Interrupted), };
+    let missing = tokio::select! {
+        missing = Box::pin(find_missing(app, &to, copied.vault)) => missing,
+        () = cancel.cancelled() => return Err(CliError::Interrupted),
+    };
     let mut missing = missing.doing(|| String::from("could not check the copy"))?;
     missing.retain(|name| !copied.damaged.contains(name));
     let shown = SeededOutput {
@@ -85,7 +89,9 @@ async fn find_missing(app: &App, copy: &OpenStore, id: VaultId) -> Result<Vec<St
                 read => named.extend(read?.points),
             }
         }
-        for point in app.points(&open).await?.points {
+        let points = app.points(&open).await?;
+        named.extend(named_points::missing(&points));
+        for point in points.points {
             named.remove(&point.manifest.point);
         }
         missing.extend(named.iter().map(|point| format!("point {point}")));

@@ -177,7 +177,10 @@ impl ServedDisk {
             let disk = self.disk();
             let error = match read(Arc::clone(&disk)).await {
                 Ok(read) => return Ok(read),
-                Err(error) if is_lasting(&disk, &error).await => return Err(error.into()),
+                Err(error) if is_lasting(&disk, &error).await => {
+                    disk.vault().note_loss("an export", &error);
+                    return Err(error.into());
+                }
                 Err(error) => error,
             };
             if failing.is_none() {
