@@ -118,13 +118,60 @@ fn no_command_waits_for_an_inherited_garbage_collection_that_may_not_delete() {
     assert!(site.run(&["vault", "sweep", "main"]).stderr.contains("accept-loss"));
 }
 
+fn deny_all_in(site: &Site, folder: &str) {
+    for object in files(&site.path(folder)) {
+        Fault::WrongAbsence.inject(site, &object, 0);
+    }
+}
+
 #[test]
-fn a_takeover_that_sees_no_catalogue_deletes_nothing() {
+fn a_takeover_that_sees_no_catalogue_deletes_nothing_and_a_verify_brings_the_holds_back() {
     let site = home(&["a"]);
     let (point, _) = back_up(&site, 1);
     site.json(&["point", "hold", &point, "--reason", "audit"]);
-    std::fs::remove_dir_all(site.path("a/catalog")).unwrap();
+    deny_all_in(&site, "a/catalog");
     let taken = take_over(&site, "a");
     assert!(taken.stderr.contains("may have lost points or holds"), "{taken}");
     site.says(&SWEEP, 6, &["nothing is deleted"]);
+
+    back_up(&site, 2);
+    end_wrong_answers(&site);
+    site.json(&["vault", "verify", "main"]);
+    site.json(&["vault", "accept-loss", "main", "--yes"]);
+    site.says(&["point", "remove", &point], 6, &["audit"]);
+    site.says(&CHECK, 0, &[]);
+}
+
+#[test]
+fn a_takeover_that_sees_no_catalogue_does_not_rely_on_deleted_packs() {
+    let site = home(&["a"]);
+    let (forgotten, _) = back_up(&site, 1);
+    back_up(&site, 2);
+    site.json(&["point", "remove", &forgotten, "--forget", "--yes"]);
+    let segment = first_in(&site, "a/index");
+    let entries = std::fs::read(&segment).unwrap();
+    site.json(&SWEEP);
+    // A session's segment stays as long as one of its packs does. This session had only one.
+    site.file(segment.strip_prefix(site.path("")).unwrap().to_str().unwrap(), entries);
+    deny_all_in(&site, "a/catalog");
+    assert_eq!(take_over(&site, "a").code, 0);
+    assert_restores_alone(&site, "a", &back_up(&site, 1));
+}
+
+#[test]
+fn a_kit_and_a_seed_name_the_points_that_an_empty_listing_omits() {
+    let site = home(&["a"]);
+    let point = back_up(&site, 1);
+    // The end of a hold writes the catalogue that a backup leaves for later.
+    site.json(&["point", "hold", &point.0, "--reason", "audit"]);
+    site.json(&["point", "release", &point.0]);
+    let list = ["point", "list", "--store", &site.url("a"), "--recovery-kit", "kit"];
+    assert!(!site.run(&list).stderr.contains("warning"));
+    deny_all_in(&site, "a/points");
+    site.says(&list, 0, &["does not list 1 point", &point.0]);
+    let seed = ["vault", "seed", &site.url("a"), &site.url("b")];
+    site.says(&seed, 3, &[&point.0]);
+    end_wrong_answers(&site);
+    site.json(&seed);
+    assert_restores_alone(&site, "b", &point);
 }

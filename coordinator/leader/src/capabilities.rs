@@ -88,6 +88,8 @@ pub(crate) fn is_too_old(state: &State, worker: WorkerId, job: &JobSpec) -> bool
         // ◆ It would give a copy up without reading the survivor.
         Work::Store(work) => matches!(work.task, StoreTask::FullCheck | StoreTask::Empty),
         Work::BackupCopy(copy) => copy.purpose == CopyPurpose::Move,
+        // ◆ It would delete the packs that an upgraded worker has kept, because their moved data are damaged.
+        Work::Sweep(_) => state.has_lost_data(job.vault),
         _ => false,
     };
     needs_integrity && state.protocol_level(worker) < INTEGRITY && state.any_worker_reaches(INTEGRITY)

@@ -282,6 +282,8 @@ impl ReplicaPlanner<'_> {
     fn filling(self, number: u16, store: &Store) -> Option<Command> {
         let task = match store.standing {
             ReplicaState::Going if self.state.has_copy_batches(self.vault, number) => return None,
+            // ◆ This store may have the points that a recovered cluster has missed.
+            ReplicaState::Going if self.state.unaccounted(self.vault).is_some() => return None,
             ReplicaState::Going => StoreTask::Empty,
             _ => StoreTask::Copy,
         };

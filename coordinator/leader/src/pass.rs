@@ -355,7 +355,8 @@ impl Expired {
     /// Adds an item's expired points. Returns the item's total number of points.
     fn look_at(&mut self, state: &State, plans: &Plans, (id, item): (ItemId, &Item), now: Time) -> usize {
         let vault = item.spec.vault;
-        if state.is_standby(vault) {
+        // ◆ A takeover that has missed a part of the vault may have missed holds, too.
+        if state.is_standby(vault) || state.unaccounted(vault).is_some() {
             return 0;
         }
         let has_plan = state.recovery_plan(vault).is_some();

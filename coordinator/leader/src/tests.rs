@@ -20,6 +20,7 @@ use super::presence::{LEASE_MS, Presence, SILENT_MS};
 
 mod broken_workers;
 mod hosts;
+mod integrity;
 mod intruder;
 mod machines;
 mod maintenance;

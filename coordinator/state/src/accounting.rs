@@ -66,6 +66,10 @@ impl State {
             .flat_map(|missing| &missing.held)
             .try_for_each(|reason| check_label("reason", reason))?;
         self.unaccounted.insert(id, Tagged(found.clone()));
+        // ◆ Without the newest catalogue, the pack list is unknown, too. The index may then name packs that the former owner has deleted.
+        if found.is_incomplete {
+            self.note_rollback(id);
+        }
         self.account_for_adopted(id);
         Ok(Reply::Done)
     }

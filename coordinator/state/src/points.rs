@@ -172,7 +172,10 @@ impl State {
             let waited = point.hidden.is_some_and(|hidden| now.since(hidden) >= UNDO_MS);
             // ◆ A pinned point may be soft-deleted but never given up, because a session reads it or uses it as a parent.
             let is_pinned = self.is_pinned(id) && holds(Rule::Pin);
-            if !waited || point.held.is_some() || is_pinned {
+            let may_lack_hold = self
+                .vault_of(point)
+                .is_some_and(|vault| self.unaccounted.contains(&vault));
+            if !waited || point.held.is_some() || is_pinned || may_lack_hold {
                 continue;
             }
             self.give_up(id);

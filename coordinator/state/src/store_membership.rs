@@ -385,6 +385,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let (_, store) = self.store(id, number)?;
         if store.stays() {
+            // ◆ This store may have the points that a takeover has missed.
+            if deletes {
+                self.check_accounted(id)?;
+            }
             let short = self.check_loss(id, number, is_lost)?;
             if let Some(other) = self.successor(id, number).filter(|_| is_lost) {
                 self.believe(id, other);

@@ -98,7 +98,9 @@ pub(crate) fn unaccounted(state: &State, id: VaultId) -> Option<(String, String)
     if row.points.is_empty() {
         return Some((
             String::from("may have lost points or holds, which its catalogue cannot name"),
-            format!("Nothing is deleted until you have checked the points and their holds, and run: {accept}"),
+            format!(
+                "Nothing is deleted meanwhile. `tresor vault verify {vault}` looks for the former holds again. Check them, and then run: {accept}"
+            ),
         ));
     }
     let held = row.points.iter().filter(|missing| missing.held.is_some()).count();

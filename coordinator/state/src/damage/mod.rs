@@ -273,7 +273,10 @@ impl TableChange<'_> {
             Event::StoreAdded(new) => {
                 let others = Vec::from_iter(self.stores.iter().copied().filter(|store| *store != new));
                 let lost = self.table.ranges_in_all(&others, DamageEntry::is_damage);
-                self.add(new, Cause::Missing, Evidence::Presumed, &lost, no_objects);
+                // ◆ An empty store is no intact copy.
+                let health = self.table.health(&others);
+                self.add(new, Cause::Missing, Evidence::Presumed, &lost, &health.lost_objects);
+                self.add(new, Cause::Missing, Evidence::Elsewhere, &health.unknown, no_objects);
             }
             Event::StoreRemoved(store) => self
                 .table
@@ -331,8 +334,9 @@ impl TableChange<'_> {
             .table
             .ranges_in_all(&self.in_sync, DamageEntry::is_damage)
             .intersection(ranges);
+        let lost_objects = &self.table.health(&self.in_sync).lost_objects & objects;
         for other in self.stores.iter().filter(|other| **other != store) {
-            self.add(*other, cause, Evidence::Presumed, &lost, &BTreeSet::new());
+            self.add(*other, cause, Evidence::Presumed, &lost, &lost_objects);
             self.add(*other, cause, Evidence::Elsewhere, &new_ranges, &new_objects);
         }
     }

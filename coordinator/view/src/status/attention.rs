@@ -161,9 +161,13 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
             } else {
                 ("points", "are")
             };
+            let caution = seen.state.store_in_doubt(id).map_or_else(String::new, |store| {
+                let url = crate::error::shown(&store.url);
+                format!("Give up no point before store {url} is in sync again, because it may have intact copies. ")
+            });
             said.push(format!(
                 "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name} --all. Back up each item, and run: tresor vault verify {name} --level all. \
-                 To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name} --now`, and verify again."
+                 {caution}To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name} --now`, and verify again."
             ));
         }
     }

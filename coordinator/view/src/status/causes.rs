@@ -329,8 +329,8 @@ impl<'s> Causes<'s> {
             },
             why: match items {
                 0 => format!(
-                    "No protected item has a damaged newest point. Check the store. Remove lost points with `tresor point remove POINT --forget`, \
-                     then run `tresor vault verify {vault} --level all`."
+                    "No protected item has a damaged newest point. Check the store, and run `tresor vault verify {vault} --level all`. \
+                     Give up the points that stay damaged with `tresor point remove POINT --forget`, and verify again."
                 ),
                 items => format!(
                     "The newest point of {} is damaged. Back up now, and check the store.",

@@ -128,6 +128,20 @@ pub async fn read_newest_whole(vault: &Vault) -> Result<NewestCatalogue> {
     Ok(found)
 }
 
+/// The newest readable catalogue of another cluster than `ours`, with all holds that can still be read.
+#[doc(hidden)]
+pub async fn read_of_former_owner(vault: &Vault, ours: ClusterId) -> Result<Option<Catalogue>> {
+    for id in list(vault).await?.into_iter().filter(|id| id.cluster != ours) {
+        let mut catalogue = match read(vault, id).await {
+            Err(error) if is_damage(&error) => continue,
+            read => read?,
+        };
+        add_overflow(vault, id, &mut catalogue).await?;
+        return Ok(Some(catalogue));
+    }
+    Ok(None)
+}
+
 /// Returns the parts that are lost.
 async fn add_overflow(vault: &Vault, id: CatalogueId, catalogue: &mut Catalogue) -> Result<Vec<(String, Error)>> {
     let mut lost = Vec::new();

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use futures::TryStreamExt as _;
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_storage::ErrorContext as _;
+use tresor_storage::catalogue::Catalogue;
 use tresor_storage::sweep::List;
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_maintenance::sweep::{ManifestProbe, read_found};
-use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest_whole};
+use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest_whole, read_of_former_owner};
 
-use super::retired_stores;
+use super::{claim, retired_stores};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Work;
@@ -87,25 +88,39 @@ async fn had_catalogue(main: &Vault) -> tresor_storage::Result<bool> {
     Ok(has_objects(store, names::LISTS).await? || has_objects(store, names::SPARES).await?)
 }
 
-/// Looks again for the points that the takeover has missed, and has the log adopt those that it finds.
+/// Looks again for the points and the catalogue that the takeover has missed, and has the log adopt what it finds.
 pub(super) async fn find_missing(job: &Job, main: &Vault) -> Result<(), JobError> {
-    let missing = job.integrity().into_iter().flat_map(|told| &told.missing_points);
+    let Some(told) = job.integrity() else { return Ok(()) };
+    let missing = told.missing_points.iter();
     let missing = BTreeSet::from_iter(missing.filter_map(|point| PointId::from_slice(point).ok()));
-    if missing.is_empty() {
-        return Ok(());
+    if !missing.is_empty() {
+        adopt(job, main, &read_newest_whole(main).await?.catalogue, &missing).await?;
     }
-    let catalogue = read_newest_whole(main).await?.catalogue;
+    if told.lacks_catalogue
+        && let Some(former) = read_of_former_owner(main, job.claim()?.cluster).await?
+    {
+        // The log also takes the holds of points that it has already.
+        adopt(job, main, &former, &former.held.keys().copied().collect()).await?;
+        claim::inherit(job, &former).await?;
+    }
+    Ok(())
+}
+
+/// Reports those of `points` that the store has, with their holds in `catalogue`.
+async fn adopt(job: &Job, main: &Vault, catalogue: &Catalogue, points: &BTreeSet<PointId>) -> Result<(), JobError> {
     let (mut listing, mut found) = (main.backend.list(names::POINTS), Vec::new());
     while let Some(object) = listing.try_next().await.doing(|| String::from("list the points"))? {
-        if names::parse_point(&object.name).is_some_and(|(_, point)| missing.contains(&point))
-            && let ManifestProbe::Point(point, _) = read_found(main, &catalogue, object.name).await?
+        if names::parse_point(&object.name).is_some_and(|(_, point)| points.contains(&point))
+            && let ManifestProbe::Point(point, _) = read_found(main, catalogue, object.name).await?
         {
             found.push(*point);
         }
     }
-    job.ask("report the points that were found", || {
-        job.coordinator.adopt_points(job.lease.id, &found)
-    })
-    .await
-    .map(drop)
+    for batch in found.chunks(claim::BATCH) {
+        job.ask("report the points that were found", || {
+            job.coordinator.adopt_points(job.lease.id, batch)
+        })
+        .await?;
+    }
+    Ok(())
 }

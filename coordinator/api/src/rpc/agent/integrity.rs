@@ -78,6 +78,7 @@ fn of_verify(state: &State, vault: VaultId, store: u16) -> v1::LeaseIntegrity {
             .flat_map(|row| &row.points)
             .map(|missing| missing.point.0.to_vec().into())
             .collect(),
+        lacks_catalogue: unaccounted.is_some_and(|row| row.is_incomplete),
         keeps_versions: state.store_locks(vault, store).is_some(),
         ..Default::default()
     }

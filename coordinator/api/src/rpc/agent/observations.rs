@@ -77,6 +77,12 @@ impl AgentService {
                 Work::Site(work) if state.is_standby(row.spec.vault) => {
                     Ok((row.spec.vault, work.task == SiteTask::Claim, false))
                 }
+                // A verify looks for the catalogue that a takeover has missed.
+                _ if super::integrity::verified_store(state, row).is_some()
+                    && state.unaccounted(row.spec.vault).is_some() =>
+                {
+                    Ok((row.spec.vault, true, false))
+                }
                 _ => Err(Refused::invalid(
                     "id",
                     "is not the lease of a job that finds protections",

@@ -111,6 +111,14 @@ fn a_new_store_repairs_nothing() {
 }
 
 #[test]
+fn a_new_store_makes_no_unknown_copy_intact() {
+    let (mut bench, _) = pair();
+    meets(&mut bench, SECOND_STORE, &[1]);
+    bench.adds_store(store_spec("third"));
+    assert_eq!(health(&bench).unknown, damage(&[1]));
+}
+
+#[test]
 fn no_read_ends_an_eviction() {
     let (mut bench, worker) = pair();
     bench.begins(SweepSpec::default());
