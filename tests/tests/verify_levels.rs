@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tresor_storage::backend::Backend;
+use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
 use tresor_storage::bounds::{GRAIN, SEGMENT};
 use tresor_storage::ids::{ChunkId, Location, PackId, PartId, Writer};
 use tresor_storage::index::{ChunkIndex, IndexSession, MemoryIndex};
@@ -605,4 +606,15 @@ async fn every_flipped_byte_of_a_small_vault_is_found_by_contents() {
         stage.memory.replace(&name, bytes);
     }
     assert!(stage.index.count().await.unwrap() > 0);
+}
+
+#[tokio::test]
+async fn a_listing_that_stays_short_fails_the_verify_and_is_no_damage() {
+    let Story { stage, .. } = story().await;
+    let omits = Rule::always(Fault::Short).on(CallKind::List).below(names::PACKS);
+    let store = Arc::new(Faulty::new(stage.memory.clone(), 0).rule(omits));
+    let target = Target::opened(Arc::new(stage.vault.in_store(store)), None);
+    let (options, progress) = (verify::Options::default(), verify::Progress::default());
+    let verified = Box::pin(verify::run_confirmed(&target, Level::Names, &options, &progress)).await;
+    assert_eq!(verified.unwrap_err().kind(), Kind::Retry);
 }

@@ -93,3 +93,54 @@ fn a_restore_reports_the_bad_sector_that_a_replica_hides() {
     super::assert_restores_alone(&site, "a", &point);
     site.says(&super::CHECK, 0, &[]);
 }
+
+#[test]
+fn a_restore_reports_the_corrupt_manifest_that_a_replica_hides() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    site.json(&super::VERIFY);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/points"), 50);
+    assert_restores(&site, &point, &[]);
+    site.says(&super::CHECK, 1, &["corrupt there"]);
+    back_up(&site, 2);
+    super::assert_restores_alone(&site, "a", &point);
+    site.says(&super::CHECK, 0, &[]);
+}
+
+#[test]
+fn a_backup_copy_reports_the_pack_that_its_source_has_lost() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&["vault", "create", "archive"]);
+    Fault::Loss.inject(&site, &first_in(&site, "a/packs"), 0);
+    site.says(&["point", "copy", "web", "--to", "archive"], 1, &["vault verify main"]);
+    let status = site.run(&super::CHECK);
+    assert!(
+        status.code != 0 && status.stdout.contains("could not read its source"),
+        "{status}"
+    );
+}
+
+#[test]
+fn a_point_counts_again_once_its_manifest_has_returned_to_one_store() {
+    for store in ["a", "b"] {
+        let site = home(&["a", "b"]);
+        let point = back_up(&site, 1);
+        let manifest = first_in(&site, &format!("{store}/points"));
+        let intact = std::fs::read(&manifest).unwrap();
+        for folder in ["a/points", "b/points"] {
+            Fault::Loss.inject(&site, &first_in(&site, folder), 0);
+        }
+        site.says(&super::VERIFY, 3, &["1 recovery point damaged"]);
+        std::fs::create_dir_all(manifest.parent().unwrap()).unwrap();
+        std::fs::write(manifest, intact).unwrap();
+        site.run(&super::VERIFY);
+        if site.json(&["point", "show", &point.0])["harmed"] == true {
+            site.says(&super::CHECK, 3, &["Give up no point before"]);
+        }
+        // Without a running node, the next backup starts the resync.
+        back_up(&site, 2);
+        site.run(&super::VERIFY);
+        assert_eq!(site.json(&["point", "show", &point.0])["harmed"], false, "in {store}");
+    }
+}

@@ -1,6 +1,6 @@
-//! Collects the corruption that an attempt's readers meet in packs, in one store or in several. The attempt reports it to the log.
+//! Collects the corruption that an attempt's readers meet, in one store or in several. The attempt reports it to the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tresor_vocabulary::failure::Kind;
@@ -10,7 +10,14 @@ use crate::error::Result;
 
 /// Clones share their findings.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DamageReports(Arc<Mutex<BTreeSet<PackDamage>>>);
+pub(crate) struct DamageReports(Arc<Mutex<Found>>);
+
+#[derive(Debug, Default, Clone)]
+struct Found {
+    packs: BTreeSet<PackDamage>,
+    /// One corrupt manifest for each store. The verify that follows finds the others.
+    manifests: BTreeMap<u16, String>,
+}
 
 impl DamageReports {
     /// Runs a read that verifies its bytes, and records `site` if they are corrupt twice. One wrong answer is no damage.
@@ -18,14 +25,14 @@ impl DamageReports {
     where
         R: Future<Output = Result<T>>,
     {
-        let mut has_failed = self.found().contains(&site);
+        let mut has_failed = self.found().packs.contains(&site);
         loop {
             let error = match read().await {
                 Err(error) if error.kind() == Kind::Corrupt => error,
                 read => return read,
             };
             if has_failed {
-                self.found().insert(site);
+                self.found().packs.insert(site);
                 return Err(error);
             }
             has_failed = true;
@@ -33,15 +40,25 @@ impl DamageReports {
     }
 
     pub(crate) fn add_all(&self, other: &Self) {
-        let sites = other.all();
-        self.found().extend(sites);
+        let Found { packs, manifests } = other.found().clone();
+        let mut found = self.found();
+        found.packs.extend(packs);
+        found.manifests.extend(manifests);
+    }
+
+    pub(crate) fn add_manifest(&self, store: u16, name: &str) {
+        self.found().manifests.insert(store, name.to_owned());
+    }
+
+    pub(crate) fn manifests(&self) -> BTreeMap<u16, String> {
+        self.found().manifests.clone()
     }
 
     pub(crate) fn all(&self) -> Vec<PackDamage> {
-        self.found().iter().copied().collect()
+        self.found().packs.iter().copied().collect()
     }
 
-    fn found(&self) -> MutexGuard<'_, BTreeSet<PackDamage>> {
+    fn found(&self) -> MutexGuard<'_, Found> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

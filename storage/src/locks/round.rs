@@ -91,6 +91,17 @@ fn shares_of(name: &str) -> u8 {
     }
 }
 
+/// ◆ Garbage collection read a pack's moved data before it deleted the pack. They may have rotted while its versions were locked.
+async fn has_damaged_survivor(needs: &Needs, name: &str) -> bool {
+    let Some(pack) = names::parse_pack(name) else {
+        return false;
+    };
+    match read_moved(&needs.vault, pack).await {
+        Ok(moved) => moved.places().any(|place| (needs.is_damaged)(place.pack)),
+        Err(error) => !error.is_missing(),
+    }
+}
+
 impl Round {
     fn histories(&self, prefixes: &[&str]) -> BoxStream<'_, Result<History, BackendError>> {
         let is_ours =
@@ -181,7 +192,8 @@ impl Round {
         }
         let Some(pack) = names::parse_moved(&history.name).filter(|_| history.versions().next().is_some()) else {
             return history.versions().next().is_none()
-                || needs.deletion(&history.name, survey.has_keys) == Deletion::Ours;
+                || needs.deletion(&history.name, survey.has_keys) == Deletion::Ours
+                    && !has_damaged_survivor(needs, &history.name).await;
         };
         // No list names redirects. So one stays as long as it leads to anything.
         let past = needs

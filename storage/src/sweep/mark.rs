@@ -1,4 +1,4 @@
-//! The mark phase: walks the recipes of points, and marks their live data. It needs only the key `K_meta`, and reads no chunks.
+//! The mark phase: walks the recipes of points, and marks their live data. It reads no chunks, except for the copies of damaged ones.
 //!
 //! The marks are also the walk's visited set: a marked leaf or node was read, and everything below it was marked. So shared subtrees are read once.
 //! A walk reads many leaves concurrently, even across disks and points, to hide the latency of object stores.
@@ -13,6 +13,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::RelocationResolver;
 use super::marked::{MarkSet, NEEDED};
+use crate::backend::uncached;
 use crate::bounds::{CHUNK_GRAINS_MAX, GRAIN, INDEX_BATCH};
 use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
@@ -51,6 +52,8 @@ pub struct Marker {
     marked: MarkSet,
     /// A walk began and did not finish, so the marks are incomplete.
     is_torn: bool,
+    /// The frame that was last read for a copy. Consecutive chunks mostly share it.
+    intact_frame: Option<(PackId, u32)>,
 }
 
 /// A leaf or node that is to be read.
@@ -100,6 +103,7 @@ impl Marker {
             marked: MarkSet::new(&options.spill, options.memory),
             options,
             is_torn: false,
+            intact_frame: None,
         }
     }
 
@@ -317,12 +321,16 @@ impl Marker {
         if at == lost || (self.options.damaged)(&at) {
             return Ok(None);
         }
-        // The index may still know packs that were deleted.
-        match self.reader.pack_keys(at.pack).await {
-            Ok(_) => Ok(Some(at)),
-            Err(error) if error.is_lost() => Ok(None),
-            Err(error) => Err(error),
+        // ◆ The other copies get no mark, so this one must be read. The index may also know packs that were deleted.
+        let frame = (at.pack, at.frame_offset);
+        if self.intact_frame != Some(frame) {
+            match Box::pin(uncached(self.reader.check_frame(at))).await {
+                Ok(()) => self.intact_frame = Some(frame),
+                Err(error) if error.is_lost() => return Ok(None),
+                Err(error) => return Err(error),
+            }
         }
+        Ok(Some(at))
     }
 
     /// Reads leaves and nodes, each frame once. Returns the results in the order of `pieces`.

@@ -1,11 +1,13 @@
 //! An open vault: its stores and its keys.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::backend::{Backend, Copies, DamageReports, ListedObject, PackDamage};
+use crate::backend::{Backend, Copies, DamageReports, ListedObject, Member, PackDamage};
 use crate::bounds::PACK_MAX;
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
 use crate::error::{ErrorContext, Result};
@@ -114,6 +116,12 @@ impl Vault {
         self.damage.all()
     }
 
+    /// For each store, a manifest that readers have found corrupt there, and intact in another.
+    #[doc(hidden)]
+    pub fn corrupt_manifests(&self) -> BTreeMap<u16, String> {
+        self.damage.manifests()
+    }
+
     /// Reads a whole pack, and checks its checksums.
     #[doc(hidden)]
     pub async fn check_pack(&self, pack: PackId) -> Result<()> {
@@ -186,10 +194,32 @@ impl Vault {
             let open = &open;
             async move { open(&backend.read(name, max).await?) }
         };
-        match &self.copies {
-            None => read(Arc::clone(&self.backend)).await,
-            Some(copies) => copies.nearest(name, 0, |member| read(member.backend)).await,
+        let Some(copies) = &self.copies else {
+            return read(Arc::clone(&self.backend)).await;
+        };
+        let (read, corrupt_in) = (&read, &Mutex::new(Vec::new()));
+        let is_corrupt = |answer: &Result<T>| answer.as_ref().is_err_and(|error| error.kind() == Kind::Corrupt);
+        let read_member = |member: Member| async move {
+            match read(Arc::clone(&member.backend)).await {
+                // Damage to the other small objects only warns, or waits for the scrub.
+                first if is_corrupt(&first) && name.starts_with(super::names::POINTS) => {}
+                first => return first,
+            }
+            let second = read(member.backend).await;
+            if is_corrupt(&second) {
+                corrupt_in
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(member.number);
+            }
+            second
+        };
+        // The caller gets the error if no store has the object. Otherwise a replica would hide the damage.
+        let object = copies.nearest(name, 0, read_member).await?;
+        for store in corrupt_in.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            self.damage.add_manifest(*store, name);
         }
+        Ok(object)
     }
 
     /// Reads from a pack, or from the frame at that offset. If one store's copy is damaged, tries the next. `bytes` is the transfer size.

@@ -5,7 +5,7 @@ use tresor_vocabulary::level::Level;
 use super::examine::Depth;
 use super::scan::check_pack;
 use super::{Finding, FindingKind, Options, Progress, Report, Target, run, small};
-use crate::backend::uncached;
+use crate::backend::{BackendError, uncached};
 use crate::error::{Error, ErrorContext, Result};
 use crate::sweep::ExpectedAbsences;
 use crate::vault::names;
@@ -21,7 +21,8 @@ pub enum ObjectState {
     Corrupt,
 }
 
-/// As [`run`], but verifies once more if a second read contradicts a finding. Fails if the store does not answer that read.
+/// As [`run`], but verifies once more if a second read contradicts a finding.
+/// Fails if the store does not answer that read, or if it contradicts a new finding of the second verify, too.
 pub async fn run_confirmed(target: &Target, level: Level, options: &Options, progress: &Progress) -> Result<Report> {
     let report = run(target, level, options, progress).await?;
     if !report.is_complete || !Box::pin(is_contradicted(target, &report.findings)).await? {
@@ -32,7 +33,22 @@ pub async fn run_confirmed(target: &Target, level: Level, options: &Options, pro
         resumes_in: None,
         ..target.clone()
     };
-    run(&afresh, level, options, progress).await
+    let second = run(&afresh, level, options, progress).await?;
+    let is_one_store = target.vault.as_ref().is_none_or(|vault| vault.copies().is_none());
+    let is_confirmed = |finding: &Finding| {
+        let is_same = |earlier: &Finding| earlier.object == finding.object && earlier.kind == finding.kind;
+        match finding.kind {
+            // An outage and a short listing are no damage, however often they return.
+            FindingKind::Unreadable => false,
+            FindingKind::Missing if is_one_store && !finding.object.ends_with('/') => false,
+            _ => report.findings.iter().any(is_same),
+        }
+    };
+    let unconfirmed = Vec::from_iter(second.findings.iter().filter(|finding| !is_confirmed(finding)).cloned());
+    if second.is_complete && Box::pin(is_contradicted(target, &unconfirmed)).await? {
+        return Err(BackendError::unavailable("verify", "the store", "its answers contradict each other").into());
+    }
+    Ok(second)
 }
 
 async fn is_contradicted(target: &Target, findings: &[Finding]) -> Result<bool> {

@@ -45,6 +45,8 @@ pub enum Trouble {
     ReadOnly,
     /// Its listings of a folder leave the last name out.
     Omits(&'static str),
+    /// Its reads in a folder answer that the object does not exist.
+    Denies(&'static str),
     /// Its listings of a folder leave out what comes from now on.
     Old(&'static str),
     /// Nobody can list its packs.
@@ -65,6 +67,7 @@ impl Trouble {
                 vec![refuses(CallKind::Put), refuses(CallKind::Delete)]
             }
             Self::Omits(folder) => vec![When::always(Fault::Short).on(CallKind::List).below(folder)],
+            Self::Denies(folder) => vec![When::always(Fault::NotFound).on(CallKind::Read).below(folder)],
             Self::Old(folder) => return Arc::new(OldListing::new(memory.clone(), folder)),
             Self::Unlisted => vec![When::always(Fault::Refused).on(CallKind::List).below(names::PACKS)],
             Self::Unread => vec![When::always(Fault::Unavailable).on(CallKind::Read).below(names::PACKS)],

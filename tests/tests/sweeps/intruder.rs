@@ -8,7 +8,7 @@ use tresor_tests::sweeps::{Cluster, How, Locked, PERIOD_DAYS, STILL};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::Rule;
 
-use super::{MOVING, disk, forget, make_small_packs, needs, run, run_at_once, write_somewhere};
+use super::{MOVING, damage_pack, disk, forget, make_small_packs, needs, run, run_at_once, write_somewhere};
 
 /// After so many days, a lock that nobody extends has ended.
 const LAPSE: i64 = PERIOD_DAYS + 9;
@@ -190,6 +190,24 @@ async fn extensions_in_three_weeks(store: &mut Locked) -> Vec<u32> {
         .filter(|(name, _)| name.starts_with(PACKS) || name.starts_with(POINTS));
     assert_eq!((store.report.bytes_retained, store.report.foreign), (0, 0));
     counts.map(|(_, count)| count).collect()
+}
+
+#[test]
+fn the_versions_of_a_deleted_pack_stay_while_its_moved_data_are_damaged() {
+    for is_damaged in [false, true] {
+        run(Box::pin(async move {
+            let mut store = locked().await;
+            for _ in 0..2 {
+                store.cluster.frees_space(MOVING).await;
+            }
+            store.waits(1).await;
+            for pack in store.cluster.ground.stage.packs().into_keys().filter(|_| is_damaged) {
+                damage_pack(&store.cluster, pack);
+            }
+            store.waits(21).await;
+            assert_eq!(store.report.bytes_retained > 256 << 10, is_damaged);
+        }));
+    }
 }
 
 #[test]

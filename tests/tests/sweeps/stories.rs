@@ -9,7 +9,7 @@ use tresor_storage::catalogue::CATALOGUES_KEPT;
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{VaultReader, names};
 use tresor_tests::random::Random;
-use tresor_tests::sweeps::{Cluster, Due, How, STILL, Slow};
+use tresor_tests::sweeps::{Cluster, Due, How, STILL, Slow, Trouble};
 use tresor_worker::control::manifests;
 
 use super::{MOVING, damage_pack, disk, flip_bits, forget, make_small_packs, of_parts, run, tell_damage};
@@ -221,6 +221,69 @@ fn old_packs_stay_until_their_moved_data_read_correctly() {
             assert_eq!(cluster.loses().await, None);
         }));
     }
+}
+
+async fn run_until_deletion(cluster: &Arc<Cluster>, spec: SweepSpec) {
+    cluster.begins_cycle(spec).unwrap();
+    while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
+        cluster.does_next().await.unwrap();
+    }
+}
+
+#[test]
+fn a_denied_redirect_does_not_release_the_only_intact_copy() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(MOVING).await;
+        let stage = &cluster.ground.stage;
+        let before = stage.packs();
+        run_until_deletion(&cluster, MOVING).await;
+        for new in stage.packs().into_keys().filter(|pack| !before.contains_key(pack)) {
+            flip_bits(&cluster, new, &stage.frames(new, FrameKind::Data));
+        }
+        cluster.ends_cycle().await;
+
+        run_until_deletion(&cluster, STILL).await;
+        cluster.ground.suffers(0, Trouble::Denies(names::MOVED));
+        cluster.does_next().await.unwrap();
+        cluster.ground.recovers(0);
+        assert_eq!(cluster.loses().await, None);
+    }));
+}
+
+#[test]
+fn lost_chunks_keep_the_duplicate_that_reads_correctly() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let (item, stage) = (cluster.protects(), &cluster.ground.stage);
+        let newest_pack = || stage.packs().into_keys().next_back().unwrap();
+        let point = cluster.backs_up(item, &disk(1), How::default()).await;
+        damage_pack(&cluster, newest_pack());
+        // Each index leads to a duplicate of its own. Marking asks the first one.
+        let mut duplicates = Vec::new();
+        for index in [1, 0] {
+            let how = How {
+                index,
+                ..How::default()
+            };
+            forget(&cluster, cluster.backs_up(cluster.protects(), &disk(1), how).await);
+            duplicates.push(newest_pack());
+        }
+        let rotten = duplicates[1];
+        assert!(
+            duplicates
+                .iter()
+                .all(|pack| stage.packs()[pack].len() > disk(1).bytes.len())
+        );
+        flip_bits(&cluster, rotten, &stage.frames(rotten, FrameKind::Data));
+        for _ in 0..2 {
+            cluster.frees_space(STILL).await;
+        }
+        let reader = stage.reader_without_index();
+        cluster.ground.restores(&reader, item, point).await.unwrap();
+    }));
 }
 
 #[test]

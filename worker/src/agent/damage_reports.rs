@@ -31,14 +31,25 @@ pub(super) async fn send_of(job: &Job, lease: &LeaseVault, vault: &Vault) {
             tracing::warn!(store, %error, "could not report damage in a store");
         }
     }
+    for (number, name) in vault.corrupt_manifests() {
+        if let Some(store) = lease.stores.iter().find(|store| store.number == number) {
+            let suspicion = Finding::Suspicion(format!("a job found {name} corrupt there"));
+            reports_on(job, lease).offer(&store.url, suspicion).await;
+        }
+    }
+}
+
+pub(super) fn reports_on(job: &Job, lease: &LeaseVault) -> StoreReports {
+    StoreReports {
+        vault: lease.id,
+        url: lease.url.clone(),
+        ..job.reports()
+    }
 }
 
 pub(super) async fn report(job: &Job, lease: &LeaseVault, number: u16, corrupt: &Damage) -> Result<(), CallError> {
     const REASON: &str = "a job met damage there";
-    let reports = StoreReports {
-        vault: lease.id,
-        ..job.reports()
-    };
+    let reports = reports_on(job, lease);
     let store = lease.stores.iter().find(|store| store.number == number);
     let (url, bytes) = (store.map_or(&lease.url, |store| &store.url), corrupt.to_bytes().into());
     if job.integrity().is_some() {

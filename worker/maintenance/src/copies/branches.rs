@@ -15,6 +15,7 @@ use tresor_proto::stored_texts::Hold;
 use tresor_storage::index::MemoryIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, VaultReader, names};
+use tresor_storage::verify::{self, Level, Options, Progress, Scope, Target};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{PointId, SessionId};
 use tresor_vocabulary::lineage::Lineage;
@@ -107,6 +108,7 @@ impl Copier<'_> {
         // An earlier attempt may have uploaded the manifest without reaching the log.
         main.backend.delete(&name).await.map_err(tresor_storage::Error::from)?;
         backup::run(engine, self.request(branch).await?, self.steering.clone()).await?;
+        read_back(main, branch, point).await?;
         // ◆ Garbage collection does not wait for a copy job's session. Only the second list that finds a pack unneeded deletes it, and a catalogue
         // names the first list before that. The new point voids any collection in progress. So its packs are safe if no newer list is named now.
         if self.has_newer_list().await? {
@@ -144,6 +146,21 @@ impl Copier<'_> {
         let hash = blake3::derive_key("tresor 2026 id of a saved branch point", &input);
         PointId(*hash.first_chunk().expect("a hash has 32 bytes"))
     }
+}
+
+/// ◆ Fails unless the saved point is intact, because the returning store is about to delete the original.
+async fn read_back(main: &Arc<Vault>, branch: &Manifest, saved: PointId) -> Result<(), WorkerError> {
+    let options = Options {
+        scope: Scope::Point(saved),
+        expected: [(branch.item, saved)].into_iter().collect(),
+        ..Options::default()
+    };
+    let (target, progress) = (Target::opened(Arc::clone(main), None), Progress::default());
+    let report = Box::pin(verify::run_confirmed(&target, Level::All, &options, &progress)).await?;
+    if report.has_damage() {
+        return Err(CopyError::SavedDamaged(branch.point).into());
+    }
+    Ok(())
 }
 
 /// Lets a backup upload packs and manifest under the copy job's session without a commit. The job has the log adopt the point afterwards.

@@ -195,7 +195,8 @@ impl Copier<'_> {
             self.delete_given_up().await?;
         }
         // A list names the packs of all stores, so this store needs no listing.
-        self.prove_deletion(list, list.gone().collect())
+        let main = Vault::in_main(&self.engine.vault);
+        self.prove_deletion(Some(&main), list, list.gone().collect())
             .await?
             .delete_if_allowed(self)
             .await?;
@@ -230,7 +231,10 @@ impl Copier<'_> {
                 packs.remove(&pack);
             }
         }
-        let proof = self.prove_deletion(&counted.list, packs.into_keys().collect()).await?;
+        // This store has yet to copy the main store's redirects.
+        let proof = self
+            .prove_deletion(None, &counted.list, packs.into_keys().collect())
+            .await?;
         if proof.is_empty() {
             return Ok(false);
         }
@@ -240,8 +244,13 @@ impl Copier<'_> {
         Ok(true)
     }
 
-    async fn prove_deletion(&self, list: &List, released: Vec<PackId>) -> Result<DeletionProof, WorkerError> {
-        Box::pin(prove(&self.there, Some(list), &self.engine.damage, released)).await
+    async fn prove_deletion(
+        &self,
+        source: Option<&Vault>,
+        list: &List,
+        released: Vec<PackId>,
+    ) -> Result<DeletionProof, WorkerError> {
+        Box::pin(prove(&self.there, source, Some(list), &self.engine.damage, released)).await
     }
 
     /// Deletes the manifests of removed points. The log keeps such a point until each store has confirmed the deletion.

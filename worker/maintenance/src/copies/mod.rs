@@ -144,6 +144,9 @@ pub enum CopyError {
     /// Another job has repaired the point since this one began. The next attempt copies it.
     #[error("point {0} was damaged in all stores, and is whole again")]
     Whole(PointId),
+    /// The next attempt saves the branch point again.
+    #[error("the saved copy of point {0} of another site is damaged, so the original stays")]
+    SavedDamaged(PointId),
 }
 
 impl From<CopyError> for WorkerError {

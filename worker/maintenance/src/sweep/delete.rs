@@ -63,7 +63,7 @@ impl<'a> MainStoreTarget<'a> {
         released: &BTreeMap<PackId, u32>,
     ) -> Result<DeletionProof, WorkerError> {
         let released = released.keys().copied().collect();
-        Box::pin(prove(&self.here, list, &self.engine.damage, released)).await
+        Box::pin(prove(&self.here, None, list, &self.engine.damage, released)).await
     }
 }
 

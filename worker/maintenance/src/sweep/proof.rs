@@ -9,11 +9,11 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_proto::damage::{Damage, FrameAt};
-use tresor_storage::Error;
 use tresor_storage::backend::uncached;
 use tresor_storage::ids::{Location, PackId};
 use tresor_storage::sweep::{List, read_moved};
 use tresor_storage::vault::{Vault, VaultReader, names};
+use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_pipeline::damage::frame_of;
@@ -65,21 +65,33 @@ impl DeletionProof {
 }
 
 /// Finds the `released` packs that a store may delete. `here` is the vault in that store, and `damage` is what no store has intact.
+/// `source` is the store whose redirects this one has copied.
 ///
 /// ◆ Marking must have found each released pack unused, or its redirect must be in the store.
 pub(crate) async fn prove(
     here: &Arc<Vault>,
+    source: Option<&Vault>,
     list: Option<&List>,
     damage: &Damage,
     released: Vec<PackId>,
 ) -> Result<DeletionProof, WorkerError> {
     let reader = VaultReader::new(Arc::clone(here), None);
+    let mut redirected = BTreeSet::new();
+    for store in source.into_iter().chain([&**here]).filter(|_| !released.is_empty()) {
+        let mut listing = store.backend.list(names::MOVED);
+        while let Some(object) = listing.try_next().await.doing(|| String::from("list the redirects"))? {
+            redirected.extend(names::parse_moved(&object.name));
+        }
+    }
     let (mut packs, mut is_intact) = (BTreeSet::new(), BTreeMap::new());
     for batch in released.chunks(IN_FLIGHT) {
         if is_intact.len() > FRAMES_KEPT {
             is_intact.clear();
         }
-        let survivors = try_join_all(batch.iter().map(|pack| survivors(here, list, damage, *pack))).await?;
+        let searches = batch
+            .iter()
+            .map(|pack| survivors(here, &redirected, list, damage, *pack));
+        let survivors = try_join_all(searches).await?;
         let mut unread = Frames::from_iter(survivors.iter().flatten().flatten().map(|(frame, at)| (*frame, *at)));
         unread.retain(|frame, _| !is_intact.contains_key(frame));
         let reads = Vec::from_iter(unread.into_values().map(|at| check(&reader, at)));
@@ -101,7 +113,14 @@ pub(crate) async fn prove(
 type Frames = BTreeMap<FrameAt, Location>;
 
 /// The frames that have a pack's moved pieces now. `None` if a redirect is unreadable, or leads into known damage.
-async fn survivors(here: &Vault, list: Option<&List>, damage: &Damage, pack: PackId) -> Result<Option<Frames>, Error> {
+/// `redirected` are the packs whose redirects a listing has shown.
+async fn survivors(
+    here: &Vault,
+    redirected: &BTreeSet<PackId>,
+    list: Option<&List>,
+    damage: &Damage,
+    pack: PackId,
+) -> Result<Option<Frames>, Error> {
     let mut frames = Frames::new();
     // Released packs with the pieces to follow through them. `None` stands for all pieces.
     let mut hops: Vec<(PackId, Option<Vec<Location>>)> = vec![(pack, None)];
@@ -109,9 +128,12 @@ async fn survivors(here: &Vault, list: Option<&List>, damage: &Damage, pack: Pac
     while let Some((released, pieces)) = hops.pop() {
         let moved = match read_moved(here, released).await {
             Ok(moved) => moved,
-            // No piece of this pack is needed.
-            Err(error) if error.is_missing() => continue,
-            Err(error) if error.is_lost() => return Ok(None),
+            // ◆ No piece of this pack is needed. One answer would not prove that, so the listing must agree.
+            Err(error) if error.is_missing() && !redirected.contains(&released) => continue,
+            Err(error) if error.is_lost() => {
+                tracing::warn!(error = chain(&error), "cannot read a redirect, so its old pack stays");
+                return Ok(None);
+            }
             Err(error) => return Err(error),
         };
         let targets: Vec<Location> = match pieces {
@@ -142,6 +164,10 @@ async fn check(reader: &VaultReader, at: Location) -> Result<(FrameAt, bool), Er
         Err(_) if !holds(Rule::RedirectTarget) => true,
         Err(error) if error.is_lost() || is_archived(&error) => {
             tracing::warn!(error = chain(&error), "cannot read moved data, so their old packs stay");
+            // The reader has reported corruption itself.
+            if error.is_missing() {
+                reader.vault().note_loss("moved data", &error);
+            }
             false
         }
         Err(error) => return Err(error),

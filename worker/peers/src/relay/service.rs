@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use tresor_proto::v1;
 use tresor_proto::v1::objects_server::Objects;
-use tresor_storage::backend::{Backend, BackendError, OpenStore};
+use tresor_storage::backend::{Backend, BackendError, OpenStore, uncached};
 use tresor_storage::bounds::PACK_MAX;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::WorkerId;
@@ -216,14 +216,10 @@ impl Objects for RelayService {
         let room = self
             .room_for(if is_whole { max } else { end.saturating_sub(start) })
             .await;
+        // ◆ The caller may delete its own copy because this read succeeds, so no cached page may answer.
         let read = match is_whole {
-            true => {
-                store
-                    .backend
-                    .read(&name, usize::try_from(max).unwrap_or(usize::MAX))
-                    .await
-            }
-            false => store.backend.read_range(&name, start..end).await,
+            true => uncached(store.backend.read(&name, usize::try_from(max).unwrap_or(usize::MAX))).await,
+            false => uncached(store.backend.read_range(&name, start..end)).await,
         };
         let answer = match read {
             Ok(bytes) => pieces(bytes, room),

@@ -35,6 +35,23 @@ pub(super) const PROFILE: JobProfile = JobProfile::new("backup copy", Mode::Fenc
 
 pub(super) async fn run(job: &Job, work: &v1::BackupCopyWork) -> Result<AttemptSuccess, JobError> {
     let source = job.lease.source.as_deref().ok_or_else(|| invalid("source vault"))?;
+    let copied = Box::pin(copy(job, source, work)).await;
+    // The log blames a failure on the job's own vault. The readers' reports name no missing pack and no manifest.
+    if let Err(JobError::CopySource {
+        kind: Kind::Corrupt,
+        why,
+        ..
+    }) = &copied
+    {
+        let suspicion = Finding::Suspicion(format!("a backup copy could not read its source: {why}"));
+        damage_reports::reports_on(job, source)
+            .offer(&source.url, suspicion)
+            .await;
+    }
+    copied
+}
+
+async fn copy(job: &Job, source: &LeaseVault, work: &v1::BackupCopyWork) -> Result<AttemptSuccess, JobError> {
     let target = backup_work(work.target.clone().unwrap_or_default()).map_err(JobError::Lease)?;
     let id = PointId::from_slice(&work.copy).map_err(|_| invalid("id for the copy"))?;
     let (mut engine, parent, _vault) = Box::pin(open_engine(job, &target)).await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::TryStreamExt as _;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
-use tresor_storage::backend::{Backend, BackendError};
+use tresor_storage::backend::{Backend, BackendError, ListedObject, uncached};
 use tresor_storage::bounds::PACK_MAX;
 use tresor_storage::ids::PackId;
 use tresor_storage::keys::Unlock;
@@ -174,20 +174,41 @@ impl StorePair<'_> {
         }
         for finding in report.findings.iter().filter(|finding| !finding.harms.is_empty()) {
             let pack = names::parse_pack(&finding.object);
-            let is_known = pack.is_some_and(|pack| is_in(&self.damage, pack));
+            let known = pack.filter(|pack| is_in(&self.damage, *pack));
             // The pack's data may have been moved. Then the other store lacks the object that redirects to the new location.
             for name in std::iter::once(finding.object.clone()).chain(pack.map(names::moved)) {
-                if is_known && is_there(self.staying, &name).await? {
-                    // Both stores may have the same damage. The comparison below decides that.
-                    continue;
-                }
-                if is_there(self.leaving, &name).await? {
+                // Both stores may have the same damage, which the comparison decides.
+                let needs_comparison = known.is_some() && is_there(self.staying, &name).await?;
+                if !needs_comparison && self.leaving_has(&name).await? {
                     return Ok(Some(name));
                 }
+            }
+            // ◆ The listing below may omit a pack that points need.
+            if let Some(pack) = known
+                && self.leaving_has(&finding.object).await?
+                && self
+                    .may_repair(pack)
+                    .await
+                    .doing(|| format!("compare {}", finding.object))?
+            {
+                return Ok(Some(format!("an intact copy of {}", finding.object)));
             }
         }
         let repairable = self.first_repairable().await?;
         Ok(repairable.map(|name| format!("an intact copy of {name}")))
+    }
+
+    /// ◆ One 404 proves no absence, so a listing must agree.
+    async fn leaving_has(&self, name: &str) -> Result<bool, Error> {
+        if is_there(self.leaving, name).await? {
+            return Ok(true);
+        }
+        let Some(slash) = name.rfind('/') else {
+            return is_there(self.leaving, name).await;
+        };
+        let is_meant = |object: ListedObject| std::future::ready(object.name == name);
+        let listed = self.leaving.list(&name[..=slash]).try_any(is_meant).await;
+        listed.doing(|| format!("look for {name}"))
     }
 
     /// Compares both copies of each pack with known damage. After a waiver the verify reads no chunks, and misses most of that damage.
@@ -213,7 +234,7 @@ impl StorePair<'_> {
     /// Whether the staying copy is damaged, and the leaving copy differs. Even a damaged copy may have the frames that the other lacks.
     async fn may_repair(&self, pack: PackId) -> Result<bool, BackendError> {
         let name = names::pack(pack);
-        let staying = match self.staying.read(&name, PACK_MAX).await {
+        let staying = match uncached(self.staying.read(&name, PACK_MAX)).await {
             // The verify has reported each missing pack that a point needs.
             Err(BackendError::NotFound(..)) => return Ok(false),
             Err(BackendError::Unreadable(..)) => return Ok(true),
@@ -278,4 +299,56 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, packs: PacksTo
     let report = job.unless_stopped(verifying).await?;
     verifying::check(&report)?;
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use tresor_storage::backend::Memory;
+    use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
+    use tresor_storage::ids::{ClusterId, PartId, Writer};
+    use tresor_storage::verify::Progress;
+    use tresor_vocabulary::ids::{PointId, SessionId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn one_wrong_answer_does_not_hide_the_leaving_copy_of_a_needed_pack() {
+        let (vault, pack) = (
+            VaultId([1; 16]),
+            PackId::new(Writer::new(ClusterId(1), SessionId(2), PartId(0)), 0),
+        );
+        let (name, empty) = (names::pack(pack), Target::keyless(Arc::new(Memory::new()), vault));
+        let mut report = verify::run(&empty, Level::Names, &Options::default(), &Progress::default())
+            .await
+            .unwrap();
+        for (kind, wrong_answer) in [
+            (FindingKind::Corrupt, Rule::always(Fault::Short).on(CallKind::List)),
+            (
+                FindingKind::Missing,
+                Rule::call(0, Fault::NotFound).on(CallKind::Length),
+            ),
+        ] {
+            let (staying, leaving) = (Memory::new(), Faulty::new(Memory::new(), 0).rule(wrong_answer));
+            leaving.create(&name, &["intact".into()]).await.unwrap();
+            let mut damage = Damage::default();
+            if kind == FindingKind::Corrupt {
+                staying.create(&name, &["corrupt".into()]).await.unwrap();
+                damage = of_packs([pack]);
+            }
+            report.findings = vec![verify::Finding {
+                kind,
+                object: name.clone(),
+                what: String::new(),
+                spots: Vec::new(),
+                harms: vec![PointId([3; 16])],
+            }];
+            let pair = StorePair {
+                vault,
+                staying: &staying,
+                leaving: &leaving,
+                damage,
+            };
+            assert!(pair.first_lacking(&report).await.unwrap().is_some(), "{kind:?}");
+        }
+    }
 }
