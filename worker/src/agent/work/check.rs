@@ -302,6 +302,7 @@ async fn examine(job: &Job, vault: &JobVault, store: &VaultStore, packs: PacksTo
 }
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use tresor_storage::backend::Memory;
     use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
