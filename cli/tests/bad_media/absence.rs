@@ -133,6 +133,16 @@ fn a_takeover_that_sees_no_catalogue_deletes_nothing_and_a_verify_brings_the_hol
     let taken = take_over(&site, "a");
     assert!(taken.stderr.contains("may have lost points or holds"), "{taken}");
     site.says(&SWEEP, 6, &["nothing is deleted"]);
+    site.says(
+        &["point", "remove", &point, "--forget", "--yes"],
+        6,
+        &["nothing is deleted"],
+    );
+    site.says(
+        &["vault", "remove", "main", "--delete-data", "--yes", "main"],
+        6,
+        &["nothing is deleted"],
+    );
 
     back_up(&site, 2);
     end_wrong_answers(&site);

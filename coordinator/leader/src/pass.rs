@@ -363,13 +363,14 @@ impl Expired {
 
         let mut points = 0;
         let mut views = Vec::new();
+        let fallback = state.soft_deleted_fallback(id);
         for point_id in state.points_of(id) {
             points += 1;
             let Some(point) = state.points().get(&point_id) else {
                 continue;
             };
             match point.hidden {
-                Some(_) if state.has_detached_reader(point_id) => {}
+                Some(_) if state.has_detached_reader(point_id) || fallback == Some(point_id) => {}
                 Some(at) if now.since(at) >= UNDO_MS && point.held.is_none() && !state.is_pinned(point_id) => {
                     self.given_up.push(point_id);
                 }

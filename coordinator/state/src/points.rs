@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_batch, check_label};
 use tresor_proto::stored_texts::Hold;
-use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::access::Scope;
@@ -154,6 +154,24 @@ impl State {
             self.publish_protections(item.spec.vault);
         }
         Ok(Reply::Done)
+    }
+
+    /// The item's newest undamaged point, if it is soft-deleted and a newer visible point is damaged.
+    ///
+    /// ◆ Retention may have expired it before that damage was found. It is not purged until the item has a newer intact point.
+    #[doc(hidden)]
+    pub fn soft_deleted_fallback(&self, item: ItemId) -> Option<PointId> {
+        let mut is_newer_damaged = false;
+        for id in self.points_of(item) {
+            let point = self.points.get(&id)?;
+            match (point.harmed, point.hidden) {
+                (true, hidden) => is_newer_damaged |= hidden.is_none(),
+                (false, Some(_)) if is_newer_damaged => return Some(id),
+                (false, Some(_)) => {}
+                (false, None) => return None,
+            }
+        }
+        None
     }
 
     pub(super) fn give_up_points(&mut self, points: &[PointId]) -> Result<Reply, Refusal> {

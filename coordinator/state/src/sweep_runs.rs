@@ -412,6 +412,8 @@ impl State {
             return Err(Refusal::invalid("points", "must name one at least"));
         }
         self.lasting_vault(id)?;
+        // ◆ The takeover may have missed a hold of these points.
+        self.check_accounted(id)?;
         for point in points {
             let row = self.points.known("point", point)?;
             if self.vault_of(row) != Some(id) {

@@ -2,6 +2,7 @@
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::damage::{Cause, DamageEntry};
+use tresor_coordinator_state::stores::Store;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::{human, shell};
@@ -75,11 +76,35 @@ pub(crate) fn warnings(state: &State, said: &mut Vec<String>) {
                 .find(|entry| entry.store == number && entry.is_damage() && !is_healed(entry));
             if let Some(entry) = entry.filter(|_| !is_suspected) {
                 said.push(format!(
-                    "Store {} of vault {name} has damage in {}, but no point is known to be lost. Run: tresor vault verify {vault} --level all. If the damage stays, first run: tresor vault sweep {vault} --now",
+                    "Store {} of vault {name} has damage in {}, but no point is known to be lost. Run: tresor vault verify {vault} --level all. If the damage stays, first run: tresor vault sweep {vault} --now. A pack with a destroyed header stays until its points have expired.",
                     shown(url), entry.objects.first().map_or("packs", String::as_str)));
             }
         }
     }
+}
+
+/// The sentences that precede the advice to give up damaged points, each with a space after it.
+///
+/// ◆ A point's mark ignores the stores that are out of sync or being deleted. They may still restore it.
+pub(crate) fn caution_before_purge(state: &State, id: VaultId) -> String {
+    let Some((vault, row)) = state.vaults().get(&id).zip(state.stores().get(&id)) else {
+        return String::new();
+    };
+    let caution = |(number, store): (&u16, &Store)| {
+        let url = shown(&store.url);
+        if store.is_in_doubt() {
+            format!("Give up no point before store {url} is in sync again, because it may have intact copies. ")
+        } else if !store.stays() {
+            let vault = shell::word(&vault.spec.name);
+            format!(
+                "Give up no point yet, because store {url} may have intact copies. \
+                 Take its removal back with `tresor vault store fill {vault} {number}`, and verify again. "
+            )
+        } else {
+            String::new()
+        }
+    };
+    row.stores.iter().map(caution).collect()
 }
 
 /// What a takeover has missed, as the rest of a sentence that begins with the store, and the cure.

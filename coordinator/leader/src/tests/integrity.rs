@@ -54,6 +54,33 @@ fn no_point_expires_while_a_takeover_may_have_missed_its_hold() {
 }
 
 #[test]
+fn an_expired_point_is_not_purged_while_all_newer_ones_are_damaged() {
+    let mut world = upgraded();
+    let item = world.item(10, VAULT, Some(POLICY));
+    let times = [
+        "2026-02-01T00:00:00Z",
+        "2026-02-02T00:00:00Z",
+        "2026-02-03T00:00:00Z",
+        "2026-02-04T00:00:00Z",
+    ];
+    world.points(item, &times[..3]);
+    let expired = |world: &World| expired_points(&world.state, &world.plans, &mut Cursor::default(), world.now);
+    assert_eq!(world.all(expired(&world)), 1);
+    let points = Vec::from_iter(world.state.points_of(item));
+    world.done(Command::ReportFindings {
+        vault: VAULT,
+        harmed: points[..2].to_vec(),
+    });
+    world.now = world.now.plus(UNDO_MS);
+    world.all(expired(&world));
+    assert!(world.state.points().contains(&points[2]));
+
+    world.points(item, &times);
+    world.all(expired(&world));
+    assert!(!world.state.points().contains(&points[2]));
+}
+
+#[test]
 fn only_an_upgraded_worker_collects_garbage_in_a_vault_with_lost_data() {
     let mut world = upgraded();
     let (released, new) = (world.ready_worker("released"), world.ready_worker("new"));

@@ -31,6 +31,7 @@ impl JobKind for DeleteJob {
     }
 
     fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_accounted(spec.vault)?;
         let open = state.open_deletion(spec.vault);
         open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
     }

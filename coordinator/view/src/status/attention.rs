@@ -145,7 +145,8 @@ fn counted(notes: &Notes) -> String {
 pub(super) fn damaged_items(items: &Items) -> Option<String> {
     (items.harmed.count > 0).then(|| {
         format!(
-            "The newest point of {} is damaged. Back up these items again, and check the store.",
+            "The newest point of {} is damaged. Back up these items again, and check the store. \
+             An older point may be intact, even a soft-deleted one: tresor point list --all",
             counted(&items.harmed)
         )
     })
@@ -161,10 +162,7 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
             } else {
                 ("points", "are")
             };
-            let caution = seen.state.store_in_doubt(id).map_or_else(String::new, |store| {
-                let url = crate::error::shown(&store.url);
-                format!("Give up no point before store {url} is in sync again, because it may have intact copies. ")
-            });
+            let caution = crate::integrity::caution_before_purge(seen.state, id);
             said.push(format!(
                 "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name} --all. Back up each item, and run: tresor vault verify {name} --level all. \
                  {caution}To give up a point that stays damaged, run `tresor point remove POINT --forget` and `tresor vault sweep {name} --now`, and verify again."

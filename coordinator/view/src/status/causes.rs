@@ -317,6 +317,11 @@ impl<'s> Causes<'s> {
             return None;
         }
         let (items, vault) = (self.damaged.get(&id).copied().unwrap_or(0), shell::word(name));
+        // A tenant without the vault does not see its stores.
+        let caution = match self.scope.owns_vault(id) {
+            true => crate::integrity::caution_before_purge(state, id),
+            false => String::new(),
+        };
         Some(v1::Cause {
             kind: CauseKind::Damage.into(),
             name: name.to_owned(),
@@ -330,7 +335,7 @@ impl<'s> Causes<'s> {
             why: match items {
                 0 => format!(
                     "No protected item has a damaged newest point. Check the store, and run `tresor vault verify {vault} --level all`. \
-                     Give up the points that stay damaged with `tresor point remove POINT --forget`, and verify again."
+                     {caution}Give up the points that stay damaged with `tresor point remove POINT --forget`, and verify again."
                 ),
                 items => format!(
                     "The newest point of {} is damaged. Back up now, and check the store.",
