@@ -144,3 +144,40 @@ fn a_point_counts_again_once_its_manifest_has_returned_to_one_store() {
         assert_eq!(site.json(&["point", "show", &point.0])["harmed"], false, "in {store}");
     }
 }
+
+#[test]
+fn a_restore_reports_the_missing_pack_that_a_replica_hides() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    Fault::Loss.inject(&site, &first_in(&site, "a/packs"), 0);
+    assert_restores(&site, &point, &[]);
+    site.says(&super::CHECK, 1, &["a job missed packs/"]);
+    site.json(&super::VERIFY);
+    super::assert_restores_alone(&site, "a", &point);
+    site.says(&super::CHECK, 0, &[]);
+}
+
+#[test]
+fn the_cure_names_the_leaving_store_that_still_restores_a_damaged_point() {
+    let site = home(&["a", "b"]);
+    let point = back_up(&site, 1);
+    Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 30);
+    back_up(&site, 2);
+    site.says(
+        &["vault", "store", "remove", "main", "1", "--delete-data", "--yes"],
+        1,
+        &[],
+    );
+    back_up(&site, 2);
+    site.says(&super::VERIFY, 3, &["1 recovery point damaged"]);
+    site.says(
+        &super::CHECK,
+        3,
+        &["Give up no point yet", "tresor vault store fill main 1"],
+    );
+
+    site.json(&["vault", "store", "fill", "main", "1"]);
+    back_up(&site, 2);
+    site.run(&super::VERIFY);
+    super::assert_restores_alone(&site, "a", &point);
+}

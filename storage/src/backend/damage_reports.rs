@@ -7,6 +7,10 @@ use tresor_vocabulary::failure::Kind;
 
 use super::PackDamage;
 use crate::error::Result;
+use crate::ids::PackId;
+
+/// Each denied pack costs up to three requests at the end of the attempt.
+const DENIED_MAX: usize = 16;
 
 /// Clones share their findings.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +21,15 @@ struct Found {
     packs: BTreeSet<PackDamage>,
     /// One corrupt manifest for each store. The verify that follows finds the others.
     manifests: BTreeMap<u16, String>,
+    /// The first packs that a store has denied. Replication lag and garbage collection explain most of them.
+    denied: BTreeSet<(u16, PackId)>,
+}
+
+impl Found {
+    fn deny(&mut self, packs: impl IntoIterator<Item = (u16, PackId)>) {
+        let room = DENIED_MAX.saturating_sub(self.denied.len());
+        self.denied.extend(packs.into_iter().take(room));
+    }
 }
 
 impl DamageReports {
@@ -29,6 +42,10 @@ impl DamageReports {
         loop {
             let error = match read().await {
                 Err(error) if error.kind() == Kind::Corrupt => error,
+                Err(error) if error.is_missing() => {
+                    self.found().deny([(site.store, site.pack)]);
+                    return Err(error);
+                }
                 read => return read,
             };
             if has_failed {
@@ -40,10 +57,15 @@ impl DamageReports {
     }
 
     pub(crate) fn add_all(&self, other: &Self) {
-        let Found { packs, manifests } = other.found().clone();
+        let Found {
+            packs,
+            manifests,
+            denied,
+        } = other.found().clone();
         let mut found = self.found();
         found.packs.extend(packs);
         found.manifests.extend(manifests);
+        found.deny(denied);
     }
 
     pub(crate) fn add_manifest(&self, store: u16, name: &str) {
@@ -52,6 +74,10 @@ impl DamageReports {
 
     pub(crate) fn manifests(&self) -> BTreeMap<u16, String> {
         self.found().manifests.clone()
+    }
+
+    pub(crate) fn denied(&self) -> BTreeSet<(u16, PackId)> {
+        self.found().denied.clone()
     }
 
     pub(crate) fn all(&self) -> Vec<PackDamage> {

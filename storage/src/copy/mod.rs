@@ -146,7 +146,9 @@ impl Sources<'_> {
         match to.create(&wanted.name, std::slice::from_ref(&bytes)).await {
             Ok(()) => {}
             // A concurrent copy wrote the same object first.
-            Err(BackendError::Exists(..)) => {}
+            Err(BackendError::Exists(..)) if names::parse_catalogue(&wanted.name).is_none() => {}
+            // A catalogue's own job writes to each store, and may seal it anew.
+            Err(BackendError::Exists(..)) => return Ok(CopyOutcome::There),
             Err(error) => return Err(error).doing(|| wanted.doing()),
         }
         wanted.read_back(to, &bytes).await

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::backend::{Backend, Copies, DamageReports, ListedObject, Member, PackDamage};
+use crate::backend::{Backend, BackendError, Copies, DamageReports, ListedObject, Member, PackDamage};
 use crate::bounds::PACK_MAX;
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
 use crate::error::{ErrorContext, Result};
@@ -120,6 +120,27 @@ impl Vault {
     #[doc(hidden)]
     pub fn corrupt_manifests(&self) -> BTreeMap<u16, String> {
         self.damage.manifests()
+    }
+
+    /// For each of several stores, a pack that it has denied to a reader. It still has neither that pack nor a redirect, and another store has the pack.
+    #[doc(hidden)]
+    pub async fn missing_packs(&self) -> BTreeMap<u16, PackId> {
+        let mut missing = BTreeMap::new();
+        let Some(copies) = &self.copies else { return missing };
+        for (store, pack) in self.damage.denied() {
+            let Some(member) = copies.member(store).filter(|_| !missing.contains_key(&store)) else {
+                continue;
+            };
+            let (name, redirect) = (super::names::pack(pack), super::names::moved(pack));
+            let is_absent = |length| matches!(length, Err(BackendError::NotFound(..)));
+            if is_absent(member.backend.length(&name).await)
+                && is_absent(member.backend.length(&redirect).await)
+                && self.backend.length(&name).await.is_ok()
+            {
+                missing.insert(store, pack);
+            }
+        }
+        missing
     }
 
     /// Reads a whole pack, and checks its checksums.

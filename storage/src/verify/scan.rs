@@ -585,13 +585,32 @@ async fn check_pack_twice(
     listed: Option<Bytes>,
 ) -> Result<Verdict> {
     let first = check_pack(target, pack, length, depth, listed.clone()).await;
-    match first
+    if !first
         .as_ref()
         .map_or_else(Error::is_lost, |verdict| !verdict.faults.is_empty())
     {
-        true => check_pack(target, pack, length, depth, listed).await,
-        false => first,
+        return first;
     }
+    if let Some(vault) = &target.vault
+        && let Some(verdict) = Box::pin(check_replicas(vault, pack, depth, listed.as_ref())).await
+    {
+        return Ok(verdict);
+    }
+    check_pack(target, pack, length, depth, listed).await
+}
+
+/// A verify that reads from several stores takes any intact copy, as a restore does. The vault collects the damage for the job's report.
+async fn check_replicas(vault: &Vault, pack: PackId, depth: Depth, listed: Option<&Bytes>) -> Option<Verdict> {
+    for member in vault.copies()?.members() {
+        let there = Target::opened(Arc::new(vault.in_store(Arc::clone(&member.backend))), None);
+        if let Ok(length) = member.backend.length(&names::pack(pack)).await
+            && let Ok(verdict) = check_pack(&there, pack, length, depth, listed.cloned()).await
+            && verdict.faults.is_empty()
+        {
+            return vault.check_pack(pack).await.is_ok().then_some(verdict);
+        }
+    }
+    None
 }
 
 pub(super) async fn check_pack(

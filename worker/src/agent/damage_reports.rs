@@ -1,16 +1,20 @@
-//! Reports the corruption that an attempt's readers have met, whether the attempt has failed or has worked around it.
+//! Reports the damage that an attempt's readers have met, whether the attempt has failed or has worked around it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
-use tresor_storage::vault::Vault;
+use tresor_storage::vault::{Vault, names};
 use tresor_worker_pipeline::damage::of_harm;
 
 use super::calls::{CallRetryPolicy, repeat};
 use super::job::Job;
 use super::port::{CallError, LeaseVault};
 use super::store_reports::StoreReports;
+
+const CONFIRMATION_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn send(job: &Job) {
     if let Some(vault) = job.opened.get() {
@@ -31,10 +35,23 @@ pub(super) async fn send_of(job: &Job, lease: &LeaseVault, vault: &Vault) {
             tracing::warn!(store, %error, "could not report damage in a store");
         }
     }
+    let mut findings = Vec::new();
     for (number, name) in vault.corrupt_manifests() {
+        findings.push((number, Finding::Suspicion(format!("a job found {name} corrupt there"))));
+    }
+    // A released coordinator does not know this finding. A store that hangs must not delay the attempt's end.
+    if job.integrity().is_some()
+        && let Ok(missing) = timeout(CONFIRMATION_MAX, Box::pin(vault.missing_packs())).await
+    {
+        findings.extend(
+            missing
+                .into_iter()
+                .map(|(number, pack)| (number, Finding::Lacks(names::pack(pack)))),
+        );
+    }
+    for (number, finding) in findings {
         if let Some(store) = lease.stores.iter().find(|store| store.number == number) {
-            let suspicion = Finding::Suspicion(format!("a job found {name} corrupt there"));
-            reports_on(job, lease).offer(&store.url, suspicion).await;
+            reports_on(job, lease).offer(&store.url, finding).await;
         }
     }
 }

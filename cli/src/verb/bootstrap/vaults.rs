@@ -22,7 +22,7 @@ use tresor_storage::keys::{Key, KeyFile};
 use tresor_storage::vault::claim;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::VaultId;
-use tresor_vocabulary::values::{JobKind, JobState, VaultState};
+use tresor_vocabulary::values::{JobKind, JobState, StoreState, VaultState};
 use tresor_worker::control::ControlError;
 use tresor_worker::home::entry::folder_url;
 use tresor_worker::home::{self, Home, Stores as _, VaultEntry, VaultSelector};
@@ -299,7 +299,9 @@ fn follow(home: &Home, entry: &VaultEntry, vault: &v1::Vault) -> Result<(), CliE
     let others = vault
         .stores
         .iter()
-        .filter(|store| store.url != vault.url && store.points > 0);
+        .filter(|store| store.url != vault.url)
+        // A store that is in sync may get its first point before the next command records it.
+        .filter(|store| store.points > 0 || store.state() == Some(StoreState::Whole));
     let now = VaultEntry {
         url: vault.url.clone(),
         others: others.map(|store| store.url.clone()).collect(),

@@ -194,9 +194,10 @@ impl Copier<'_> {
         if holds(Rule::Manifests) {
             self.delete_given_up().await?;
         }
-        // A list names the packs of all stores, so this store needs no listing.
-        let main = Vault::in_main(&self.engine.vault);
-        self.prove_deletion(Some(&main), list, list.gone().collect())
+        // ◆ This store may have lost a redirect since it copied it. Its old pack then has the only copy of the moved data here.
+        let main = Some(Vault::in_main(&self.engine.vault)).filter(|_| holds(Rule::Level) && holds(Rule::Heirs));
+        // A list names the packs of all stores, so this store's packs need no listing.
+        self.prove_deletion(main.as_deref(), list, list.gone().collect())
             .await?
             .delete_if_allowed(self)
             .await?;

@@ -207,6 +207,14 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
         Finding::Evicted(bytes) => Some(StoreFinding::Evicted(bytes)),
         Finding::Corrupt(ranges) => Some(StoreFinding::Corrupt(report_parsing::damage(&ranges)?)),
         Finding::RolledBack(object) => Some(StoreFinding::RolledBack(report_parsing::cut(&object))),
+        Finding::Lacks(pack) => {
+            // Only a store without a backlog must have every pack.
+            let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
+            let is_in_sync = row.is_some_and(|row| row.counts()) && state.behind(vault, store).since.is_none();
+            let why = format!("a job missed {} there", report_parsing::cut(&pack));
+            (is_in_sync && known.is_none_or(|known| !known.suspects(None)))
+                .then_some(StoreFinding::Suspicion(why, None))
+        }
         Finding::Accounting(_) => None,
     })
 }
