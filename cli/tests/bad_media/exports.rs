@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{CHECK, Fault, assert_restores_alone, first_in, home};
+use super::{CHECK, Fault, VERIFY, assert_restores_alone, first_in, home};
 use crate::common::Site;
 use crate::serve::{is_equal, serve};
 use crate::stores::back_up;
@@ -33,6 +33,11 @@ fn an_export_takes_corrupt_data_from_a_replica_and_no_point_is_marked() {
     Fault::FlippedBit.inject(&site, &first_in(&site, "a/packs"), 30);
     assert!(is_export_equal(&site));
     assert_eq!(site.json(&["point", "show", &point.0])["harmed"], false);
+    site.says(
+        &[&VERIFY[..], &["--point", &point.0]].concat(),
+        0,
+        &["a store has a corrupt copy"],
+    );
     site.says(&CHECK, 1, &["has damage"]);
     back_up(&site, 2);
     assert_restores_alone(&site, "a", &point);

@@ -50,6 +50,9 @@ fn hidden(seen: ClusterView<'_>, id: PointId, point: &Point, at: Time) -> Vec<St
         because.push(format!("It is held ({reason}), so it is not deleted."));
     }
     because.push(match until > seen.now {
+        _ if seen.state.soft_deleted_fallback(point.item) == Some(id) => format!(
+            "It is not deleted, because all newer points are damaged. `tresor point undelete {id}` shows it again."
+        ),
         true => format!("Until {until}, `tresor point undelete {id}` shows it again."),
         false => format!("Since {until} it may be deleted at any time; until that happens, `tresor point undelete {id}` shows it again."),
     });

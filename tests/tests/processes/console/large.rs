@@ -76,6 +76,14 @@ fn fetched(address: &str, cookie: &str) -> (f64, usize) {
     (seconds.parse().unwrap(), size.parse().unwrap())
 }
 
+/// Includes the start of the program, and its TLS handshake.
+fn status_seconds(cluster: &Cluster) -> f64 {
+    // Real time: this benchmark runs in the suite `deadlines`.
+    let begun = std::time::Instant::now();
+    cluster.verb(&["status"]);
+    begun.elapsed().as_secs_f64()
+}
+
 #[test]
 #[ignore = "long tier"]
 fn long_pages_of_100_000_items_are_small_and_quick() {
@@ -124,6 +132,11 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
         .iter()
         .flat_map(|cookie| pages.into_iter().filter(is_open).map(move |page| (page, cookie)));
     let mut slow = Vec::new();
+    let seconds = (0..TRIES).map(|_| status_seconds(&cluster)).fold(f64::MAX, f64::min);
+    eprintln!("tresor status: {seconds} s");
+    if seconds > SECONDS {
+        slow.push(format!("tresor status: {seconds} s"));
+    }
     for (page, cookie) in pages.into_iter().map(|page| (page, &cookie)).chain(limited) {
         let address = console.at(page).replace("https://", "http://");
         let all = (0..TRIES).map(|_| fetched(&address, cookie));

@@ -52,6 +52,11 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
                 .await?;
             check(&report)?;
             excuse_evicted(job, &mut report);
+            if vault.vault.copies().is_some() && !vault.vault.damage_met().is_empty() {
+                let note =
+                    "a store has a corrupt copy of these data; a verify of the whole vault repairs it from the others";
+                report.notes.push(note.to_owned());
+            }
             let reading = job.integrity().map(|_| reading_of(&report));
             Inspected {
                 report,
