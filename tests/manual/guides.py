@@ -205,7 +205,10 @@ def stores():
     tresor("vault", "create", "archive", "--store", "s3://far/archive")
     tresor("vault", "recovery-kit", "main", "--out", "kit.txt")
     with Guide("stores", STORE="s3://far/main") as guide:
-        guide.follow("Add a replica", "Verification and repair", "Storage classes")
+        guide.follow("Add a replica", "Scrub", "Storage classes")
+        heading = "Missing points after a take-over"
+        guide.step(heading)
+        assert "misses nothing" in guide.step(heading, code=6)
         sh("mv", "/srv/backup", "/srv/lost")
         guide.follow()
     sh("cmp", "web.img", "web.raw")
