@@ -275,7 +275,9 @@ impl Cluster {
             }
         });
         let there = self.ground.stage.vault.in_store(self.ground.backend(store));
-        let (target, progress) = (Target::opened(Arc::new(there), None), verify::Progress::default());
+        // As in the worker. Only this check finds a pack that has vanished with its index segment.
+        let target = Target::opened(Arc::new(there), None).with_root_check();
+        let progress = verify::Progress::default();
         let report = match Box::pin(verify::run(&target, level, &options, &progress)).await {
             Ok(report) => report,
             Err(error) => return Err(self.hears_of_failure(lease, &error.into())),

@@ -554,3 +554,19 @@ fn copies_a_fail_over_and_the_way_back_list_no_packs() {
         }
     }));
 }
+
+#[test]
+fn a_verify_finds_a_pack_that_has_vanished_with_its_index_segment() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let follower = cluster.adds_store(true).await;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        fill(&cluster, follower).await;
+        for name in cluster.ground.objects(follower).into_keys() {
+            if name.starts_with(names::PACKS) || name.starts_with(names::INDEX) {
+                cluster.ground.loses_object(follower, &name).await;
+            }
+        }
+        assert!(cluster.verifies_store(follower).await.unwrap() > 0);
+    }));
+}
