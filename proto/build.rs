@@ -67,6 +67,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .fold(tonic_prost_build::configure(), |builder, (name, derive)| {
             builder.type_attribute(format!(".tresor.v1.{name}"), derive)
         })
+        // The released request has these traits, and prost omits them once a message has repeated messages. The path includes the oneof.
+        .type_attribute(".tresor.v1.ReportStoreRequest", "#[derive(Eq, Hash)]")
+        .type_attribute(".tresor.v1.Accounting", "#[derive(Eq, Hash)]")
         .codec_path("crate::input_limits::protobuf::LimitedCodec")
         .btree_map(".")
         .bytes(".")
