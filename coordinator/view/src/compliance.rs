@@ -157,13 +157,15 @@ impl<'p> ComplianceEvaluator<'p> {
         }
         let calendar_of = item.spec.policy.and_then(|policy| self.standings.get(&policy));
         standing.unscheduled = calendar_of.is_none();
-        let last = item.last_occurrence.map(Time::timestamp);
-        let since = state.due_since(id).unwrap_or(item.since).timestamp();
-        // The jitter is seeded per item, or per consistency group.
-        let drawn_for = state.group_of(id, item).map_or(id.0, |policy| policy.0);
-        standing.next_due = calendar_of.and_then(|calendar| match calendar.decide(&drawn_for, last, since) {
-            Decision::Start(due) | Decision::Wait(due) => Some(due.at.into()),
-            Decision::Never => None,
+        standing.next_due = calendar_of.and_then(|calendar| {
+            let last = item.last_occurrence.map(Time::timestamp);
+            let since = state.due_since(id).unwrap_or(item.since).timestamp();
+            // The jitter is seeded per item, or per consistency group.
+            let drawn_for = state.group_of(id, item).map_or(id.0, |policy| policy.0);
+            match calendar.decide(&drawn_for, last, since) {
+                Decision::Start(due) | Decision::Wait(due) => Some(due.at.into()),
+                Decision::Never => None,
+            }
         });
         standing.late_since = self.late_at(state, item).filter(|at| *at <= self.now);
         standing.failing = item.failures > 0;

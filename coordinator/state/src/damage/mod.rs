@@ -1,4 +1,4 @@
-//! The one record of a vault's damage. Every finding, repair and deletion is an [`Event`], and [`DamageTable::health`] judges the result.
+//! The one record of a vault's damage. Every finding, repair and deletion is an `Event`, and [`DamageTable::health`] judges the result.
 //!
 //! - ◆ An entry ends only when garbage collection has deleted its object, or a job has read it correctly from that store.
 //!   That job must have begun after the entry was made. So a resync ends nothing, and no read ends an eviction.
