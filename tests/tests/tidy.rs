@@ -132,6 +132,7 @@ fn crates_depend_only_along_the_arrows() {
     // cli ──► coordinator ──► proto ◄── worker ──► storage, and cli ──► console ──► proto; all stand on vocabulary. Tests and benches see all, nothing sees them.
     let outer_arrows: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("tresor-vocabulary", [].as_slice()),
+        ("tresor-runtime", &[]),
         ("tresor-proto", &["tresor-vocabulary"]),
         // Its integration tests turn on its own feature `testing`.
         ("tresor-storage", &["tresor-storage", "tresor-vocabulary"]),
@@ -168,7 +169,8 @@ fn crates_depend_only_along_the_arrows() {
     let mut found = Vec::new();
     for (member, needs) in &dependencies {
         for need in needs.iter().filter(|need| ours.contains(need.as_str())) {
-            if !arrows[member.as_str()].contains(&need.as_str()) && need != "tresor-testkit" {
+            let is_common = ["tresor-runtime", "tresor-testkit"].contains(&need.as_str());
+            if !arrows[member.as_str()].contains(&need.as_str()) && !is_common {
                 found.push(format!("{member} must not depend on {need}"));
             }
         }
@@ -316,10 +318,14 @@ fn every_library_has_an_example_on_its_front_page_that_runs() {
     let run = read(Path::new("tests/tests/examples.rs"));
     let mut found = Vec::new();
     for front in files(&["/src/lib.rs"]) {
-        // What tests or benchmarks share is for them alone, and they are its examples. The command line is for its own program.
+        // What tests or benchmarks share is for them alone, and they are its examples. The command line and the runtime are for our own program.
         // An inner crate is reached through its outer one, which has the example.
         let is_inner = front.components().count() > 3;
-        if is_inner || ["tests", "benches", "cli"].iter().any(|own| front.starts_with(own)) {
+        if is_inner
+            || ["tests", "benches", "cli", "runtime"]
+                .iter()
+                .any(|own| front.starts_with(own))
+        {
             continue;
         }
         let example = front.with_file_name("example.rs");

@@ -2,7 +2,7 @@
 //!
 //! Code that enforces a rule calls [`holds`]. It is constantly true without the feature `mutations`, which only tests enable.
 //! `without` applies to one thread. `drop_everywhere` applies to the whole process, and nextest gives each test its own.
-//! The variable `TEST_WITHOUT_RULE` applies to child processes, too.
+//! The variable `TEST_WITHOUT_RULE` takes names separated by commas, and applies to child processes, too.
 
 /// A rule of garbage collection, of replication between stores, or of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,11 +163,29 @@ pub enum Rule {
     Inherit,
     /// An item is safe only if a store is known to have its point.
     StoreEvidence,
+    /// Damage: each reader reports the corruption that it meets, also in the source of a repair.
+    Report,
+    /// Damage: a finding in one store makes the other copies unknown until they are read.
+    Reread,
+    /// Damage: a lasting read error is damage, and no outage.
+    BadSector,
+    /// The removal of a store first reads all data in the remaining stores.
+    Survivor,
+    /// A store stays while it may have the only intact copy of a damaged pack.
+    LastCopy,
+    /// Garbage collection reads a duplicate chunk before it redirects the original there.
+    Duplicate,
+    /// A writer first checks that the store still has the newest manifest.
+    Witness,
+    /// A takeover looks for each point that the former owner has named.
+    Account,
+    /// A copy job ends once the log has dropped its store's backlog.
+    Backlog,
 }
 
 impl Rule {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 78] = [
+    pub const ALL: [Self; 87] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -246,6 +264,15 @@ impl Rule {
         Self::RedirectTarget,
         Self::Inherit,
         Self::StoreEvidence,
+        Self::Report,
+        Self::Reread,
+        Self::BadSector,
+        Self::Survivor,
+        Self::LastCopy,
+        Self::Duplicate,
+        Self::Witness,
+        Self::Account,
+        Self::Backlog,
     ];
 }
 
@@ -267,11 +294,12 @@ pub const fn holds(_: Rule) -> bool {
 /// Whether a rule is enforced in this thread.
 #[cfg(feature = "mutations")]
 pub fn holds(rule: Rule) -> bool {
-    static NAMED: std::sync::LazyLock<Option<Rule>> = std::sync::LazyLock::new(|| {
-        let name = std::env::var("TEST_WITHOUT_RULE").ok()?;
-        Rule::ALL.into_iter().find(|rule| format!("{rule:?}") == name)
+    static NAMED: std::sync::LazyLock<Vec<Rule>> = std::sync::LazyLock::new(|| {
+        let names = std::env::var("TEST_WITHOUT_RULE").unwrap_or_default();
+        let is_named = |rule: &Rule| names.split(',').any(|name| format!("{rule:?}") == name);
+        Rule::ALL.into_iter().filter(is_named).collect()
     });
-    MISSING.get() != Some(rule) && DROPPED.get() != Some(&rule) && *NAMED != Some(rule)
+    MISSING.get() != Some(rule) && DROPPED.get() != Some(&rule) && !NAMED.contains(&rule)
 }
 
 /// Disables one rule in all threads, for the rest of the process.

@@ -185,7 +185,7 @@ impl Notifier {
         let (mut plans, mut digests) = (std::mem::take(&mut self.plans), std::mem::take(&mut self.digests));
         let outages = self.find_outages().await;
         let means = self.means.clone();
-        let decided = tokio::task::spawn_blocking(move || {
+        let decided = tresor_runtime::spawn_blocking(move || {
             let began = Instant::now();
             let telling = means.handle.read(|state| {
                 plans.refresh(state);

@@ -106,7 +106,7 @@ pub async fn found(folder: &Folder, founding: Founding) -> Result<Founded, MakeE
     // This entry is in no log. Joining members get its effects from a snapshot, as with any compacted entry.
     state.apply(1, &entry).accepted().map_err(NodeError::from)?;
     let folder = folder.clone();
-    let written = tokio::task::spawn_blocking(move || write(&folder, &key, &identity, &state));
+    let written = tresor_runtime::spawn_blocking(move || write(&folder, &key, &identity, &state));
     written
         .await
         .map_err(|_| MakeError::Answer("making the store panicked"))??;

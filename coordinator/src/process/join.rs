@@ -77,7 +77,8 @@ pub async fn join(folder: &Folder, joining: Joining) -> Result<MemberId, MakeErr
     let membership = Membership::joining(others);
     let path = folder.raft_path();
     let stamp = Stamp { node: me, cluster };
-    let store = tokio::task::spawn_blocking(move || Store::create(Rocks::create(&path)?, stamp, membership).map(drop));
+    let store =
+        tresor_runtime::spawn_blocking(move || Store::create(Rocks::create(&path)?, stamp, membership).map(drop));
     store
         .await
         .map_err(|_| MakeError::Answer("making the store panicked"))??;

@@ -1,6 +1,7 @@
 //! Runs the node and its services, and renews the certificate.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tresor_coordinator_api::rpc::context::Services;
 use tresor_coordinator_api::rpc::key_loans::KeyLoans;
 use tresor_coordinator_api::rpc::metrics::Metrics;
 use tresor_coordinator_api::rpc::peer::PeerService;
-use tresor_coordinator_api::rpc::server::{self, Listeners, ServeError, ServerParts};
+use tresor_coordinator_api::rpc::server::{self, AnyListeners, ServeError, ServerParts};
 use tresor_coordinator_leader::timing::Timing;
 use tresor_coordinator_node::clocks::{Clock, SystemClock};
 use tresor_coordinator_node::node::driver::Upkeep;
@@ -25,6 +26,7 @@ use tresor_coordinator_security::{Authority, ClusterKey};
 use tresor_proto::tls::SharedIdentity;
 use tresor_proto::tls::inside::InProcessIncoming;
 use tresor_proto::tls::local::LocalIncoming;
+use tresor_runtime::net::Listener;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 use tresor_vocabulary::key_manager::KeyManagers;
 
@@ -119,15 +121,34 @@ impl From<CoreError> for StartError {
     }
 }
 
-async fn bind(address: Option<&str>) -> Result<Option<TcpListener>, StartError> {
+async fn bind<L, F: Future<Output = io::Result<L>>>(
+    address: Option<&str>,
+    bind: impl FnOnce(String) -> F,
+) -> Result<Option<L>, StartError> {
     let Some(address) = address else {
         return Ok(None);
     };
-    let listener = TcpListener::bind(address).await.map_err(|source| StartError::Listen {
+    let listener = bind(address.to_owned()).await.map_err(|source| StartError::Listen {
         address: address.to_owned(),
         source,
     })?;
     Ok(Some(listener))
+}
+
+async fn bind_network(address: String) -> io::Result<Listener> {
+    let port = address.rsplit(':').next().and_then(|port| port.parse().ok());
+    Listener::bind(port.unwrap_or_default(), TcpListener::bind(&address)).await
+}
+
+/// The Raft settings of an incarnation.
+fn raft_config(life: u64) -> Config {
+    let mut config = Config::new(life >> 8);
+    if tresor_runtime::is_simulated() {
+        // No seed reaches the generator of raft-rs, so a simulated member keeps one election timeout.
+        config.election_ticks_min += life as usize % (config.election_ticks_max - config.election_ticks_min);
+        config.election_ticks_max = config.election_ticks_min + 1;
+    }
+    config
 }
 
 /// Runs the coordinator in `folder` until `stop` is cancelled. Calls `ready` once all listeners are bound.
@@ -150,11 +171,11 @@ pub async fn serve(
         Some(own) => (own.local, Some(own.inside), own.upkeep, Some(own.keys), own.numbers),
         None => (None, None, Upkeep::All, None, None),
     };
-    let listeners = Listeners {
-        network: bind(settings.listen.as_deref()).await?,
+    let listeners = AnyListeners {
+        network: bind(settings.listen.as_deref(), bind_network).await?,
         local,
         inside,
-        http: bind(settings.http.as_deref()).await?,
+        http: bind(settings.http.as_deref(), TcpListener::bind).await?,
     };
     let bound = BoundAddresses {
         member: stamp.node,
@@ -165,7 +186,7 @@ pub async fn serve(
         http: listeners.http.as_ref().and_then(|listener| listener.local_addr().ok()),
     };
     let path = folder.raft_path();
-    let store = tokio::task::spawn_blocking(move || Store::open(Rocks::open(&path)?, stamp));
+    let store = tresor_runtime::spawn_blocking(move || Store::open(Rocks::open(&path)?, stamp));
     let store = store.await.map_err(|_| StartError::Panicked)??;
     let joined = store.membership().members.iter().map(|(id, member)| {
         let address = String::from_utf8_lossy(&member.address).into_owned();
@@ -177,14 +198,7 @@ pub async fn serve(
     // The node ends after its services, so it can still answer their last requests.
     let node_stop = CancellationToken::new();
     let timing = (!is_embedded).then_some(settings.timing);
-    let running = start_node(
-        Config::new(life >> 8),
-        store,
-        upkeep,
-        timing,
-        &identity,
-        node_stop.clone(),
-    )?;
+    let running = start_node(raft_config(life), store, upkeep, timing, &identity, node_stop.clone())?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock {
         is_of_home: is_embedded,
     });

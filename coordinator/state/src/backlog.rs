@@ -238,6 +238,7 @@ impl State {
             ReplicaState::Doubted { at, .. } => at < session.0,
             ReplicaState::Drained | ReplicaState::Going => false,
         });
+        let is_complete = is_complete || !holds(Rule::Backlog);
         let unknown_list = BacklogRow {
             at: self.clock.now,
             cluster: self.cluster_in(vault),

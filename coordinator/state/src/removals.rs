@@ -8,6 +8,7 @@
 
 use tresor_coordinator_base::reply::Refusal;
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::stores::{Store, Stores};
@@ -95,7 +96,7 @@ impl State {
             let is_filled_later = other.stands_since() >= store.stands_since() || other.replaces == Some(number);
             store.counts() && is_filled_later || verifies.any(|look| look.verified.job.0 > store.stands_since())
         };
-        store.heard.is_some() && has_damage && !others().any(has_tried)
+        store.heard.is_some() && has_damage && !others().any(has_tried) && holds(Rule::LastCopy)
     }
 
     fn check_no_repair_source(&self, id: VaultId, number: u16, store: &Store) -> Result<(), Refusal> {

@@ -15,12 +15,13 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use rustls::server::NoServerSessionStorage;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::Stream;
+use tresor_runtime::net::{self, Listener};
 
 use super::certificate::PeerCertificate;
 use super::connection::{Connection, PeerInfo};
@@ -114,6 +115,12 @@ impl Acceptor {
     /// The incoming connections, for `serve_with_incoming`. This stream never ends and never fails. It logs errors of single
     /// connections. If the system cannot accept, it tries again a moment later. Dropping it ends the running handshakes.
     pub fn incoming(&self, listener: TcpListener) -> Incoming {
+        self.incoming_from(listener.into())
+    }
+
+    /// As [`Self::incoming`], for a listener that may be simulated.
+    #[doc(hidden)]
+    pub fn incoming_from(&self, listener: Listener) -> Incoming {
         Incoming {
             acceptor: self.clone(),
             listener,
@@ -127,9 +134,7 @@ impl Acceptor {
     }
 
     /// Runs one connection's handshake, with the timeout. Connection limits are not checked here.
-    async fn accept(&self, stream: TcpStream, address: SocketAddr) -> io::Result<Connection> {
-        // Disable Nagle's algorithm. The socket still works if this fails.
-        let _ = stream.set_nodelay(true);
+    async fn accept(&self, stream: net::Stream, address: SocketAddr) -> io::Result<Connection> {
         let stream = tokio::time::timeout(self.bounds.time, self.tls.accept(stream))
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no handshake in time"))??;
@@ -170,7 +175,7 @@ fn semaphore(permits: usize) -> Arc<Semaphore> {
 /// See [`Acceptor::incoming`].
 pub struct Incoming {
     acceptor: Acceptor,
-    listener: TcpListener,
+    listener: Listener,
     handshakes: JoinSet<Option<Connection>>,
     /// The start time of each handshake, oldest first. Finished ones are removed when the limit is reached.
     running: VecDeque<(Instant, AbortHandle)>,
@@ -203,7 +208,7 @@ impl Incoming {
         }
     }
 
-    fn begin(&mut self, stream: TcpStream, address: SocketAddr, now: Instant) {
+    fn begin(&mut self, stream: net::Stream, address: SocketAddr, now: Instant) {
         let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
             // Log only the first rejection, so that a connection flood cannot flood the log, too.
             if !std::mem::replace(&mut self.is_full, true) {

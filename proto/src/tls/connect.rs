@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
+use tresor_runtime::net::{Connect, Stream};
 use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
 use tresor_vocabulary::causes::chain;
 
@@ -110,14 +111,12 @@ pub(crate) fn client_config(
     Ok(config)
 }
 
-pub(crate) async fn connect_one(tls: &TlsConnector, address: &str) -> Result<TlsStream<TcpStream>, ConnectError> {
+pub(crate) async fn connect_one<S: Connect>(tls: &TlsConnector, address: &str) -> Result<TlsStream<S>, ConnectError> {
     let connect = async {
-        let stream = TcpStream::connect(address).await.map_err(|source| ConnectError::Tcp {
+        let stream = S::open(address).await.map_err(|source| ConnectError::Tcp {
             address: address.to_owned(),
             source,
         })?;
-        // Disable Nagle's algorithm. The socket still works if this fails.
-        let _ = stream.set_nodelay(true);
         let name = ServerName::try_from(SERVER_NAME).expect("the constant is a DNS name");
         tls.connect(name, stream)
             .await
@@ -208,7 +207,7 @@ impl Connector {
         let inner = Arc::clone(&self.inner);
         http2::endpoint("http://tresor").connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let inner = Arc::clone(&inner);
-            async move { inner.connect().await.map(TokioIo::new) }
+            async move { inner.connect::<Stream>().await.map(TokioIo::new) }
         }))
     }
 
@@ -252,7 +251,7 @@ impl Inner {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn connect(&self) -> Result<TlsStream<TcpStream>, ConnectError> {
+    async fn connect<S: Connect>(&self) -> Result<TlsStream<S>, ConnectError> {
         let addresses = self.lock().turned.clone();
         let mut errors = Vec::new();
         for address in addresses {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
 use tokio_rustls::TlsConnector;
+use tresor_runtime::net::Stream;
 
 use super::certificate::{CaCertificate, Fingerprint, PeerCertificate};
 use super::connect::{self, ConnectError};
@@ -35,7 +36,7 @@ pub async fn first_contact(addresses: &[String], pinned: Fingerprint) -> Result<
     let tls = TlsConnector::from(Arc::new(config));
     let mut errors = Vec::new();
     for address in addresses {
-        let stream = match connect::connect_one(&tls, address).await {
+        let stream = match connect::connect_one::<Stream>(&tls, address).await {
             Ok(stream) => stream,
             Err(error) => {
                 errors.push(error);

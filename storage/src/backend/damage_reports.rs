@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::PackDamage;
 use crate::error::Result;
@@ -49,7 +50,7 @@ impl DamageReports {
                 read => return read,
             };
             if has_failed {
-                self.found().packs.insert(site);
+                self.found().packs.extend(holds(Rule::Report).then_some(site));
                 return Err(error);
             }
             has_failed = true;

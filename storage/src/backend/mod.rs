@@ -49,6 +49,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::rule::{Rule, holds};
 
 pub use copies::{AttemptPlacement, Copies, KnownPacks, Member, PackDamage, PackRun, WriterOutput};
 pub(crate) use damage_reports::DamageReports;
@@ -149,6 +150,7 @@ impl BackendError {
             Self::NotFound(..) | Self::NoFolder(..) => Kind::Missing,
             // Names are never used twice. So this is a defect or a repeated put, and the caller decides which.
             Self::Exists(..) => Kind::Invalid,
+            Self::Unreadable(..) if !holds(Rule::BadSector) => Kind::Invalid,
             Self::Range(..) | Self::TooLarge(..) | Self::Unreadable(..) => Kind::Corrupt,
             Self::Denied(..) => Kind::Denied,
             Self::Full(..) => Kind::Full,

@@ -126,6 +126,27 @@ impl OpenStore {
         }
     }
 
+    /// Opens a simulated store, with the wrappers of a real one. `make` gets the policy with which a view locks its puts.
+    #[cfg(feature = "testing")]
+    pub fn simulated<B: Backend>(
+        url: &str,
+        make: impl Fn(Option<LockPolicy>) -> B + Send + Sync + 'static,
+        versions: Option<Arc<dyn Versions>>,
+    ) -> Self {
+        let (counters, config) = (Arc::new(Counters::default()), StoreConfig::default());
+        let paced = move |pace, terms: PutTerms| Paced::new(make(terms.lock), pace);
+        let stack = stack(paced, &config, config.bounds, &counters);
+        Self {
+            backend: stack(ThrottleChain::default(), PutTerms::default()),
+            counters,
+            url: url.to_owned(),
+            stack,
+            folder: None,
+            versions,
+            terms: PutTerms::default(),
+        }
+    }
+
     /// Whether this is a directory that is no longer at its URL. It stays open, so its requests would still succeed.
     pub async fn is_displaced(&self) -> bool {
         match &self.folder {

@@ -58,7 +58,7 @@ impl Sources<'_> {
                 copies.extend(there.clone());
                 let vault = wanted.vault;
                 // This hashes the pack, possibly several times.
-                let joined = tokio::task::spawn_blocking(move || join_frames(vault, pack, &copies));
+                let joined = tresor_runtime::spawn_blocking(move || join_frames(vault, pack, &copies));
                 finished(joined.await).flatten()
             }
             (SourceLookup::Damaged(_) | SourceLookup::Missing, _) => None,

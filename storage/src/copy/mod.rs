@@ -248,7 +248,7 @@ impl ObjectToCopy {
         }
         let (vault, bytes) = (self.vault, bytes.clone());
         let check = move || PackShape::check(vault, pack, &bytes).map(drop);
-        let checked = finished(tokio::task::spawn_blocking(check).await);
+        let checked = finished(tresor_runtime::spawn_blocking(check).await);
         checked.unwrap_or(Err(FormatError::Malformed(
             "pack",
             "it was not checked, because this program ends",

@@ -190,7 +190,7 @@ impl MarkSet {
         }
         let folder = self.folder.display().to_string();
         let mut full = std::mem::take(self);
-        let written = tokio::task::spawn_blocking(move || full.write().map(|()| full)).await;
+        let written = tresor_runtime::spawn_blocking(move || full.write().map(|()| full)).await;
         let given_up = || VaultError::Temporary(folder, Kind::Retry, std::io::Error::other("it was given up"));
         *self = finished(written).ok_or_else(given_up)??;
         Ok(())

@@ -149,7 +149,7 @@ impl Vault {
         let vault = self.id;
         let read = |backend: Arc<dyn Backend>| async move {
             let bytes = backend.read(&super::names::pack(pack), PACK_MAX).await?;
-            let check = tokio::task::spawn_blocking(move || PackShape::check(vault, pack, &bytes).map(drop));
+            let check = tresor_runtime::spawn_blocking(move || PackShape::check(vault, pack, &bytes).map(drop));
             Ok(finished(check.await).ok_or(super::VaultError::Stopped)??)
         };
         self.read_sound((pack, None), PACK_MAX as u64, read).await

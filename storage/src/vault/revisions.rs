@@ -207,6 +207,6 @@ pub async fn delete_strays(backend: &dyn Backend, opened: &OpenedKeys) {
 pub(super) async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> Result<T, KeyError> + Send + 'static,
 ) -> Result<T, KeyError> {
-    let done = finished(tokio::task::spawn_blocking(act).await);
+    let done = finished(tresor_runtime::spawn_blocking(act).await);
     done.unwrap_or_else(|| Err(KeyError::Slot(String::from("the program is stopping"))))
 }

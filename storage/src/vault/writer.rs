@@ -200,7 +200,10 @@ impl PackWriter {
         let pack = self.open.as_mut().expect("just opened");
         let placed = pack.place(kind, table, ids, coded)?;
         if let Some(batch) = pack.take_batch() {
-            self.sealing.spawn_blocking(|| batch.seal());
+            match tresor_runtime::is_simulated() {
+                true => self.sealing.spawn(async { batch.seal() }),
+                false => self.sealing.spawn_blocking(|| batch.seal()),
+            };
         }
         Ok(placed)
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::backend::BackendError;
 use crate::error::{Error, FormatError, Result};
@@ -69,6 +70,7 @@ impl FindingKind {
             Error::Backend(BackendError::NotFound(..)) => Some(Self::Missing),
             Error::Backend(error) if error.is_archived() => Some(Self::Missing),
             Error::Backend(BackendError::Range(..)) => Some(Self::Truncated),
+            Error::Backend(BackendError::Unreadable(..)) if !holds(Rule::BadSector) => Some(Self::Unreadable),
             Error::Backend(BackendError::TooLarge(..) | BackendError::Unreadable(..)) => Some(Self::Corrupt),
             Error::Backend(BackendError::Unavailable(..) | BackendError::Refused(..)) => Some(Self::Unreadable),
             // No revision has the generation that this object names. The header is damaged, or a revision is lost.

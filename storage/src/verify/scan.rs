@@ -624,7 +624,7 @@ pub(super) async fn check_pack(
     let (id, vault): (_, Option<Arc<Vault>>) = (target.id, target.vault.clone());
     // Hashing and opening a pack takes tens of milliseconds.
     let examine = move || examine(id, pack, &bytes, depth, vault.as_deref(), listed.as_deref());
-    finished(tokio::task::spawn_blocking(examine).await).ok_or(crate::vault::VaultError::Stopped)?
+    finished(tresor_runtime::spawn_blocking(examine).await).ok_or(crate::vault::VaultError::Stopped)?
 }
 
 /// The packs with a point's recipe roots and small files.

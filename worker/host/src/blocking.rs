@@ -13,7 +13,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Runs `call` on the blocking pool, in the caller's span. A panic propagates. If the future is dropped, the call still runs to its end.
 pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     let span = tracing::Span::current();
-    match finished(tokio::task::spawn_blocking(move || span.in_scope(call)).await) {
+    match finished(tresor_runtime::spawn_blocking(move || span.in_scope(call)).await) {
         Some(value) => value,
         // The runtime is shutting down, and nobody waits for this any more.
         None => std::future::pending().await,
@@ -22,6 +22,9 @@ pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stat
 
 /// Like [`blocking`], but on a dedicated thread, so that a call that hangs does not starve the pool. Fails if no thread can be spawned.
 pub async fn alone<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
+    if tresor_runtime::is_simulated() {
+        return Ok(blocking(call).await);
+    }
     let span = tracing::Span::current();
     let (tell, told) = oneshot::channel();
     let call = move || {

@@ -577,7 +577,7 @@ impl Vaults {
         if !closed.is_empty() {
             tracing::debug!(count = closed.len(), "closed indexes that no job uses");
             // Closing a database writes to the disk.
-            drop(tokio::task::spawn_blocking(move || drop(closed)));
+            drop(tresor_runtime::spawn_blocking(move || drop(closed)));
         }
     }
 }

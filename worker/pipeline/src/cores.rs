@@ -13,7 +13,9 @@ use crate::error::WorkerError;
 /// A FIFO pool for work that never blocks.
 #[derive(Debug)]
 pub struct Cores {
-    threads: rayon_core::ThreadPool,
+    /// The simulation has none.
+    threads: Option<rayon_core::ThreadPool>,
+    count: usize,
     /// Total nanoseconds of all finished calls.
     worked: Arc<AtomicU64>,
 }
@@ -21,17 +23,18 @@ pub struct Cores {
 impl Cores {
     /// Starts `count` threads, at least one.
     pub fn new(count: usize) -> Result<Self, WorkerError> {
-        let threads = rayon_core::ThreadPoolBuilder::new()
-            .num_threads(count.max(1))
-            .thread_name(|number| format!("tresor-core-{number}"))
-            .build()
-            .map_err(|error| WorkerError::Threads(error.to_string()))?;
+        let count = count.max(1);
+        let builder = rayon_core::ThreadPoolBuilder::new()
+            .num_threads(count)
+            .thread_name(|number| format!("tresor-core-{number}"));
+        let threads = (!tresor_runtime::is_simulated()).then(|| builder.build()).transpose();
+        let threads = threads.map_err(|error| WorkerError::Threads(error.to_string()))?;
         let worked = Arc::default();
-        Ok(Self { threads, worked })
+        Ok(Self { threads, count, worked })
     }
 
     pub fn count(&self) -> usize {
-        self.threads.current_num_threads()
+        self.count
     }
 
     /// The total run time of all finished calls.
@@ -47,14 +50,18 @@ impl Cores {
     {
         let (done_in, done) = oneshot::channel();
         let worked = Arc::clone(&self.worked);
-        self.threads.spawn_fifo(move || {
+        let work = move || {
             let began = Instant::now();
             let answer = catch_unwind(AssertUnwindSafe(call));
             let took = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
             worked.fetch_add(took, Ordering::Relaxed);
             // The future may have been dropped.
             let _ = done_in.send(answer);
-        });
+        };
+        match &self.threads {
+            Some(threads) => threads.spawn_fifo(work),
+            None => work(),
+        }
         async move {
             match done.await {
                 Ok(Ok(value)) => value,

@@ -101,7 +101,7 @@ impl LeaseControl {
 
     /// ◆ Looks for the newest manifest and the newest pack list. A vault without them was rolled back, and its index names packs that are gone.
     async fn lost_witness(&self) -> Option<String> {
-        let manifest = self.newest_manifest.clone()?;
+        let manifest = self.newest_manifest.clone().filter(|_| holds(Rule::Witness))?;
         // A lost list stays lost until the next one, so it is reported once.
         let list = self
             .lists

@@ -151,7 +151,7 @@ impl Channels for Coordinators {
         tracing::info!(?coordinators, "saved the new addresses of the coordinators");
         let kept = Arc::clone(&self.kept);
         // The write blocks. If the worker stops before it ends, the worker learns the addresses again later.
-        drop(tokio::task::spawn_blocking(move || kept.write()));
+        drop(tresor_runtime::spawn_blocking(move || kept.write()));
     }
 }
 

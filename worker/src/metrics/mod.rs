@@ -134,7 +134,7 @@ impl Metrics {
     pub(crate) async fn look_at_disks(self: Arc<Self>, folder: std::path::PathBuf, stop: CancellationToken) {
         loop {
             let (metrics, folder) = (Arc::clone(&self), folder.clone());
-            let look = tokio::task::spawn_blocking(move || metrics.look(&folder));
+            let look = tresor_runtime::spawn_blocking(move || metrics.look(&folder));
             tokio::select! {
                 // If a measurement hangs, wait for it. A second one would hang too.
                 _ = look => {}

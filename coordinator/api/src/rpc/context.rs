@@ -169,7 +169,7 @@ impl Services {
     ) -> Answer<T> {
         self.handle.barrier().await?;
         let services = self.clone();
-        tokio::task::spawn_blocking(move || services.handle.read(|state| look(&services, state)))
+        tresor_runtime::spawn_blocking(move || services.handle.read(|state| look(&services, state)))
             .await
             .map_err(|_| Refused::Bug("a look at the state panicked"))
     }

@@ -75,7 +75,7 @@ impl KeyLoans {
         call: impl FnOnce(&KeyManagers, &ManagedKey) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         let (programs, key, _permit) = (self.programs.clone(), manager.parse()?, self.running.acquire().await);
-        let called = tokio::task::spawn_blocking(move || call(&programs, &key)).await;
+        let called = tresor_runtime::spawn_blocking(move || call(&programs, &key)).await;
         called.map_err(|error| error.to_string())?
     }
 

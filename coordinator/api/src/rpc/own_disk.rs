@@ -14,7 +14,7 @@ pub(super) async fn watch(folder: PathBuf, handle: Handle, stop: CancellationTok
     let measuring = async {
         loop {
             let folder = folder.clone();
-            if let Ok(Ok(seen)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&folder)).await {
+            if let Ok(Ok(seen)) = tresor_runtime::spawn_blocking(move || rustix::fs::statvfs(&folder)).await {
                 let space = DiskSpace {
                     free: seen.f_bavail.saturating_mul(seen.f_frsize),
                     size: seen.f_blocks.saturating_mul(seen.f_frsize),

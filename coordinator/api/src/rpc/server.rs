@@ -29,6 +29,7 @@ use tresor_proto::v1::agent_server::AgentServer;
 use tresor_proto::v1::join_server::JoinServer;
 use tresor_proto::v1::key_check_server::KeyCheckServer;
 use tresor_proto::v1::peer_server::{Peer, PeerServer};
+use tresor_runtime::net::Listener;
 
 use super::admin::AdminService;
 use super::agent::{AgentService, LocalVaultKeys};
@@ -79,6 +80,27 @@ pub struct Listeners {
     pub http: Option<TcpListener>,
 }
 
+/// As [`Listeners`], with a network that may be simulated.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct AnyListeners {
+    pub network: Option<Listener>,
+    pub local: Option<LocalIncoming>,
+    pub inside: Option<InProcessIncoming>,
+    pub http: Option<TcpListener>,
+}
+
+impl From<Listeners> for AnyListeners {
+    fn from(listeners: Listeners) -> Self {
+        Self {
+            network: listeners.network.map(Listener::from),
+            local: listeners.local,
+            inside: listeners.inside,
+            http: listeners.http,
+        }
+    }
+}
+
 pub struct ServerParts<P> {
     pub services: Services,
     pub key: ClusterKey,
@@ -111,6 +133,14 @@ pub async fn serve<P: Peer>(
     served: ServerParts<P>,
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
+    serve_on(listeners.into(), served, stop).await
+}
+
+async fn serve_on<P: Peer>(
+    listeners: AnyListeners,
+    served: ServerParts<P>,
+    stop: CancellationToken,
+) -> Result<(), ServeError> {
     let watching = MetricsCollector {
         services: served.services.clone(),
         metrics: Arc::clone(&served.metrics),
@@ -135,18 +165,18 @@ pub async fn serve<P: Peer>(
     let identity = served.identity.clone();
     let routes = routes(served, &stopping);
     let handle = watching.services.handle.clone();
-    run(listeners, &identity, handle, Arc::new(watching), gate, routes, stopping).await
+    run_on(listeners, &identity, handle, Arc::new(watching), gate, routes, stopping).await
 }
 
 /// As [`serve`]. Boxed, so that this crate compiles the services, and not each crate that awaits them.
 #[doc(hidden)]
 #[inline(never)]
 pub fn serve_boxed(
-    listeners: Listeners,
+    listeners: AnyListeners,
     served: ServerParts<PeerService>,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    Box::pin(serve(listeners, served, stop))
+    Box::pin(serve_on(listeners, served, stop))
 }
 
 fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Routes {
@@ -258,6 +288,18 @@ pub async fn run(
     routes: Routes,
     stopping: CancellationToken,
 ) -> Result<(), ServeError> {
+    run_on(listeners.into(), identity, handle, watched, gate, routes, stopping).await
+}
+
+async fn run_on(
+    listeners: AnyListeners,
+    identity: &SharedIdentity,
+    handle: Handle,
+    watched: Arc<dyn Monitored>,
+    gate: Gate,
+    routes: Routes,
+    stopping: CancellationToken,
+) -> Result<(), ServeError> {
     let cut = CancellationToken::new();
     let gate = GateLayer(Arc::new(gate));
     let mut parts: JoinSet<Result<(), ServeError>> = JoinSet::new();
@@ -265,7 +307,7 @@ pub async fn run(
     if let Some(listener) = listeners.network {
         // A worker that was offline for long has an expired certificate. The gate lets it do nothing but renew.
         let acceptor = Acceptor::for_renewals(identity, Arc::new(RemovedNodes::new(handle)))?;
-        all.push(acceptor.incoming(listener).boxed());
+        all.push(acceptor.incoming_from(listener).boxed());
     }
     all.extend(listeners.local.map(|listener| listener.boxed()));
     all.extend(listeners.inside.map(|listener| listener.boxed()));

@@ -89,21 +89,28 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
     };
     let stopped = |error: &std::io::Error| CoreError::from(Stopped(error.to_string()));
     let (end, ended) = oneshot::channel();
-    std::thread::Builder::new()
-        .name(String::from("raft"))
-        .spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-            let result = match runtime {
-                Ok(runtime) => runtime.block_on(task.run(asked, inbound, asked_steps, &stop)),
-                Err(error) => Err(stopped(&error)),
-            };
-            if let Err(error) = &result {
-                tracing::error!(error = chain(error), "this coordinator has failed");
-            }
-            // The receiver is gone if the process is exiting anyway.
-            let _ = end.send(result);
-        })
-        .map_err(|error| stopped(&error))?;
+    let finish = move |result: Result<(), CoreError>| {
+        if let Err(error) = &result {
+            tracing::error!(error = chain(error), "this coordinator has failed");
+        }
+        // The receiver is gone if the process is exiting anyway.
+        let _ = end.send(result);
+    };
+    let running = async move { task.run(asked, inbound, asked_steps, &stop).await };
+    if tresor_runtime::is_simulated() {
+        tokio::spawn(async move { finish(running.await) });
+    } else {
+        std::thread::Builder::new()
+            .name(String::from("raft"))
+            .spawn(move || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+                finish(match runtime {
+                    Ok(runtime) => runtime.block_on(running),
+                    Err(error) => Err(stopped(&error)),
+                });
+            })
+            .map_err(|error| stopped(&error))?;
+    }
     Ok(RunningNode {
         handle,
         inbox: Inbox::new(messages, steps),

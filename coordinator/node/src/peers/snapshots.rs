@@ -1,6 +1,5 @@
 //! Sends a Raft snapshot in pieces, on its own stream.
 
-use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tresor_coordinator_raft::store::tables::View;
@@ -24,9 +23,9 @@ pub enum SnapshotError {
 /// Sends the snapshot that Raft's `message` announces. Returns when the receiver has verified it on disk, or has declined it.
 /// After an error, Raft is told and retries with a new snapshot.
 pub async fn send<V: View>(channel: Channel, message: Vec<u8>, mut outgoing: Outgoing<V>) -> Result<(), SnapshotError> {
-    let (pieces, stream) = mpsc::channel(AHEAD);
+    let (pieces, stream) = tresor_runtime::blocking_channel(AHEAD);
     // Reading waits for the disk, so it runs on its own thread. The thread ends with the stream.
-    let reading = tokio::task::spawn_blocking(move || -> Result<(), StoreError> {
+    let reading = tresor_runtime::spawn_blocking(move || -> Result<(), StoreError> {
         let mut message = message;
         let mut number = 0;
         loop {
@@ -45,7 +44,7 @@ pub async fn send<V: View>(channel: Channel, message: Vec<u8>, mut outgoing: Out
                 rows: rows.into(),
                 end,
             };
-            if pieces.blocking_send(piece).is_err() || last {
+            if !tresor_runtime::blocking_send(&pieces, piece) || last {
                 return Ok(());
             }
         }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{SessionId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 pub use table::{Cause, DamageEntry, DamageTable, Evidence, Health, MORE_OBJECTS, OBJECTS_MAX};
 
@@ -337,7 +338,9 @@ impl TableChange<'_> {
         let lost_objects = &self.table.health(&self.in_sync).lost_objects & objects;
         for other in self.stores.iter().filter(|other| **other != store) {
             self.add(*other, cause, Evidence::Presumed, &lost, &lost_objects);
-            self.add(*other, cause, Evidence::Elsewhere, &new_ranges, &new_objects);
+            if holds(Rule::Reread) {
+                self.add(*other, cause, Evidence::Elsewhere, &new_ranges, &new_objects);
+            }
         }
     }
 

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-
 use super::piece::{CheckpointPiece, Entries, Head, PackSet};
 use crate::bounds::{CHECKPOINT_ENTRIES_MAX, CHECKPOINT_PIECES_MAX};
 use crate::error::{ErrorContext, FormatError, Result};
@@ -42,7 +40,7 @@ pub async fn write(
     writer: Writer,
     number: u32,
 ) -> Result<Option<CheckpointWritten>> {
-    let (to, mut messages) = mpsc::channel(1);
+    let (to, mut messages) = tresor_runtime::blocking_channel(1);
     let reading = {
         let (index, slots) = (index.clone(), slots.clone());
         tokio::spawn(async move { index.read_group(group, slots, CHECKPOINT_ENTRIES_MAX, to).await }.in_current_span())
@@ -154,7 +152,7 @@ impl CheckpointWriter<'_> {
                     &plain,
                 )
             };
-            let sealed = finished(tokio::task::spawn_blocking(seal).await);
+            let sealed = finished(tresor_runtime::spawn_blocking(seal).await);
             sealed.ok_or_else(|| IndexError::given_up("seal a checkpoint"))??
         };
         self.bytes += sealed.len() as u64;

@@ -433,7 +433,7 @@ async fn take_frames(
 /// Scans on a blocking thread, because a scan decrypts and hashes tens of megabytes.
 async fn scan(vault: &Arc<Vault>, id: PackId, pack: Bytes) -> Result<Scan> {
     let vault = vault.clone();
-    let scanned = tokio::task::spawn_blocking(move || scan::scan(&vault, id, &pack));
+    let scanned = tresor_runtime::spawn_blocking(move || scan::scan(&vault, id, &pack));
     finished(scanned.await).ok_or_else(|| IndexError::given_up("scan"))?
 }
 

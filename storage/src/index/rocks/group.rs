@@ -63,7 +63,7 @@ impl Shared {
             let generations = self.generations_of(&complete);
             (db.snapshot(), complete, generations)
         };
-        let told = |message| to.blocking_send(message).is_ok();
+        let told = |message| tresor_runtime::blocking_send(to, message);
         if !told(GroupMessage::Slots(slots.group(group))) || slots.is_empty() {
             return Ok(());
         }

@@ -329,7 +329,7 @@ impl RocksIndex {
 async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> Result<T, IndexError> + Send + 'static,
 ) -> Result<T, IndexError> {
-    let done = finished(tokio::task::spawn_blocking(call).await);
+    let done = finished(tresor_runtime::spawn_blocking(call).await);
     done.unwrap_or_else(|| Err(IndexError::given_up("run")))
 }
 

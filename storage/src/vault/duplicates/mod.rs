@@ -112,6 +112,6 @@ async fn read_segments(vault: &Vault) -> Result<Arc<PackTable>> {
 }
 
 async fn blocking<T: Send + 'static>(act: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T> {
-    let done = finished(tokio::task::spawn_blocking(act).await).ok_or(VaultError::Stopped)?;
+    let done = finished(tresor_runtime::spawn_blocking(act).await).ok_or(VaultError::Stopped)?;
     Ok(done.map_err(|error| BackendError::unavailable("search", "its index segments with a temporary file", error))?)
 }

@@ -21,6 +21,7 @@ use tresor_storage::sweep::{MarkSet, Moved, PackNeeds, StepResult, StepResultWri
 use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::sweep::{SweepJobResult, SweepWork};
 use tresor_worker_pipeline::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
 use tresor_worker_pipeline::cores::Cores;
@@ -395,7 +396,9 @@ impl<'a> Mover<'a> {
     async fn intact_duplicates(&self, frame: Vec<(Piece, Location)>) -> Vec<(Location, Location)> {
         let mut intact = Vec::with_capacity(frame.len());
         for (original, at) in frame {
-            if let Err(error) = self.read_piece(&Piece { at, ..original }).await {
+            if holds(Rule::Duplicate)
+                && let Err(error) = self.read_piece(&Piece { at, ..original }).await
+            {
                 tracing::warn!(
                     error = chain(&error),
                     "cannot read a duplicate chunk; copying the original"

@@ -10,6 +10,7 @@ use tonic::service::Routes;
 use tresor_proto::tls::{Acceptor, SharedIdentity, VerifyError, http2};
 use tresor_proto::trace;
 use tresor_proto::v1::slots_server::SlotsServer;
+use tresor_runtime::net::Listener;
 use tresor_worker_lease::listener::bind;
 use tresor_worker_pipeline::control::ControlError;
 
@@ -87,13 +88,13 @@ pub(super) async fn start(
     stop: &CancellationToken,
 ) -> Result<String, ServeError> {
     let port = listen.port.unwrap_or(PORT);
-    let listener = match bind(port).await {
+    let listener = match Listener::bind(port, bind(port)).await {
         Err(error) if listen.port.is_none() && error.kind() == io::ErrorKind::AddrInUse => {
             tracing::warn!(
                 port,
                 "another process uses the port, so this worker answers others on a free port"
             );
-            bind(0).await
+            bind(0).await.map(Listener::from)
         }
         listener => listener,
     };
@@ -110,7 +111,7 @@ pub(super) async fn start(
     let stopped = stop.clone().cancelled_owned();
     tasks.spawn(async move {
         if let Err(error) = server
-            .serve_with_incoming_shutdown(acceptor.incoming(listener), stopped)
+            .serve_with_incoming_shutdown(acceptor.incoming_from(listener), stopped)
             .await
         {
             tracing::error!(%error, "this worker no longer answers other workers");

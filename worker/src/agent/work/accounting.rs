@@ -10,6 +10,7 @@ use tresor_storage::sweep::List;
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_maintenance::sweep::{ManifestProbe, read_found};
 use tresor_worker_pipeline::control::catalogue::{NewestCatalogue, read_newest_whole, read_of_former_owner};
 
@@ -30,7 +31,7 @@ pub(super) async fn report(
     newest: &NewestCatalogue,
     list: Option<&List>,
 ) -> Result<(), JobError> {
-    if job.integrity().is_none() {
+    if job.integrity().is_none() || !holds(Rule::Account) {
         return Ok(());
     }
     let catalogue = &newest.catalogue;

@@ -23,6 +23,7 @@ use tresor_storage::{Error, ErrorContext as _};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, hex};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::damage::{found, is_in, of_packs};
 use tresor_worker_pipeline::error::WorkerError;
@@ -233,6 +234,9 @@ impl StorePair<'_> {
 
     /// Whether the staying copy is damaged, and the leaving copy differs. Even a damaged copy may have the frames that the other lacks.
     async fn may_repair(&self, pack: PackId) -> Result<bool, BackendError> {
+        if !holds(Rule::LastCopy) {
+            return Ok(false);
+        }
         let name = names::pack(pack);
         let staying = match uncached(self.staying.read(&name, PACK_MAX)).await {
             // The verify has reported each missing pack that a point needs.
@@ -241,7 +245,7 @@ impl StorePair<'_> {
             read => read?,
         };
         let (vault, bytes) = (self.vault, staying.clone());
-        let checked = tokio::task::spawn_blocking(move || PackShape::check(vault, pack, &bytes)).await;
+        let checked = tresor_runtime::spawn_blocking(move || PackShape::check(vault, pack, &bytes)).await;
         let is_intact = matches!(checked, Ok(Ok(_)));
         Ok(!is_intact && self.leaving.read(&name, PACK_MAX).await? != staying)
     }

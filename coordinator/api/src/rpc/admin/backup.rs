@@ -41,7 +41,7 @@ async fn piece(
 ) -> Option<(Result<v1::BackupPiece, Status>, Option<BackupStreamState>)> {
     let (mut archive, permit) = making?;
     // Encoding a piece takes milliseconds, so keep it off the async executor.
-    let encoded = tokio::task::spawn_blocking(move || {
+    let encoded = tresor_runtime::spawn_blocking(move || {
         let bytes = archive.next();
         (bytes, archive)
     });

@@ -23,7 +23,7 @@ static PREVIEWS: Semaphore = Semaphore::const_new(2);
 /// Runs a costly preview. Its thread keeps the permit, because it goes on when the caller hangs up.
 pub(super) async fn run_preview<T: Send + 'static>(preview: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
     let permit = PREVIEWS.acquire().await.expect("nobody closes the semaphore");
-    let previewed = tokio::task::spawn_blocking(move || {
+    let previewed = tresor_runtime::spawn_blocking(move || {
         let _permit = permit;
         preview()
     });

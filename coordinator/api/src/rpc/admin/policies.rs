@@ -234,7 +234,8 @@ impl Services {
             None
         };
         // Simulating forty years takes up to a tenth of a second.
-        let previewed = tokio::task::spawn_blocking(move || preview(&spec, anchor, &points, now, message.runs)).await;
+        let previewed =
+            tresor_runtime::spawn_blocking(move || preview(&spec, anchor, &points, now, message.runs)).await;
         let mut previewed = previewed.map_err(|_| Refused::Bug("a preview panicked"))??;
         previewed.words.extend(schedule.as_ref().map(drills::words));
         previewed

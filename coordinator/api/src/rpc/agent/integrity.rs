@@ -10,6 +10,7 @@ use tresor_coordinator_state::rows::Job;
 use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::{protocol_level, v1};
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::report_parsing::damage;
 use crate::rpc::refused::Answer;
@@ -54,11 +55,11 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
         Work::Store(StoreJob {
             task: StoreTask::FullCheck,
             ..
-        }) => told.reads_survivor = true,
+        }) => told.reads_survivor = holds(Rule::Survivor),
         Work::Store(StoreJob {
             store,
             task: StoreTask::Empty,
-        }) => told.reads_survivor = !state.store_integrity(vault, *store).is_read_waived,
+        }) => told.reads_survivor = !state.store_integrity(vault, *store).is_read_waived && holds(Rule::Survivor),
         Work::Catalogue => told
             .retired_stores
             .extend(row.into_iter().flat_map(|row| row.retired.keys().cloned())),

@@ -169,7 +169,7 @@ impl MetricsCollector {
     async fn count_fleet(&self) -> Duration {
         let services = self.services.clone();
         let shows_items = self.metrics.shows_items;
-        let counted = tokio::task::spawn_blocking(move || count(&services, shows_items)).await;
+        let counted = tresor_runtime::spawn_blocking(move || count(&services, shows_items)).await;
         match counted {
             Ok(Some((fleet, took))) => {
                 self.metrics.note_fleet(Some(fleet));
@@ -193,7 +193,7 @@ impl MetricsCollector {
         };
         loop {
             let at = folder.clone();
-            let room = tokio::task::spawn_blocking(move || room(&at)).await;
+            let room = tresor_runtime::spawn_blocking(move || room(&at)).await;
             *locked(&self.metrics.room) = room.ok().flatten();
             tokio::time::sleep(FOLDER_EVERY).await;
         }
