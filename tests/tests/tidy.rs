@@ -3,6 +3,8 @@
 
 #[path = "tidy/demo_build.rs"]
 mod demo_build;
+#[path = "tidy/determinism.rs"]
+mod determinism;
 #[path = "tidy/real_time.rs"]
 mod real_time;
 #[path = "tidy/tooling.rs"]
@@ -145,6 +147,7 @@ fn crates_depend_only_along_the_arrows() {
         ("tresor", &ALL),
         ("tresor-tests", &ALL),
         ("tresor-benches", &ALL),
+        ("tresor-simulation", &ALL),
         ("tresor-testkit", &["tresor-vocabulary"]),
     ]);
     let mut arrows: BTreeMap<&str, Vec<&str>> = outer_arrows.iter().map(|(name, to)| (*name, to.to_vec())).collect();
@@ -159,6 +162,11 @@ fn crates_depend_only_along_the_arrows() {
     }
     // The fuzz targets use its store in memory.
     arrows.get_mut("tresor-tests").unwrap().push("tresor-coordinator-raft");
+    // The simulation restores into its disks in memory, and its tests parse the printed commands.
+    arrows
+        .get_mut("tresor-simulation")
+        .unwrap()
+        .extend(["tresor-tests", "tresor-cli-base"]);
     let dependencies = dependencies();
     let ours: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
     assert_eq!(

@@ -121,7 +121,13 @@ fn is_all_test_code(path: &Path) -> bool {
 fn no_test_of_the_gate_uses_real_time() {
     let mut found = Vec::new();
     for path in files(&[".rs"]) {
-        let is_exempt = ["benches", "tests/kit/src/wait.rs", "tests/tests/tidy"];
+        // All clocks of the simulation are simulated.
+        let is_exempt = [
+            "benches",
+            "tests/kit/src/wait.rs",
+            "tests/simulation/src",
+            "tests/tests/tidy",
+        ];
         if !is_exempt.iter().any(|exempt| path.starts_with(exempt)) {
             let offenders = offenders(functions(&read(&path), is_all_test_code(&path)));
             found.extend(

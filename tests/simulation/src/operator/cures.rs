@@ -1,0 +1,197 @@
+//! The end of each story. Once the faults end and the cures are followed, all items become safe, all jobs end, and garbage is freed.
+
+use tresor_proto::v1;
+use tresor_vocabulary::level::Level;
+use tresor_vocabulary::values::{ConditionReason as Reason, ConditionState, JobState, StoreState};
+
+use super::{Operator, accepted, ask};
+use crate::cluster::{WORKERS, idempotency_key};
+use crate::guests::ITEMS;
+use crate::oracle::MAIN;
+use crate::oracle::restore::Reading;
+use crate::trace;
+use crate::verdict::{Failure, Promise};
+
+/// One cure may uncover the next problem. Each round takes a day.
+const CURE_ROUNDS: usize = 6;
+/// Retention, seven days for an undelete, and the runs of garbage collection take less.
+const GARBAGE_NIGHTS: usize = 20;
+/// All live data fit into one pack. Garbage collection compacts small packs once there are four, however little of them is needed.
+const PACKS_MAX: usize = 3;
+
+impl Operator<'_> {
+    pub(super) fn recover_from_faults(&mut self) -> Result<(), Failure> {
+        self.heal();
+        trace::remark("no more faults follow");
+        self.settle()?;
+        if !self.oracle.view(MAIN, Reading::Strict).opens() {
+            trace::remark("faults have destroyed all copies of the header or the keys, so there is no cure");
+            return Ok(());
+        }
+        self.confirm_clock();
+        self.verify(Level::All)?;
+        self.make_items_safe()?;
+        self.free_garbage()?;
+        self.end_jobs()
+    }
+
+    fn next_night(&mut self) -> Result<(), Failure> {
+        self.jump_to_next_night();
+        self.settle()
+    }
+
+    fn make_items_safe(&mut self) -> Result<(), Failure> {
+        let mut unmet = Vec::new();
+        for _ in 0..CURE_ROUNDS {
+            self.next_night()?;
+            self.cure_vault();
+            unmet.clear();
+            for item in ITEMS {
+                let explained = ask!(
+                    self,
+                    explain,
+                    ExplainRequest {
+                        kind: String::from("item"),
+                        name: item.into()
+                    }
+                );
+                let explained = explained.map_err(|status| Promise::ItemsBecomeSafe.broken(status.to_string()))?;
+                for condition in explained.conditions {
+                    if condition.state() != Some(ConditionState::True) {
+                        trace::answer(&format!("{item}: {}. {}", condition.why, condition.cure));
+                        self.follow_cure(item, &condition)?;
+                        unmet.push(format!("{item}: {}", condition.why));
+                    }
+                }
+            }
+            if unmet.is_empty() {
+                return self.restore_newest_point();
+            }
+        }
+        Err(Promise::ItemsBecomeSafe.broken(unmet.join("; ")))
+    }
+
+    fn restore_newest_point(&mut self) -> Result<(), Failure> {
+        self.check_safe_items(None)?;
+        let newest = self.oracle.listed().pop().expect("a safe item has a point");
+        match self.restore(newest, WORKERS[0])? {
+            true => Ok(()),
+            false => Err(Promise::SafeItemRestores.broken(format!("the cluster cannot restore point {newest}"))),
+        }
+    }
+
+    /// Follows the hints of `tresor vault show`.
+    fn cure_vault(&mut self) {
+        let Some(vault) = self.vault() else { return };
+        if !vault.unaccounted.is_empty() {
+            trace::answer(&vault.unaccounted);
+            trace::command(&format!("vault accept-loss {MAIN} --yes"));
+            accepted(ask!(
+                self,
+                accept_loss,
+                AcceptLossRequest {
+                    idempotency_key: idempotency_key(),
+                    vault: MAIN.into()
+                }
+            ));
+            // The loss may be that of the catalogue with the holds.
+            self.oracle.held.clear();
+        }
+        for store in vault.stores {
+            if matches!(store.state(), Some(StoreState::Drained | StoreState::BeingDeleted)) {
+                self.set_store(store.url, "fill");
+            }
+        }
+    }
+
+    fn follow_cure(&mut self, item: &str, condition: &v1::Condition) -> Result<(), Failure> {
+        match condition.reason() {
+            Some(Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::BackupFailed) => {
+                self.back_up(item);
+            }
+            Some(Reason::StoreSuspected | Reason::ReplicaFaulty | Reason::StoreLost) => self.verify(Level::All)?,
+            Some(Reason::VerifyOverdue) => self.verify(Level::Names)?,
+            Some(Reason::PointSuspect) => {
+                trace::command(&format!("item accept {item}"));
+                accepted(ask!(
+                    self,
+                    accept_item,
+                    AcceptItemRequest {
+                        idempotency_key: idempotency_key(),
+                        name: item.into(),
+                        vault: MAIN.into()
+                    }
+                ));
+            }
+            // The other cures only say to wait for the cluster's jobs.
+            _ => return Ok(()),
+        }
+        self.settle()
+    }
+
+    /// The guests write no more, so all kept points soon have the same data.
+    fn free_garbage(&mut self) -> Result<(), Failure> {
+        let listed = ask!(
+            self,
+            list_points,
+            ListPointsRequest {
+                page_size: 1000,
+                hidden: true
+            }
+        );
+        for point in accepted(listed).unwrap_or_default().points {
+            if !point.held.is_empty() {
+                self.release(point.id.parse().unwrap());
+            }
+        }
+        let mut largest = (0, String::new());
+        for _ in 0..GARBAGE_NIGHTS {
+            self.next_night()?;
+            let members = self
+                .vault()
+                .map(|vault| vault.stores.into_iter().map(|store| store.url).chain([vault.url]));
+            let mut buckets = self.world.stores.lock();
+            let counts = members
+                .into_iter()
+                .flatten()
+                .map(|url| (buckets.bucket(&url).pack_count(), url));
+            largest = counts.max().unwrap_or_default();
+            if largest.0 <= PACKS_MAX {
+                return Ok(());
+            }
+        }
+        let (packs, url) = largest;
+        let sweep = self.vault().and_then(|vault| vault.sweep).unwrap_or_default();
+        Err(Promise::GarbageIsFreed.broken(format!("{url} keeps {packs} packs; {sweep:?}")))
+    }
+
+    /// A job that is open on two days in a row does not end.
+    fn end_jobs(&mut self) -> Result<(), Failure> {
+        let before = self.open_jobs();
+        self.next_night()?;
+        let stuck = self
+            .open_jobs()
+            .into_iter()
+            .find(|job| before.iter().any(|earlier| earlier.id == job.id));
+        match stuck {
+            Some(job) => Err(Promise::JobsEnd.broken(format!("job {} ({}) stays open: {}", job.id, job.kind, job.why))),
+            None => Ok(()),
+        }
+    }
+
+    fn open_jobs(&mut self) -> Vec<v1::Job> {
+        let mut open = Vec::new();
+        for state in [JobState::Queued, JobState::Running] {
+            let listed = ask!(
+                self,
+                list_jobs,
+                ListJobsRequest {
+                    page_size: 100,
+                    state: state.word().into()
+                }
+            );
+            open.extend(listed.expect("a healthy cluster lists its jobs").jobs);
+        }
+        open
+    }
+}

@@ -1,0 +1,248 @@
+//! Plays a story: types its commands through the admin API, injects its faults, lets time pass, and asks the oracle.
+
+mod commands;
+mod cures;
+mod faults;
+mod setup;
+
+use std::path::{Path, PathBuf};
+
+use tonic::Status;
+use tresor_proto::v1;
+use tresor_testkit::random::Random;
+use tresor_vocabulary::values::{ItemState, JobState};
+
+use crate::cluster::{Cluster, call};
+use crate::guests::{Guests, ITEMS};
+use crate::oracle::{MAIN, Oracle};
+use crate::story::{Action, Step, Story};
+use crate::trace;
+use crate::verdict::Failure;
+use crate::world::World;
+use crate::world::system::now_ms;
+
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
+const HOUR_MS: u64 = 3_600_000;
+/// The time of day at which the policy's backups are due.
+const BACKUPS_MS: u64 = 2 * HOUR_MS;
+const POLL_MS: u64 = 1200;
+/// Time jumps on after this, even if jobs still run.
+const SETTLE_MS_MAX: u64 = 90_000;
+/// The cluster is idle after this many polls without a running job. The leader queues a job's successor within a second.
+const IDLE_POLLS: u32 = 2;
+
+pub(crate) struct Operator<'a> {
+    story: &'a Story,
+    world: World,
+    cluster: Cluster,
+    oracle: Oracle,
+    folder: PathBuf,
+    /// The number of clusters and stores that the story has made.
+    made: usize,
+    has_host_faults: bool,
+    has_store_troubles: bool,
+    /// No job ran at the last look, and nothing has happened since.
+    is_idle: bool,
+    /// The file of the last `tresor cluster backup`, if the present cluster has made one.
+    cluster_backup: Option<PathBuf>,
+}
+
+/// Calls the admin API of the operator's cluster.
+macro_rules! ask {
+    ($operator:ident, $($call:tt)*) => {
+        crate::cluster::call!($operator.cluster, &mut $operator.world, $($call)*)
+    };
+}
+use ask;
+
+/// Prints a refusal. A story goes on after it, as an operator would.
+fn accepted<T>(answer: Result<T, Box<Status>>) -> Option<T> {
+    trace::event(format_args!("{:?}", answer.as_ref().err().map(|status| status.code())));
+    answer.inspect_err(|status| trace::answer(status.message())).ok()
+}
+
+/// Plays the steps of a story. Its ending is the recovery from all faults.
+pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) -> Result<(), Failure> {
+    let mut world = World::new(seed);
+    let guests = Guests::new(folder, &mut Random::seeded(seed));
+    trace::remark(&format!(
+        "a cluster begins; coordinators: {}, workers: 2",
+        story.coordinators
+    ));
+    // The hosts are never dropped, because that would only take time.
+    let operator = Box::leak(Box::new(Operator {
+        story,
+        cluster: Cluster::found(&mut world, folder.join("cluster-0"), story.coordinators),
+        oracle: Oracle::new(&world.stores, guests, story.kept),
+        world,
+        folder: folder.to_owned(),
+        made: 0,
+        has_host_faults: false,
+        has_store_troubles: false,
+        is_idle: true,
+        cluster_backup: None,
+    }));
+    operator.set_up();
+    for step in &story.steps {
+        operator.take(*step)?;
+    }
+    match has_ending {
+        true => operator.recover_from_faults(),
+        false => Ok(()),
+    }
+}
+
+impl Operator<'_> {
+    fn take(&mut self, step: Step) -> Result<(), Failure> {
+        let random = &mut Random::seeded(step.seed);
+        match step.action {
+            Action::Night => {
+                self.let_guests_write(random);
+                self.jump_to_next_night();
+            }
+            Action::Heal => self.heal(),
+            Action::Command(command) => self.run_command(command, random)?,
+            // These faults start no job, so there is nothing to wait for.
+            Action::Damage(kind) => return self.damage(kind, random),
+            Action::StoreTrouble(kind) => {
+                self.trouble_store(kind, random);
+                return Ok(());
+            }
+            Action::HostFault(fault) => self.fail_host(fault, random),
+            Action::Disaster(disaster) => self.survive(disaster)?,
+        }
+        self.is_idle = false;
+        match step.next_after_ms {
+            Some(ms) => self.world.run_for(ms),
+            None => self.settle()?,
+        }
+        Ok(())
+    }
+
+    fn has_faults(&self) -> bool {
+        self.has_host_faults || self.has_store_troubles
+    }
+
+    /// The disks are those of stopped VMs, so no backup may be reading them.
+    fn let_guests_write(&mut self, random: &mut Random) {
+        if self.is_idle && !self.has_host_faults {
+            self.oracle.guests.write(random);
+        }
+    }
+
+    fn jump_to_next_night(&mut self) {
+        self.world.jump(
+            DAY_MS - (now_ms() + DAY_MS - BACKUPS_MS) % DAY_MS,
+            self.cluster.coordinators,
+        );
+        trace::remark("the night's backups are due");
+    }
+
+    /// Runs the world until no job runs, and has the oracle check the result.
+    fn settle(&mut self) -> Result<(), Failure> {
+        let (end_ms, mut idle_polls) = (now_ms() + SETTLE_MS_MAX, 0);
+        while idle_polls < IDLE_POLLS && now_ms() < end_ms {
+            self.world.run_for(POLL_MS);
+            let Ok(jobs) = ask!(
+                self,
+                list_jobs,
+                ListJobsRequest {
+                    page_size: 1,
+                    count: true
+                }
+            ) else {
+                break;
+            };
+            idle_polls = if jobs.running == 0 { idle_polls + 1 } else { 0 };
+        }
+        self.is_idle = idle_polls == IDLE_POLLS;
+        self.check()?;
+        if self.is_idle && !self.has_faults() {
+            self.oracle.racing_since_ms = None;
+        }
+        Ok(())
+    }
+
+    /// Has the oracle check the points. While no coordinator answers, it cannot know which points are kept.
+    fn check(&mut self) -> Result<bool, Failure> {
+        let Ok(listed) = ask!(self, list_points, ListPointsRequest { page_size: 1000 }) else {
+            return Ok(false);
+        };
+        self.oracle.note_listing(&listed.points);
+        self.oracle.check_points()?;
+        self.oracle.check_listing()?;
+        if self.is_idle
+            && self.oracle.vaults[MAIN].urls.len() > 1
+            && let Some(vault) = self.vault()
+        {
+            for point in listed
+                .points
+                .iter()
+                .filter(|point| point.vault == MAIN && !point.harmed)
+            {
+                for store in vault
+                    .stores
+                    .iter()
+                    .filter(|store| point.whole_in.contains(&store.number))
+                {
+                    self.oracle.check_replica(point.id.parse().unwrap(), &store.url)?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Has the oracle restore the newest point of each item that is called safe. `only` narrows that to one point.
+    fn check_safe_items(&mut self, only: Option<&str>) -> Result<(), Failure> {
+        for name in ITEMS {
+            let Ok(item) = ask!(
+                self,
+                get_item,
+                GetItemRequest {
+                    name: name.into(),
+                    vault: MAIN.into()
+                }
+            ) else {
+                continue;
+            };
+            let is_meant = only.is_none_or(|point| point == item.newest_point);
+            if is_meant && item.state() == Some(ItemState::Ok) && self.check()? {
+                self.oracle.check_safe(item.newest_point.parse().unwrap())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn vault(&mut self) -> Option<v1::Vault> {
+        ask!(self, get_vault, GetVaultRequest { name: MAIN.into() }).ok()
+    }
+
+    /// Waits for a job's end. Cancels a job that does not end in time, and returns nothing then.
+    fn wait_for(&mut self, job: Result<v1::Job, Box<Status>>) -> Option<v1::Job> {
+        let (id, end_ms) = (accepted(job)?.id, now_ms() + SETTLE_MS_MAX);
+        while now_ms() < end_ms {
+            self.world.run_for(POLL_MS / 2);
+            let job = accepted(ask!(self, get_job, GetJobRequest { id }))?;
+            if !job.ended.is_empty() {
+                if job.state() != Some(JobState::Done) {
+                    trace::answer(job.attempts.last().map_or(&job.why, |attempt| &attempt.failure));
+                }
+                return Some(job);
+            }
+        }
+        trace::command(&format!("job cancel {id}"));
+        let idempotency_key = crate::cluster::idempotency_key();
+        accepted(call!(
+            self.cluster,
+            &mut self.world,
+            cancel_job,
+            CancelJobRequest { idempotency_key, id }
+        ));
+        None
+    }
+
+    fn succeeds(&mut self, job: Result<v1::Job, Box<Status>>) -> bool {
+        self.wait_for(job)
+            .is_some_and(|job| job.state() == Some(JobState::Done))
+    }
+}

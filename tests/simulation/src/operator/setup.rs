@@ -1,0 +1,211 @@
+//! Sets up vaults, a policy and items, at the beginning and after the loss of all hosts.
+
+use tresor_proto::v1;
+use tresor_storage::keys::Key;
+use tresor_vocabulary::values::SlotKind;
+
+use super::{Operator, accepted, ask};
+use crate::cluster::{Cluster, idempotency_key};
+use crate::guests::ITEMS;
+use crate::oracle::{MAIN, Vault};
+use crate::story::Disaster;
+use crate::trace;
+use crate::verdict::Failure;
+
+const ARCHIVE: &str = "archive";
+const POLICY: &str = "nightly";
+const SCHEDULE: &str = "daily 02:00";
+const COPY_RETENTION: &str = "last 2";
+/// A catalogue follows a change within this time.
+const CATALOGUE_MS: u64 = 11 * 60_000;
+
+impl Operator<'_> {
+    pub(super) fn set_up(&mut self) {
+        self.create_vault(MAIN);
+        for number in 1..self.story.stores {
+            self.add_store(number == 1);
+        }
+        if self.story.has_backup_copies {
+            self.create_vault(ARCHIVE);
+        }
+        self.protect_items();
+    }
+
+    pub(super) fn new_store_url(&mut self) -> String {
+        self.made += 1;
+        format!("s3://store-{}/vault", self.made)
+    }
+
+    fn create_vault(&mut self, name: &'static str) {
+        let url = self.new_store_url();
+        trace::command(&format!("vault create {name} --store {url}"));
+        let job = ask!(
+            self,
+            create_vault,
+            CreateVaultRequest {
+                idempotency_key: idempotency_key(),
+                name: name.into(),
+                url: url.clone()
+            }
+        );
+        assert!(self.succeeds(job), "a healthy cluster creates a vault");
+
+        trace::command(&format!("vault recovery-kit {name}"));
+        let kit = Key::random();
+        let change = Some(v1::SlotChange {
+            action: String::from("add"),
+            slot: String::from("kit"),
+            grant: String::from("full"),
+            kind: SlotKind::Kit.word().into(),
+            secret: kit.expose().to_vec().into(),
+            ..Default::default()
+        });
+        let job = ask!(
+            self,
+            change_key_slot,
+            ChangeKeySlotRequest {
+                idempotency_key: idempotency_key(),
+                vault: name.into(),
+                change
+            }
+        );
+        assert!(self.succeeds(job), "a healthy cluster adds a key slot");
+        self.oracle.vaults.insert(name, Vault { urls: vec![url], kit });
+    }
+
+    fn protect_items(&mut self) {
+        let retention = format!("last {}", self.story.kept);
+        let copies = self.story.has_backup_copies.then(|| v1::BackupCopies {
+            vault: ARCHIVE.into(),
+            retention: COPY_RETENTION.into(),
+        });
+        let copy_options = copies
+            .as_ref()
+            .map(|_| format!(" --copy-to {ARCHIVE} --copy-retention '{COPY_RETENTION}'"));
+        trace::command(&format!(
+            "policy create {POLICY} --schedule '{SCHEDULE}' --jitter 0s --retention '{retention}'{}",
+            copy_options.unwrap_or_default()
+        ));
+        let spec = Some(v1::PolicySpec {
+            name: POLICY.into(),
+            schedule: SCHEDULE.into(),
+            jitter: String::from("0s"),
+            retention,
+            copies,
+            ..Default::default()
+        });
+        accepted(ask!(
+            self,
+            create_policy,
+            CreatePolicyRequest {
+                idempotency_key: idempotency_key(),
+                spec
+            }
+        ));
+        for name in ITEMS {
+            trace::command(&format!("item protect {name} {name}.raw --policy {POLICY}"));
+            let spec = Some(v1::ItemSpec {
+                name: name.into(),
+                vault: MAIN.into(),
+                policy: POLICY.into(),
+                disks: vec![v1::AdminDisk {
+                    name: String::from("vda"),
+                    path: self.oracle.guests.disk(name).display().to_string(),
+                    format: String::from("raw"),
+                }],
+                ..Default::default()
+            });
+            accepted(ask!(
+                self,
+                protect_item,
+                ProtectItemRequest {
+                    idempotency_key: idempotency_key(),
+                    spec
+                }
+            ));
+        }
+    }
+
+    /// Loses all hosts, and goes on with a new cluster. The catalogue is current then, because a stale one may rightly lose holds.
+    pub(super) fn survive(&mut self, disaster: Disaster) -> Result<(), Failure> {
+        if self.has_host_faults || disaster == Disaster::Recover && self.cluster_backup.is_none() {
+            return Ok(());
+        }
+        self.settle()?;
+        self.world.jump(CATALOGUE_MS, self.cluster.coordinators);
+        self.settle()?;
+        let Some(vault) = self.vault().filter(|vault| self.can_be_taken_over(vault)) else {
+            return Ok(());
+        };
+        let mut key_files = Vec::new();
+        for name in Vec::from_iter(self.oracle.vaults.keys().copied()) {
+            trace::command(&format!("vault export-key {name} --out {name}.key"));
+            let Some(key) = accepted(ask!(
+                self,
+                export_vault_key,
+                ExportVaultKeyRequest { vault: name.into() }
+            )) else {
+                return Ok(());
+            };
+            key_files.push((name, key.text));
+        }
+        trace::remark("all hosts are lost, and new ones replace them");
+        for host in self.cluster.hosts() {
+            self.world.crash(host);
+        }
+        self.made += 1;
+        let folder = self.folder.join(format!("cluster-{}", self.made));
+        match self.cluster_backup.take().filter(|_| disaster == Disaster::Recover) {
+            Some(backup) => {
+                trace::command("cluster restore cluster.backup --cluster-key cluster.key --address c1:7420 --yes");
+                self.cluster = self.cluster.recover(&mut self.world, folder, &backup);
+                self.world.run_for(30_000);
+                self.confirm_clock();
+            }
+            None => {
+                self.cluster = Cluster::found(&mut self.world, folder, self.story.coordinators);
+                for (name, key_file) in key_files {
+                    let url = if name == MAIN {
+                        &vault.url
+                    } else {
+                        &self.oracle.vaults[name].urls[0]
+                    };
+                    self.take_over(name, url.clone(), key_file);
+                }
+                self.protect_items();
+            }
+        }
+        Ok(())
+    }
+
+    fn can_be_taken_over(&self, vault: &v1::Vault) -> bool {
+        self.is_idle && !vault.has_unwritten_protection
+    }
+
+    fn take_over(&mut self, name: &str, url: String, key_file: String) {
+        trace::command(&format!("vault take-over {name} --store {url} --key-file {name}.key"));
+        let job = ask!(
+            self,
+            create_vault,
+            CreateVaultRequest {
+                idempotency_key: idempotency_key(),
+                name: name.into(),
+                url,
+                take_over: true,
+                key_file: key_file.into(),
+            }
+        );
+        self.wait_for(job);
+    }
+
+    pub(super) fn confirm_clock(&mut self) {
+        trace::command("cluster confirm-clock");
+        accepted(ask!(
+            self,
+            confirm_clock,
+            ConfirmClockRequest {
+                idempotency_key: idempotency_key()
+            }
+        ));
+    }
+}
