@@ -11,7 +11,7 @@ export CCACHE_MAXSIZE ?= 5G
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
-env test test-long soak: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
+env test test-long soak simulate: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-far bench-space bench-fleet bench-failover
 $(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
 # The commit that `tresor --version` shows. Only the program's main file is compiled again when it changes.
@@ -27,7 +27,7 @@ PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 DEMO_PROGRAM := $(CARGO_TARGET_DIR)/demo/debug/tresor
 
-.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long suites soak fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long suites soak simulate fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -41,7 +41,7 @@ help: ## show this list
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
 
-$(OPTIMISED) test test-long soak fuzz: this-clone
+$(OPTIMISED) test test-long soak simulate fuzz: this-clone
 this-clone: ## have cargo compile this clone again, if another one has used the target folder last
 	@scripts/this-clone.sh
 
@@ -98,6 +98,11 @@ suites: ## show the suites of make test-long, each with its last result, commit 
 soak: ## search new seeds in all simulations for MINUTES (30)
 	@scripts/install-deps.sh python
 	@scripts/soak.py --minutes="$${MINUTES:-30}" --only="$$ONLY" $${SEED:+--seed="$$SEED"}
+
+simulate: ## play a story of the simulation: ARGS='replay SEED' shrinks a failure, and WITHOUT=rule,rule disables safety rules
+	@scripts/install-deps.sh build
+	@cargo build --quiet --workspace --locked --bin tresor-simulation --test tidy
+	@TEST_WITHOUT_RULE="$$WITHOUT" $(CARGO_TARGET_DIR)/debug/tresor-simulation $${ARGS:---help}
 
 fuzz: ## run each fuzz target for FUZZ_SECONDS (60)
 	@scripts/install-deps.sh build fuzz

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Searches new seeds in all simulations, which get equal shares of the time. `make soak` calls this.
+"""Searches new seeds in all simulations, which share the time. `make soak` calls this.
 
 Each trial is one test in its own process. One number seeds its stories, properties, chunking keys and ids.
 """
@@ -24,6 +24,9 @@ LOGS = suites.CACHE / "soak"
 HANG_SECONDS = 20 * 60
 # The other tests of the gate meet new keys and new cases of their properties. They count as so many simulations.
 OTHER_TESTS_WEIGHT = 8
+# The simulation of the real system always has a trial running.
+REAL_SYSTEM = "real_system::"
+REAL_SYSTEM_WEIGHT = 1000
 LINES_SHOWN = 40
 
 
@@ -38,6 +41,7 @@ class Share:
     running: int = 0
     failures: int = 0
     seconds: float = 0
+    simulated_days: int = 0
     # What the host lacked, for each trial that skipped itself.
     skips: list[str] = field(default_factory=list)
 
@@ -90,6 +94,8 @@ class Trial:
         self.kill()
         self.share.running -= 1
         self.share.seconds += time.monotonic() - self.begun
+        for days in re.findall(r"^# seed \d+: (\d+) days", self.log.read_text(errors="replace"), re.MULTILINE):
+            self.share.simulated_days += int(days)
         if code == 0:
             if self.skips.exists():
                 self.share.skips.append(self.skips.read_text().splitlines()[0])
@@ -112,7 +118,11 @@ def plan_shares(tests: Sequence[Test], simulations: Selection, only: re.Pattern[
     if only.pattern:
         exact = [test for test in runnable if test.name == only.pattern]
         return [Share(test.name, [test]) for test in exact or runnable if only.search(test.name)]
-    shares = [Share(test.name, [test]) for test in runnable if simulations.has(test)]
+    shares = [
+        Share(test.name, [test], REAL_SYSTEM_WEIGHT if test.name.startswith(REAL_SYSTEM) else 1)
+        for test in runnable
+        if simulations.has(test)
+    ]
     if others := [test for test in runnable if not test.is_long and not simulations.has(test)]:
         shares.append(Share("the other tests of the gate", others, OTHER_TESTS_WEIGHT))
     return shares
@@ -193,6 +203,8 @@ def main() -> int:
     for line in sorted(skipped):
         print(f"skipped: {line}")
     print(f"\nsoak: {passed} passed, {len(failed)} failed, {len(skipped)} skipped")
+    if days := sum(share.simulated_days for share in shares):
+        print(f"soak: the real system has run for {days} simulated days")
     if failed:
         print("Replay each failure, and make it a fixed test of the gate (docs/internals/testing.md):")
         print("\n".join(f"  {trial.replay_command()}" for trial in failed))
