@@ -139,7 +139,7 @@ impl Operator<'_> {
         };
         let mut key_files = Vec::new();
         for name in Vec::from_iter(self.oracle.vaults.keys().copied()) {
-            trace::command(&format!("vault export-key {name} --out {name}.key"));
+            trace::command(&format!("vault export-key {name} {name}.key"));
             let Some(key) = accepted(ask!(
                 self,
                 export_vault_key,

@@ -48,8 +48,10 @@ struct Point {
     item: String,
     manifest: String,
     made_ms: u64,
-    /// When the disk had this point's contents. Unknown for a backup copy without a recorded origin.
+    /// When the disk had this point's contents. Unknown for a branch point, and for a backup copy without a recorded origin.
     contents_ms: Option<u64>,
+    /// The cluster has held it from the start, as it does when it saves an older point under a new id.
+    is_branch: bool,
     /// The cluster shows it.
     is_listed: bool,
     /// The operator has asked for its removal.
@@ -80,12 +82,12 @@ impl Oracle {
         }
     }
 
-    /// The points of the main vault that the cluster shows, the oldest first.
+    /// The points of the main vault that the cluster shows, the oldest first, without branch points.
     pub(crate) fn listed(&self) -> Vec<PointId> {
         let listed = self
             .points
             .iter()
-            .filter(|(_, point)| point.is_listed && point.vault == MAIN);
+            .filter(|(_, point)| point.is_listed && point.vault == MAIN && !point.is_branch);
         let by_age = BTreeSet::from_iter(listed.map(|(id, point)| (point.made_ms, *id)));
         by_age.into_iter().map(|(_, id)| id).collect()
     }
@@ -105,12 +107,14 @@ impl Oracle {
             } else {
                 shown.origin.parse().ok()
             };
+            let is_branch = !shown.held.is_empty();
             let point = self.points.entry(id).or_insert_with(|| Point {
                 vault: shown.vault.clone(),
                 item: shown.item_name.clone(),
                 manifest: names::point(shown.item.parse().unwrap(), id),
                 made_ms: written_ms(&id).unwrap_or_else(now_ms),
-                contents_ms: origin.as_ref().and_then(written_ms),
+                contents_ms: origin.as_ref().filter(|_| !is_branch).and_then(written_ms),
+                is_branch,
                 is_listed: true,
                 is_removed: false,
                 state: State::New,
@@ -127,7 +131,7 @@ impl Oracle {
             let of_item = self
                 .points
                 .iter()
-                .filter(|(_, point)| point.vault == MAIN && point.item == item);
+                .filter(|(_, point)| point.vault == MAIN && point.item == item && !point.is_branch);
             let by_age = BTreeSet::from_iter(of_item.map(|(id, point)| (point.made_ms, *id)));
             promised.extend(by_age.into_iter().rev().take(self.kept).map(|(_, id)| id));
         }
