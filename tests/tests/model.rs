@@ -205,8 +205,6 @@ impl World {
     async fn verify(&mut self) {
         let report = self.stage.verify(Level::All).await;
         assert!(report.is_complete && report.harms_known && !report.marks.is_cut);
-        // A version that became another by a flipped bit is told, but is not damage: such a pack harms whom it harms.
-        let unsupported = report.has_unsupported();
         report.marks.apply(self.stage.index.as_ref()).await.unwrap();
         let ours: BTreeSet<PointId> = self.points.iter().map(|point| point.manifest.point).collect();
         self.harmed = report.harmed().intersection(&ours).copied().collect();
@@ -220,10 +218,6 @@ impl World {
         for point in &self.points {
             let whole = self.restores(point).await;
             let named = self.harmed.contains(&point.manifest.point);
-            if unsupported && !whole && !named {
-                self.harmed.insert(point.manifest.point);
-                continue;
-            }
             assert_eq!(
                 whole, !named,
                 "point {} restores: {whole}, named: {named}: {:#?}",

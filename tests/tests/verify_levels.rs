@@ -443,11 +443,11 @@ async fn a_newer_version_is_no_damage_and_never_marked() {
     let Story { stage, .. } = story().await;
     let (pack, bytes) = stage.packs().pop_first().unwrap();
     let mut newer = bytes.to_vec();
-    newer[4] = 2;
+    (newer[4], newer[88]) = (2, 2);
     stage.memory.replace(&names::pack(pack), newer);
     let segment = names::index_segment(PackId { seq: 0, ..pack });
     let mut newer = stage.memory.objects()[&segment].to_vec();
-    newer[4] = 2;
+    (newer[4], newer[88]) = (2, 2);
     stage.memory.replace(&segment, newer);
     for report in [
         stage.verify(Level::All).await,
@@ -464,6 +464,24 @@ async fn a_newer_version_is_no_damage_and_never_marked() {
         );
         assert!(report.has_unsupported() && !report.has_damage());
         assert_eq!(report.marks, Marks::default());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flipped_bit_in_a_manifests_version_kind_or_codec_is_damage() {
+    for at in [4, 5, 6, 7, 96 + 8, 96 + 9] {
+        let Story { stage, .. } = story().await;
+        let mut objects = stage.memory.objects().into_iter();
+        let (name, bytes) = objects.find(|(name, _)| name.starts_with(names::POINTS)).unwrap();
+        let mut flipped = bytes.to_vec();
+        flipped[at] ^= 0x40;
+        stage.memory.replace(&name, flipped);
+        for report in [
+            stage.verify(Level::All).await,
+            stage.verify_without_keys(Level::Checks).await,
+        ] {
+            assert!(report.has_damage() && !report.has_unsupported(), "byte {at}");
+        }
     }
 }
 

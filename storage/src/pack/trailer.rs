@@ -46,6 +46,10 @@ impl Trailer {
             return Err(FormatError::Magic(what));
         }
         let version = u32::from_le_bytes(bytes[4..8].try_into().expect("four bytes"));
+        // Each later version repeats its number at byte 20, as in the object header.
+        if version != VERSION && (version == 0 || bytes[20..24] != bytes[4..8]) {
+            return Err(FormatError::Malformed(what, "has a corrupt version"));
+        }
         FormatError::check_version("pack version", version, VERSION)?;
         let trailer = Self {
             footer_offset: u64::from_le_bytes(bytes[8..16].try_into().expect("eight bytes")),

@@ -134,8 +134,18 @@ impl FrameHeader {
         bytes
     }
 
-    /// Parses a header, and checks its lengths against the bounds of its kind.
+    /// Parses the header at the start of a frame, and checks its lengths against the bounds of its kind.
+    ///
+    /// An unknown kind or codec is unsupported only if the frame's checksum is right. Otherwise it is damage.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
+        Self::parse_fields(bytes).map_err(|error| match error {
+            FormatError::Unsupported(..) if !has_right_checksum(bytes) => FormatError::Checksum("frame"),
+            other => other,
+        })
+    }
+
+    /// As [`Self::parse`], but never computes a checksum. A search for frames needs that to bound its work.
+    pub(crate) fn parse_fields(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "frame header";
         let Some(bytes) = bytes.first_chunk::<FRAME_HEADER>() else {
             return Err(FormatError::truncated(what, FRAME_HEADER, bytes.len()));
@@ -187,6 +197,20 @@ impl FrameHeader {
             Err(FormatError::Checksum("frame"))
         }
     }
+}
+
+/// Whether a frame's checksum is right, whatever its kind and codec. The checksum has the same offset in all versions.
+fn has_right_checksum(frame: &[u8]) -> bool {
+    let Some((header, rest)) = frame.split_first_chunk::<FRAME_HEADER>() else {
+        return false;
+    };
+    let u32_at = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
+    let Some(sealed) = rest.get(..(u32_at(16) as usize).min(FRAME_PLAIN_MAX + FRAME_OVERHEAD)) else {
+        return false;
+    };
+    #[cfg(test)]
+    crate::checksummed::add(sealed.len());
+    crc32c::crc32c_append(crc32c::crc32c(&header[..24]), sealed) == u32_at(24)
 }
 
 /// A frame that was copied into a buffer, and is not encrypted yet.

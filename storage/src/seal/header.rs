@@ -51,7 +51,8 @@ impl ObjectKind {
             6 => Self::List,
             7 => Self::Moved,
             8 => Self::Paper,
-            other => return Err(FormatError::unsupported("object kind", other)),
+            // An object's name decides its kind, so a newer program gives a new kind new names.
+            _ => return Err(FormatError::Malformed("object header", "has an unknown kind")),
         })
     }
 }
@@ -130,6 +131,10 @@ impl ObjectHeader {
             return Err(FormatError::Magic(what));
         }
         let version = u16::from_le_bytes([bytes[4], bytes[5]]);
+        // Each later version repeats its number at byte 88. So a flipped bit is damage that gets repaired, and no newer version.
+        if version != VERSION && (version == 0 || bytes[88..90] != bytes[4..6]) {
+            return Err(FormatError::Malformed(what, "has a corrupt version"));
+        }
         FormatError::check_version("object version", version, VERSION)?;
         if bytes[88..] != [0; 8] {
             return Err(FormatError::Malformed(what, "reserved bytes are not zero"));

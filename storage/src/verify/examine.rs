@@ -319,7 +319,7 @@ impl Scan {
 /// The first valid frame after a damaged one.
 fn next_frame(pack: &[u8], from: usize, after: u32, tries: &mut usize) -> Option<(usize, FrameHeader)> {
     (from..pack.len().min(PACK_MAX)).find_map(|start| {
-        let frame = FrameHeader::parse(&pack[start..])
+        let frame = FrameHeader::parse_fields(&pack[start..])
             .ok()
             .filter(|frame| frame.number > after && *tries > 0)?;
         *tries -= 1;
@@ -518,11 +518,26 @@ mod tests {
         .unwrap();
         assert_eq!(other.faults[0].kind, FindingKind::Foreign);
         let mut newer = sample.pack.clone();
-        newer[4] = 9;
+        (newer[4], newer[88]) = (9, 9);
         assert_eq!(
             sample.look(&newer, Depth::Contents, true, true).faults[0].kind,
             FindingKind::Unsupported
         );
+    }
+
+    #[test]
+    fn a_flipped_bit_in_a_version_kind_or_codec_is_damage() {
+        let sample = sample();
+        let (frame, trailer) = (sample.starts[1], sample.pack.len() - TRAILER);
+        for at in (4..8).chain(frame + 8..frame + 10).chain(trailer + 4..trailer + 8) {
+            for bit in 0..8 {
+                let mut pack = sample.pack.clone();
+                pack[at] ^= 1 << bit;
+                let faults = sample.look(&pack, Depth::Contents, true, true).faults;
+                let is_damage = !faults.is_empty() && faults.iter().all(|fault| fault.kind.is_damage());
+                assert!(is_damage, "byte {at}, bit {bit}");
+            }
+        }
     }
 
     #[test]

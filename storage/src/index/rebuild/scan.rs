@@ -6,13 +6,12 @@
 use bytes::Bytes;
 use tresor_vocabulary::failure::Kind;
 
-use crate::bounds::FRAME_PLAIN_MAX;
 use crate::error::{Error, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::keys::KeyError;
 use crate::pack::{PackKeys, Pieces, TRAILER};
 use crate::recipe;
-use crate::seal::{FRAME_HEADER, FRAME_OVERHEAD, FrameHeader, FrameKind, OBJECT_HEADER};
+use crate::seal::{FrameHeader, FrameKind, OBJECT_HEADER};
 use crate::vault::Vault;
 
 const FRAME_MAGIC: &[u8] = b"TFRM";
@@ -110,13 +109,7 @@ fn is_trailer(rest: &[u8]) -> bool {
 
 /// Parses and checks the frame at the start of `rest`. Its number must be at least `number`.
 fn frame_at(rest: &[u8], number: u32) -> Result<FrameHeader, FormatError> {
-    let header = FrameHeader::parse(rest).map_err(|error| {
-        if error.kind() == Kind::Unsupported && !is_sound(rest) {
-            // Do not mistake a flipped bit for a newer version.
-            return FormatError::Checksum("frame");
-        }
-        error
-    })?;
+    let header = FrameHeader::parse(rest)?;
     header.check(rest)?;
     if header.number < number {
         return Err(FormatError::Malformed("frame", "is out of order"));
@@ -124,27 +117,13 @@ fn frame_at(rest: &[u8], number: u32) -> Result<FrameHeader, FormatError> {
     Ok(header)
 }
 
-/// Whether a frame's checksum is right, whatever its kind and codec. The checksum has the same offset in all versions.
-fn is_sound(rest: &[u8]) -> bool {
-    let number = |at: usize| {
-        rest.get(at..at + 4)
-            .and_then(|b| b.first_chunk())
-            .map_or(0, |b| u32::from_le_bytes(*b))
-    };
-    let length = (number(16) as usize).min(FRAME_PLAIN_MAX + FRAME_OVERHEAD);
-    let Some(sealed) = rest.get(FRAME_HEADER..FRAME_HEADER + length) else {
-        return false;
-    };
-    #[cfg(test)]
-    crate::checksummed::add(sealed.len());
-    crc32c::crc32c_append(crc32c::crc32c(&rest[..24]), sealed) == number(24)
-}
-
 fn next_frame(pack: &[u8], from: usize, number: u32, budget: &mut usize) -> Option<(usize, FrameHeader)> {
     let starts = pack.windows(FRAME_MAGIC.len()).enumerate().skip(from);
     for (at, _) in starts.filter(|(_, window)| *window == FRAME_MAGIC) {
         let rest = &pack[at..];
-        let Ok(header) = FrameHeader::parse(rest) else { continue };
+        let Ok(header) = FrameHeader::parse_fields(rest) else {
+            continue;
+        };
         *budget = budget.checked_sub(header.length().min(rest.len()))?;
         if let Ok(header) = frame_at(rest, number) {
             return Some((at, header));

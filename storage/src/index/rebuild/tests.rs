@@ -396,10 +396,10 @@ async fn an_unknown_version_stops_it_wherever_it_is_met() {
     for place in ["segment", "pack", "frame"] {
         let (vault, shelf, _) = filled().await;
         match place {
-            "segment" => shelf.harm(&shelf.names(names::INDEX)[2], |bytes| bytes[4] = 2),
+            "segment" => shelf.harm(&shelf.names(names::INDEX)[2], |bytes| (bytes[4], bytes[88]) = (2, 2)),
             "pack" => {
                 shelf.remove(names::INDEX);
-                shelf.harm(&pack_name(2), |bytes| bytes[4] = 2);
+                shelf.harm(&pack_name(2), |bytes| (bytes[4], bytes[88]) = (2, 2));
             }
             _ => {
                 let frame = frames_of(&shelf, 2)[1].clone();
