@@ -254,7 +254,7 @@ impl State {
     }
 
     /// ◆ Replaces an older suspicion, because the verify for that one may be past the new damage.
-    fn suspect_store(&mut self, id: VaultId, number: u16, why: &str) -> Result<Reply, Refusal> {
+    pub(super) fn suspect_store(&mut self, id: VaultId, number: u16, why: &str) -> Result<Reply, Refusal> {
         self.change_conditions(id, Some(number), |known| {
             known.suspicions.retain(|suspicion| suspicion.point.is_some());
         });

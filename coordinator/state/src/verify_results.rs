@@ -153,6 +153,11 @@ impl State {
         if point.is_some() {
             return;
         }
+        // ◆ The verify has not seen a point that was committed while it ran, and that backup did not know of this damage.
+        if is_new && self.has_damage_tables() && self.has_backups_since_start(vault, id) {
+            let why = "a verify found damage there while backups made new points";
+            let _ = self.suspect_store(vault, said.store.unwrap_or_else(|| self.main_store(vault)), why);
+        }
         let verified = VerifySummary {
             at: self.clock.now,
             job: id,
@@ -168,6 +173,15 @@ impl State {
         if let Some(row) = self.vaults.get_mut(&vault) {
             row.verified = Some(verified);
         }
+    }
+
+    /// Whether a backup has succeeded in the vault since a job's first attempt began.
+    fn has_backups_since_start(&self, vault: VaultId, job: JobId) -> bool {
+        let Some(first) = self.jobs.get(&job).and_then(|job| job.attempts.first()) else {
+            return false;
+        };
+        let mut items = self.items_of(vault).filter_map(|item| self.items.get(&item));
+        items.any(|item| item.last_success > Some(first.started))
     }
 
     /// Applies the result of a verify of one replica.

@@ -570,3 +570,38 @@ fn a_verify_finds_a_pack_that_has_vanished_with_its_index_segment() {
         assert!(cluster.verifies_store(follower).await.unwrap() > 0);
     }));
 }
+
+#[test]
+fn a_store_that_joins_after_a_takeover_gets_the_former_claim() {
+    run(Box::pin(async {
+        let former = Cluster::new().await;
+        former.backs_up(former.protects(), &disk(1), How::default()).await;
+        let cluster = former.loses_vault().await;
+        let replica = cluster.adds_store(true).await;
+        fill(&cluster, replica).await;
+        let claims = |store| {
+            let names = cluster.ground.objects(store).into_keys();
+            Vec::from_iter(names.filter(|name| names::parse_claim(name).is_some_and(|(number, _)| number < 3)))
+        };
+        assert_eq!(claims(replica).len(), 2);
+        assert_eq!(claims(replica), claims(FIRST_STORE));
+    }));
+}
+
+#[test]
+fn a_new_store_is_filled_although_all_pack_lists_are_lost() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let point = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        cluster.frees_space(STILL).await;
+        let mut lists = cluster.ground.objects(FIRST_STORE);
+        lists.retain(|name, _| name.starts_with(names::LISTS));
+        assert!(!lists.is_empty());
+        for name in lists.keys() {
+            cluster.ground.loses_object(FIRST_STORE, name).await;
+        }
+        let replica = cluster.adds_store(true).await;
+        fill(&cluster, replica).await;
+        assert_eq!(cluster.restored_by(replica).await, BTreeSet::from([point]));
+    }));
+}

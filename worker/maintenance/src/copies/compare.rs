@@ -88,6 +88,8 @@ impl Copier<'_> {
         // ◆ If a forwarding object or its target is missing, the old packs may have the only copy.
         self.keeps |= !self.align_moved(&main).await?;
 
+        self.bring_former_claims(&main).await?;
+
         let there = names_in(self.target(), names::POINTS).await?;
         let there = there.iter().filter_map(|name| names::parse_point(name));
         let there: BTreeSet<PointId> = there.map(|(_, point)| point).collect();
@@ -134,6 +136,15 @@ impl Copier<'_> {
             let is_ours = pack.writer.cluster == self.engine.claim.cluster;
             (is_ours, pack.writer.session, *pack)
         })
+    }
+
+    /// Copies the claims of the vault's former owners, because this store may become the main one.
+    /// Garbage collection takes the packs of a cluster without a lower claim for those of running backups, and never frees them.
+    async fn bring_former_claims(&self, main: &Vault) -> Result<(), WorkerError> {
+        let mut claims = names_in(main.backend.as_ref(), names::CLUSTER).await?;
+        claims.retain(|name| names::parse_claim(name).is_some_and(|(number, _)| number < self.engine.claim.number));
+        self.copy_objects(claims.into_iter().collect()).await?;
+        Ok(())
     }
 
     async fn logged(&self) -> Result<LoggedPointSet, WorkerError> {

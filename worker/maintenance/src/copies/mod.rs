@@ -48,7 +48,9 @@ use tresor_worker_lease::port::sweep::ItemShare;
 use tresor_worker_lease::port::{AdoptedPoint, LoggedPoint};
 use tresor_worker_pipeline::backup::Steering;
 use tresor_worker_pipeline::control::catalogue::read_newest;
-use tresor_worker_pipeline::control::lists::{KnownList, read_or_any_before, read_or_before, was_let_go};
+use tresor_worker_pipeline::control::lists::{
+    KnownList, read_or_any_before, read_or_before, read_unless_missing, was_let_go,
+};
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, Session, fenced};
 use tresor_worker_pipeline::damage::{by_pack, is_in, whole};
@@ -290,9 +292,11 @@ impl<'a> Copier<'a> {
         let Some(KnownList { id, counted, .. }) = engine.list.filter(|_| self.list.is_none()) else {
             return Ok(());
         };
-        let list = match engine.keeps {
-            true => read_or_any_before(&engine.vault, id).await?,
-            false => Some(read_or_before(&engine.vault, id).await?),
+        let list = match engine.store.standing {
+            _ if engine.keeps => read_or_any_before(&engine.vault, id).await?,
+            // The next list waits for this resync, so the resync must not wait for a lost list. It then copies all packs, and deletes none.
+            LeaseStoreState::New | LeaseStoreState::Doubted => read_unless_missing(&engine.vault, id).await?,
+            _ => Some(read_or_before(&engine.vault, id).await?),
         };
         self.list = list.map(|list| CommittedPackList { list, at: counted });
         Ok(())

@@ -21,6 +21,7 @@ mod locks;
 mod machine;
 mod provider_restore;
 mod restore;
+mod resync_need;
 mod retired_stores;
 mod serve;
 mod site;

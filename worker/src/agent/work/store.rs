@@ -13,7 +13,7 @@ use tresor_storage::copy::{LocationOverlap, find_place_of_full};
 
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::verify::{Finding, Options, Scope};
+use tresor_storage::verify::{Options, Scope};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -29,6 +29,7 @@ use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::critical_objects::write_spare;
 use super::inspection::Inspection;
+use super::resync_need::{ResyncNeed, resync_need};
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::attempt_client::AttemptClient;
@@ -251,21 +252,32 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         is_copy: store.url != job.lease.vault.url,
         ..verifying::expect(scope, &logged)
     };
-    let inspected = Box::pin(inspection.run(level, &options)).await?;
-    // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
-    let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
-    if !inspected.report.marks.damage.is_empty() && inspected.report.findings.iter().any(is_beside) {
-        let (why, nowhere) = ("a verify misses more there than packs", Damage::default());
-        let doubted = job.ask("have the store compared", || {
-            job.coordinator.doubt_store(job.lease.id, store.number, why, &nowhere)
-        });
-        match doubted.await {
-            // A refusal means that no other store is in sync.
-            Ok(()) | Err(JobError::Refused { .. }) => {}
-            Err(error) => return Err(error),
+    let mut inspected = Box::pin(inspection.run(level, &options)).await?;
+    let spill = job.vaults.spill_folder();
+    match resync_need(&vault.vault, &inspected.report, &options.manifests, &spill).await {
+        // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
+        ResyncNeed::Needed if !inspected.report.marks.damage.is_empty() => ask_for_resync(job, store).await?,
+        ResyncNeed::Needed => {}
+        // These findings do not count against this store. The report still names their points as damaged.
+        ResyncNeed::Useless { lost_points } => {
+            if let Some(reading) = &mut inspected.reading {
+                reading.harmless += lost_points;
+            }
         }
     }
     Ok(inspected.done(vault.meter().requests(), level.is_some()))
+}
+
+async fn ask_for_resync(job: &Job, store: &VaultStore) -> Result<(), JobError> {
+    let (why, nowhere) = ("a verify misses more there than packs", Damage::default());
+    let doubted = job.ask("have the store compared", || {
+        job.coordinator.doubt_store(job.lease.id, store.number, why, &nowhere)
+    });
+    match doubted.await {
+        // A refusal means that no other store is in sync.
+        Ok(()) | Err(JobError::Refused { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Picks the newest visible point of one item. The item varies with the session. An item's points are listed newest first.

@@ -192,3 +192,31 @@ fn a_tagged_row_skips_unknown_fields_and_fills_missing_ones() {
         }
     );
 }
+
+#[test]
+fn a_point_that_was_made_during_a_verify_needs_another_one_if_that_finds_new_damage() {
+    let (mut bench, worker) = Bench::with_points(1);
+    upgrade(&mut bench);
+    // The new point, the damaged packs, whether the backup runs beside the verify, and whether the store is suspected afterwards.
+    let rounds: [(u64, &[u32], bool, bool); 3] = [
+        (2, &[1], false, false),
+        (3, &[1, 2], true, true),
+        (4, &[1, 2], true, false),
+    ];
+    for (point, packs, has_backup, is_suspected) in rounds {
+        bench.pass(DAY_MS);
+        let job = bench.queue(verify_of(None));
+        let leased = bench.lease(job, worker);
+        bench.pass(1000);
+        if has_backup {
+            bench.back_up(ITEM, worker, point_id(point));
+        }
+        bench.completes(leased, Outcome::Examined(found(packs, true)));
+        let condition = bench.state.condition(VAULT, FIRST_STORE);
+        assert_eq!(
+            condition.is_some_and(|known| !known.suspicions.is_empty()),
+            is_suspected,
+            "round {point}"
+        );
+    }
+}

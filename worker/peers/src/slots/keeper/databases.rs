@@ -15,6 +15,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_lease::job_error::JobError;
+use tresor_worker_lease::port::store::LeaseStoreState;
 use tresor_worker_lease::port::{LeaseVault, Life};
 use tresor_worker_pipeline::index::{self, SlotsState};
 
@@ -25,6 +26,36 @@ use crate::vaults::{SlotVault, read_list};
 
 /// A claimed vault, and the result of opening its store.
 type OpenedStore = (LeaseVault, ListedClaim, Result<SlotVault, JobError>);
+
+/// What decides the stores that an opened vault reads and writes.
+#[derive(PartialEq, Eq)]
+pub(super) struct StoreLayout {
+    main_url: String,
+    members: Vec<StoreRole>,
+}
+
+#[derive(PartialEq, Eq)]
+struct StoreRole {
+    url: String,
+    standing: LeaseStoreState,
+    is_direct: bool,
+    is_away: bool,
+}
+
+impl StoreLayout {
+    fn of(lease: &LeaseVault) -> Self {
+        let members = lease.stores.iter().map(|store| StoreRole {
+            url: store.url.clone(),
+            standing: store.standing,
+            is_direct: store.is_direct,
+            is_away: store.is_away,
+        });
+        Self {
+            main_url: lease.url.clone(),
+            members: members.collect(),
+        }
+    }
+}
 
 fn damage() -> IndexError {
     let why = String::from("it is damaged");
@@ -105,11 +136,14 @@ impl Keeper {
 
     /// Opens the stores of idle vaults that are needed again.
     /// Also reopens vaults with a new key generation. Otherwise the index could not read new segments, and would write with the old keys.
+    /// The same holds for other stores: the index would miss the next pack list, and write checkpoints into a store that has left.
     async fn reopen_stores(&mut self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
         let wanted = self.open.iter().filter_map(|(id, open)| {
             let lease = claimed.get(id)?;
             let is_wanted = match &open.vault {
-                Some(vault) => lease.keys.generation > vault.vault.keyring.newest().0,
+                Some(vault) => {
+                    lease.keys.generation > vault.vault.keyring.newest().0 || open.layout != StoreLayout::of(lease)
+                }
                 None => open.lacks_store() || open.owned.index().lacks_list(lease.lists.newest),
             };
             is_wanted.then(|| lease.clone())
@@ -117,7 +151,7 @@ impl Keeper {
         let mut done = Ok(());
         for (lease, opened) in self.open_all(wanted.collect()).await {
             match (opened, self.open.get_mut(&lease.id)) {
-                (Ok(vault), Some(open)) => open.vault = Some(vault),
+                (Ok(vault), Some(open)) => (open.vault, open.layout) = (Some(vault), StoreLayout::of(&lease)),
                 (Ok(_), None) => {}
                 (Err(source), _) => {
                     done = Err(KeeperError::Open {
@@ -250,6 +284,7 @@ impl Keeper {
             OpenSlotDatabase {
                 owned,
                 vault: Some(vault),
+                layout: StoreLayout::of(lease),
                 damage: Arc::clone(&lease.damage),
                 stamp,
                 lists_alone,

@@ -95,6 +95,8 @@ struct OpenSlotDatabase {
     owned: Arc<OwnedVault>,
     /// None while the vault is idle.
     vault: Option<SlotVault>,
+    /// The stores with which `vault` was opened.
+    layout: databases::StoreLayout,
     /// The damage that verify jobs found, as of the last query to the log. The worker queries again when the log knows more.
     damage: Arc<Damage>,
     stamp: Stamp,

@@ -73,6 +73,15 @@ struct OneVault {
     unkept: Arc<Mutex<BTreeMap<u64, Unkept>>>,
     damage: Arc<Mutex<Arc<Damage>>>,
     limit: Arc<Throttle>,
+    urls: Arc<Mutex<Urls>>,
+}
+
+#[derive(Default)]
+pub(super) struct Urls {
+    /// Replaces the URL of the vault's main store.
+    pub(super) replacement: Option<String>,
+    /// The URL of each opening of the vault.
+    pub(super) opened: Vec<String>,
 }
 
 impl OneVault {
@@ -119,13 +128,16 @@ impl VaultSource for OneVault {
         if self.unkept() == Some(Unkept::Beyond) {
             told.beyond.insert(self.vault.id);
         } else if self.is_claimed.load(Ordering::Relaxed) {
+            let lease = lease_vault(self.vault.id);
+            let replacement = self.urls.lock().unwrap().replacement.clone();
             told.vaults.push(LeaseVault {
+                url: replacement.unwrap_or_else(|| lease.url.clone()),
                 damage: Arc::clone(&self.damage.lock().unwrap()),
                 lists: LogLists {
                     newest: self.log.state().list,
                     ..LogLists::default()
                 },
-                ..lease_vault(self.vault.id)
+                ..lease
             });
         }
         Ok(told)
@@ -135,6 +147,7 @@ impl VaultSource for OneVault {
         if vault.id == SHUT || self.unkept() == Some(Unkept::Shut) {
             return Err(JobError::Lease(String::from("its store is not there")));
         }
+        self.urls.lock().unwrap().opened.push(vault.url.clone());
         let (same, limit) = (Arc::clone(&self.vault), Arc::clone(&self.limit));
         let limited = move || {
             let backend = Paced::new(Arc::clone(&same.backend), ThrottleChain::new(Arc::clone(&limit), []));
@@ -178,6 +191,7 @@ pub(super) struct Fleet {
     pub(super) members: BTreeMap<u64, Member>,
     /// What the making of slots keeps to.
     pub(super) limit: Arc<Throttle>,
+    pub(super) urls: Arc<Mutex<Urls>>,
     is_claimed: Arc<AtomicBool>,
     unkept: Arc<Mutex<BTreeMap<u64, Unkept>>>,
     /// Grows when vaults come and go.
@@ -250,6 +264,7 @@ impl Fleet {
             net: Net::default(),
             members: BTreeMap::new(),
             limit: Arc::default(),
+            urls: Arc::default(),
             is_claimed: Arc::new(AtomicBool::new(true)),
             unkept: Arc::default(),
             vaults: AtomicU64::new(1),
@@ -297,6 +312,7 @@ impl Fleet {
                 unkept: Arc::clone(&self.unkept),
                 damage: Arc::clone(&self.damage),
                 limit: Arc::clone(&self.limit),
+                urls: Arc::clone(&self.urls),
             }),
         });
         let stop = CancellationToken::new();

@@ -340,6 +340,18 @@ async fn owners_answer_only_with_packs_that_the_newest_list_calls_good() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_opens_a_vault_again_only_when_its_stores_have_changed() {
+    let fleet = Fleet::new(1).await;
+    for replacement in [None, Some("memory:new"), Some("memory:new")] {
+        fleet.urls.lock().unwrap().replacement = replacement.map(String::from);
+        fleet.strike_all().await;
+        fleet.tell_of_vaults();
+        fleet.goes_by_list().await;
+    }
+    assert_eq!(fleet.urls.lock().unwrap().opened, ["memory:", "memory:new"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_is_started_again_keeps_its_entries_and_reads_nothing() {
     let mut fleet = Fleet::new(2).await;
     let disk = fleet.disk("a.img", 24, 1);
