@@ -11,7 +11,7 @@ export CCACHE_MAXSIZE ?= 5G
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
-env test test-long soak simulate: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
+env test test-long soak: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
 OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-far bench-space bench-fleet bench-failover
 $(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
 # The commit that `tresor --version` shows. Only the program's main file is compiled again when it changes.
@@ -101,8 +101,8 @@ soak: ## search new seeds in all simulations for MINUTES (30)
 
 simulate: ## play a story of the simulation: ARGS='replay SEED' shrinks a failure, and WITHOUT=rule,rule disables safety rules
 	@scripts/install-deps.sh build
-	@cargo build --quiet --workspace --locked --bin tresor-simulation --test tidy
-	@TEST_WITHOUT_RULE="$$WITHOUT" $(CARGO_TARGET_DIR)/debug/tresor-simulation $${ARGS:---help}
+	@scripts/simulation.sh
+	@TEST_WITHOUT_RULE="$$WITHOUT" $(CARGO_TARGET_DIR)/simulation/tresor-simulation $${ARGS:---help}
 
 fuzz: ## run each fuzz target for FUZZ_SECONDS (60)
 	@scripts/install-deps.sh build fuzz

@@ -184,9 +184,10 @@ def main() -> int:
     if not shares:
         sys.exit(f"no test matches {arguments.only.pattern}")
 
-    # ONLY may choose a long test that needs the servers of its suite.
+    # The real system needs its optimised program. ONLY may choose a long test that needs the servers of its suite.
     for test in (test for share in shares for test in share.tests):
-        if test.is_long and not simulations.has(test) and (suite := suites.owner(all_suites, test)):
+        needs_suite = test.name.startswith(REAL_SYSTEM) or not simulations.has(test)
+        if test.is_long and needs_suite and (suite := suites.owner(all_suites, test)):
             subprocess.run(["scripts/install-deps.sh", *suite.tools], check=True)
             suites.run_builds(suite, [test])
 

@@ -14,6 +14,7 @@ pub(crate) enum Promise {
     ItemsBecomeSafe,
     JobsEnd,
     GarbageIsFreed,
+    LockedPointRestores,
 }
 
 #[derive(Debug)]

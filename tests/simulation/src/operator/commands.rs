@@ -16,13 +16,19 @@ use crate::verdict::Failure;
 use crate::world::system::now_ms;
 
 const STORES_MAX: usize = 3;
+const LOCK_PERIODS: [&str; 5] = ["1d", "3d", "3d", "30d", "off"];
 
 impl Operator<'_> {
     pub(super) fn run_command(&mut self, command: Command, random: &mut Random) -> Result<(), Failure> {
         let points = self.oracle.listed();
         let point = (!points.is_empty()).then(|| *random.pick(&points));
         let urls = &self.oracle.vaults[MAIN].urls;
-        let (store, store_count) = (random.pick(urls).clone(), urls.len());
+        let (any_store, store_count) = (random.pick(urls), urls.len());
+        // An operator mostly goes on with the same store.
+        if store_count > 1 && (!urls.contains(&self.tended_store) || random.one_in(4)) {
+            self.tended_store.clone_from(any_store);
+        }
+        let store = if store_count > 1 { &self.tended_store } else { any_store }.clone();
         match (command, point) {
             (Command::Backup, _) => {
                 self.let_guests_write(random);
@@ -54,6 +60,8 @@ impl Operator<'_> {
             (Command::RotateKey, _) => self.rotate_key(random.one_in(2)),
             (Command::UpgradeFormat, _) => self.upgrade_format(),
             (Command::BackUpCluster, _) => self.back_up_cluster(),
+            (Command::LockStore, _) => self.lock_store(&store, LOCK_PERIODS[random.place(LOCK_PERIODS.len())]),
+            (Command::MoveItem, _) => self.move_item(ITEMS[random.place(ITEMS.len())]),
             // The story has nothing yet to which this command applies.
             _ => {}
         }
@@ -61,14 +69,15 @@ impl Operator<'_> {
     }
 
     pub(super) fn back_up(&mut self, item: &str) {
-        trace::command(&format!("backup --item {item} --detach"));
+        let vault = self.oracle.homes[item];
+        trace::command(&format!("backup --item {item} --vault {vault} --detach"));
         accepted(ask!(
             self,
             start_backup,
             StartBackupRequest {
                 idempotency_key: idempotency_key(),
                 item: item.into(),
-                vault: MAIN.into()
+                vault: vault.into()
             }
         ));
     }
@@ -166,19 +175,6 @@ impl Operator<'_> {
         Ok(())
     }
 
-    pub(super) fn verify_store(&mut self, store: String) {
-        trace::command(&format!("vault store verify {MAIN} {store} --detach"));
-        accepted(ask!(
-            self,
-            verify_store,
-            VerifyStoreRequest {
-                idempotency_key: idempotency_key(),
-                vault: MAIN.into(),
-                store
-            }
-        ));
-    }
-
     fn sweep(&mut self) {
         trace::command(&format!("vault sweep {MAIN} --now --yes"));
         accepted(ask!(
@@ -192,85 +188,19 @@ impl Operator<'_> {
         ));
     }
 
-    pub(super) fn add_store(&mut self, is_synchronous: bool) {
-        let url = self.new_store_url();
-        let (option, role) = if is_synchronous {
-            ("synchronous", "direct")
-        } else {
-            ("asynchronous", "follows")
-        };
-        trace::command(&format!("vault store add {MAIN} {url} --role {option} --yes --detach"));
-        let added = ask!(
-            self,
-            add_store,
-            AddStoreRequest {
-                idempotency_key: idempotency_key(),
-                vault: MAIN.into(),
-                url: url.clone(),
-                role: role.into()
-            }
-        );
-        // A request without an answer may have taken effect, and an empty store harms no restore.
-        accepted(added);
-        self.oracle.vaults.get_mut(MAIN).unwrap().urls.push(url);
-    }
-
-    pub(super) fn set_store(&mut self, store: String, action: &str) {
-        trace::command(&format!("vault store {action} {MAIN} {store}"));
-        accepted(ask!(
-            self,
-            set_store,
-            SetStoreRequest {
-                idempotency_key: idempotency_key(),
-                vault: MAIN.into(),
-                store,
-                action: action.into()
-            }
+    fn move_item(&mut self, item: &str) {
+        let (vault, target) = (self.oracle.homes[item], self.other_vault(item));
+        trace::command(&format!(
+            "item move {item} --vault {vault} --to {target} --yes --detach"
         ));
-    }
-
-    fn remove_store(&mut self, store: &str, delete_data: bool) -> Result<(), Failure> {
-        let option = if delete_data { " --delete-data" } else { "" };
-        trace::command(&format!("vault store remove {MAIN} {store} --yes{option}"));
-        let removed = ask!(
-            self,
-            remove_store,
-            RemoveStoreRequest {
-                idempotency_key: idempotency_key(),
-                vault: MAIN.into(),
-                store: store.into(),
-                delete_data
-            }
-        );
-        if accepted(removed).is_none() {
-            return Ok(());
-        }
-        self.settle()?;
-        // The deleting job may still refuse, and then the store keeps its data.
-        let is_gone = |vault: v1::Vault| vault.url != store && vault.stores.iter().all(|known| known.url != store);
-        if !delete_data || self.vault().is_some_and(is_gone) {
-            self.oracle
-                .vaults
-                .get_mut(MAIN)
-                .unwrap()
-                .urls
-                .retain(|url| url != store);
-            self.oracle.forget_restores();
-            // An older backup names the removed store, and only `replace` promises to handle that.
-            self.cluster_backup = None;
-        }
-        Ok(())
-    }
-
-    fn fail_over(&mut self, store: String) {
-        trace::command(&format!("vault fail-over {MAIN} --to {store}"));
         accepted(ask!(
             self,
-            fail_over,
-            FailOverRequest {
+            start_item_move,
+            StartItemMoveRequest {
                 idempotency_key: idempotency_key(),
-                vault: MAIN.into(),
-                to: vec![store]
+                name: item.into(),
+                vault: vault.into(),
+                to_vault: target.into()
             }
         ));
     }
@@ -286,8 +216,11 @@ impl Operator<'_> {
         };
         let option = if compromised { " --compromised" } else { "" };
         trace::command(&format!("vault key rotate {slot} --yes{option}"));
-        // A cluster backup has the old secret.
+        // A cluster backup has the old secret. A store's snapshot has the old slot, and no story imports a key.
         self.cluster_backup = None;
+        for bucket in self.world.stores.lock().by_url.values_mut() {
+            bucket.snapshot = None;
+        }
         self.change_keys(v1::SlotChange {
             action: String::from("rotate"),
             slot,

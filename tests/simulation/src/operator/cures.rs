@@ -1,8 +1,9 @@
 //! The end of each story. Once the faults end and the cures are followed, all items become safe, all jobs end, and garbage is freed.
 
 use tresor_proto::v1;
+use tresor_storage::vault::names;
 use tresor_vocabulary::level::Level;
-use tresor_vocabulary::values::{ConditionReason as Reason, ConditionState, JobState, StoreState};
+use tresor_vocabulary::values::{ConditionReason as Reason, ConditionState, JobState, LockCheck, StoreState};
 
 use super::{Operator, accepted, ask};
 use crate::cluster::{WORKERS, idempotency_key};
@@ -14,8 +15,10 @@ use crate::verdict::{Failure, Promise};
 
 /// One cure may uncover the next problem. Each round takes a day.
 const CURE_ROUNDS: usize = 6;
-/// Retention, seven days for an undelete, and the runs of garbage collection take less.
-const GARBAGE_NIGHTS: usize = 20;
+/// The leader queues the verifies and resyncs that follow a finding within this time.
+const FOLLOW_UPS_MS: u64 = 10_000;
+/// Retention, 14 days for the point before a large change, seven days for an undelete, and the runs of garbage collection take less.
+const GARBAGE_NIGHTS: usize = 40;
 /// All live data fit into one pack. Garbage collection compacts small packs once there are four, however little of them is needed.
 const PACKS_MAX: usize = 3;
 
@@ -45,14 +48,17 @@ impl Operator<'_> {
         for _ in 0..CURE_ROUNDS {
             self.next_night()?;
             self.cure_vault();
+            self.world.run_for(FOLLOW_UPS_MS);
+            self.settle()?;
             unmet.clear();
             for item in ITEMS {
+                let name = self.item(item).map(|item| item.id).unwrap_or_default();
                 let explained = ask!(
                     self,
                     explain,
                     ExplainRequest {
                         kind: String::from("item"),
-                        name: item.into()
+                        name
                     }
                 );
                 let explained = explained.map_err(|status| Promise::ItemsBecomeSafe.broken(status.to_string()))?;
@@ -97,6 +103,12 @@ impl Operator<'_> {
             // The loss may be that of the catalogue with the holds.
             self.oracle.held.clear();
         }
+        let sweep_error = vault.sweep.unwrap_or_default().error;
+        if !sweep_error.is_empty() {
+            trace::answer(&sweep_error);
+            self.forget_unreadable_points(&sweep_error);
+            self.delete_unreadable_manifests(&sweep_error);
+        }
         for store in vault.stores {
             if matches!(store.state(), Some(StoreState::Drained | StoreState::BeingDeleted)) {
                 self.set_store(store.url, "fill");
@@ -104,22 +116,53 @@ impl Operator<'_> {
         }
     }
 
+    /// Garbage collection stops at a point whose recipes it cannot read, and names that point.
+    fn forget_unreadable_points(&mut self, error: &str) {
+        for point in self.all_points() {
+            if point.held.is_empty() && error.contains(&format!("point {} needs", point.id)) {
+                self.remove_point(point.id.parse().unwrap(), true);
+            }
+        }
+    }
+
+    /// Garbage collection stops at a corrupt manifest that the cluster does not know. Its error asks a person to delete that object.
+    fn delete_unreadable_manifests(&mut self, error: &str) {
+        let mut buckets = self.world.stores.lock();
+        for url in &self.oracle.vaults[MAIN].urls {
+            let damaged = buckets.bucket(url).contents.damage.keys();
+            let named = damaged.filter(|name| name.starts_with(names::POINTS) && error.contains(*name));
+            for name in Vec::from_iter(named.cloned()) {
+                trace::remark(&format!("{url}: the operator deletes {name}"));
+                buckets.damage(url, &name, None);
+            }
+        }
+    }
+
     fn follow_cure(&mut self, item: &str, condition: &v1::Condition) -> Result<(), Failure> {
+        let vault = self.vault().unwrap_or_default();
         match condition.reason() {
             Some(Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::BackupFailed) => {
                 self.back_up(item);
             }
             Some(Reason::StoreSuspected | Reason::ReplicaFaulty | Reason::StoreLost) => self.verify(Level::All)?,
             Some(Reason::VerifyOverdue) => self.verify(Level::Names)?,
+            Some(Reason::LocksMissing) => self.lock_store(&vault.url, "off"),
+            Some(Reason::ObjectsTampered) => {
+                for url in vault.locks.into_iter().map(|locks| locks.url) {
+                    trace::command(&format!("vault store verify {MAIN} {url} --level locks"));
+                    self.check_locks(&url, LockCheck::Repair, "");
+                }
+            }
             Some(Reason::PointSuspect) => {
-                trace::command(&format!("item accept {item}"));
+                let vault = self.oracle.homes[item];
+                trace::command(&format!("item accept {item} --vault {vault}"));
                 accepted(ask!(
                     self,
                     accept_item,
                     AcceptItemRequest {
                         idempotency_key: idempotency_key(),
                         name: item.into(),
-                        vault: MAIN.into()
+                        vault: vault.into()
                     }
                 ));
             }
@@ -129,8 +172,7 @@ impl Operator<'_> {
         self.settle()
     }
 
-    /// The guests write no more, so all kept points soon have the same data.
-    fn free_garbage(&mut self) -> Result<(), Failure> {
+    fn all_points(&mut self) -> Vec<v1::Point> {
         let listed = ask!(
             self,
             list_points,
@@ -139,7 +181,30 @@ impl Operator<'_> {
                 hidden: true
             }
         );
-        for point in accepted(listed).unwrap_or_default().points {
+        accepted(listed).unwrap_or_default().points
+    }
+
+    /// Shows which points the cluster has when a promise is broken.
+    pub(super) fn print_points(&mut self) {
+        for point in self.all_points() {
+            let v1::Point {
+                id,
+                item_name,
+                vault,
+                time,
+                held,
+                hidden_at,
+                ..
+            } = point;
+            trace::answer(&format!(
+                "{vault} has {id} of {item_name}, {time}; hold {held:?}, removed {hidden_at:?}"
+            ));
+        }
+    }
+
+    /// The guests write no more, so all kept points soon have the same data.
+    fn free_garbage(&mut self) -> Result<(), Failure> {
+        for point in self.all_points() {
             if !point.held.is_empty() {
                 self.release(point.id.parse().unwrap());
             }
@@ -147,6 +212,7 @@ impl Operator<'_> {
         let mut largest = (0, String::new());
         for _ in 0..GARBAGE_NIGHTS {
             self.next_night()?;
+            self.cure_vault();
             let members = self
                 .vault()
                 .map(|vault| vault.stores.into_iter().map(|store| store.url).chain([vault.url]));
@@ -162,6 +228,7 @@ impl Operator<'_> {
         }
         let (packs, url) = largest;
         let sweep = self.vault().and_then(|vault| vault.sweep).unwrap_or_default();
+        self.print_points();
         Err(Promise::GarbageIsFreed.broken(format!("{url} keeps {packs} packs; {sweep:?}")))
     }
 

@@ -10,11 +10,23 @@ use crate::oracle::MAIN;
 use crate::story::{DamageKind, HostFault, TroubleKind};
 use crate::trace;
 use crate::verdict::Failure;
-use crate::world::store::{Object, Trouble, repeatable_length};
+use crate::world::store::{Contents, Object, Trouble, repeatable_length};
 use crate::world::system::now_ms;
 
-const SECTOR_BYTES: u64 = 512;
+/// The kernel fails a read of the whole page around a bad sector.
+const SECTOR_BYTES: u64 = 4096;
 const LISTED_FOLDERS: [&str; 5] = [names::POINTS, names::POINTS, names::PACKS, names::MOVED, names::INDEX];
+/// A trouble may begin with a put into one of these. Each marks another phase of a job.
+const WRITTEN_FOLDERS: [&str; 6] = [
+    names::PACKS,
+    names::INDEX,
+    names::POINTS,
+    names::LISTS,
+    names::MOVED,
+    names::CATALOGUE,
+];
+/// Headers, footers and trailers lie within this distance from an object's ends.
+const END_BYTES: usize = 128;
 /// The clock steps of hosts. Certificates stay valid within them.
 const CLOCK_STEPS_MS: [i64; 4] = [-1_800_000, -5000, 5000, 7_200_000];
 
@@ -33,8 +45,12 @@ impl Operator<'_> {
             self.roll_back(url);
         } else if let Some(name) = self.pick_object(url, random) {
             self.damage_object(kind, (url, &name), random);
-            if random.one_in(3) {
-                self.damage_object(kind, (random.pick(&urls).as_str(), &name), random);
+            if random.one_in(2) {
+                let kind = *random.pick(&[kind, DamageKind::FlippedBit, DamageKind::Truncation]);
+                let second = random.pick(&urls);
+                // With several stores, the second fault hits another copy.
+                let other = urls.iter().find(|other| *other != url).filter(|_| second == url);
+                self.damage_object(kind, (other.unwrap_or(second), &name), random);
             }
         }
         self.oracle.excuse_destroyed()
@@ -46,6 +62,7 @@ impl Operator<'_> {
         let folder = if random.one_in(5) { "" } else { names::PACKS };
         let inside = buckets
             .bucket(url)
+            .contents
             .objects
             .keys()
             .filter(|name| name.starts_with(folder));
@@ -59,11 +76,16 @@ impl Operator<'_> {
 
     fn damage_object(&self, kind: DamageKind, (url, name): (&str, &str), random: &mut Random) {
         let mut buckets = self.world.stores.lock();
-        let found = buckets.bucket(url).objects.get(name).cloned();
+        let found = buckets.bucket(url).contents.objects.get(name).cloned();
         let Some(mut object) = found.filter(|object| !object.bytes.is_empty()) else {
             return;
         };
-        let offset = random.place(repeatable_length(name, &object.bytes));
+        let length = repeatable_length(name, &object.bytes);
+        let offset = match random.below(6) {
+            0 => random.place(length.min(END_BYTES)),
+            1 | 2 => length - 1 - random.place(length.min(END_BYTES)),
+            _ => random.place(length),
+        };
         let (what, damaged) = match kind {
             DamageKind::FlippedBit => {
                 let mut bytes = object.bytes.to_vec();
@@ -89,30 +111,22 @@ impl Operator<'_> {
     fn roll_back(&mut self, url: &str) {
         let mut buckets = self.world.stores.lock();
         let bucket = buckets.bucket(url);
+        let Contents { objects, damage } = &bucket.contents;
         let Some(snapshot) = bucket.snapshot.take() else {
             trace::remark(&format!("{url}: somebody takes a snapshot"));
             let intact = |(name, object): (&String, &Object)| {
-                let original = bucket
-                    .damage
-                    .get(name)
-                    .map(|damage| Object::intact(damage.original.clone()));
+                let original = damage.get(name).map(|damage| Object::intact(damage.original.clone()));
                 (name.clone(), original.unwrap_or_else(|| object.clone()))
             };
-            bucket.snapshot = Some(bucket.objects.iter().map(intact).collect());
+            bucket.snapshot = Some(objects.iter().map(intact).collect());
             return;
         };
         trace::remark(&format!("{url}: somebody returns the store to its snapshot"));
-        let lost = BTreeSet::from_iter(
-            bucket
-                .objects
-                .keys()
-                .filter(|name| !snapshot.contains_key(*name))
-                .cloned(),
-        );
+        let lost = BTreeSet::from_iter(objects.keys().filter(|name| !snapshot.contains_key(*name)).cloned());
         let deleted = Vec::from_iter(
             snapshot
                 .into_iter()
-                .filter(|(name, _)| !bucket.objects.contains_key(name) && !bucket.damage.contains_key(name)),
+                .filter(|(name, _)| !objects.contains_key(name) && !damage.contains_key(name)),
         );
         for (name, object) in deleted {
             buckets.damage(url, &name, Some(object));
@@ -123,7 +137,7 @@ impl Operator<'_> {
         let is_noticeable = self.is_idle && lost.iter().any(is_newest);
         for name in lost {
             buckets.damage(url, &name, None);
-            buckets.bucket(url).damage.get_mut(&name).unwrap().known_ms = is_noticeable.then(now_ms);
+            buckets.bucket(url).contents.damage.get_mut(&name).unwrap().is_witnessed = is_noticeable;
         }
     }
 
@@ -134,14 +148,22 @@ impl Operator<'_> {
         let trouble = match kind {
             TroubleKind::Outage => Trouble::Outage,
             TroubleKind::Slow => Trouble::Slow,
-            TroubleKind::Full => Trouble::Full(bucket.used_bytes() + random.place(100_000)),
+            TroubleKind::Full => Trouble::Full(if random.one_in(3) { random.place(100_000) } else { 0 }),
             TroubleKind::LostAnswers => Trouble::LostAnswers,
             TroubleKind::LateWrites => Trouble::LateWrites,
             TroubleKind::ShortListings => Trouble::ShortListings(LISTED_FOLDERS[random.place(LISTED_FOLDERS.len())]),
             TroubleKind::WrongAnswers => Trouble::WrongAnswers,
         };
-        trace::remark(&format!("{url} has the fault {trouble:?}"));
-        bucket.troubles.push(trouble);
+        if matches!(trouble, Trouble::ShortListings(_)) || random.one_in(3) {
+            trace::remark(&format!("{url} has the fault {trouble:?}"));
+            bucket.begin_trouble(trouble);
+        } else {
+            let folder = *random.pick(&WRITTEN_FOLDERS);
+            trace::remark(&format!(
+                "{url} gets the fault {trouble:?} with its next put into {folder}"
+            ));
+            bucket.waiting_troubles.push((folder, trouble));
+        }
         self.has_store_troubles = true;
     }
 
@@ -209,9 +231,11 @@ impl Operator<'_> {
         }
         for bucket in self.world.stores.lock().by_url.values_mut() {
             bucket.troubles.clear();
+            bucket.waiting_troubles.clear();
         }
         // A resumed worker may finish an attempt that the cluster has given up, and late writes may land.
         self.world.run_for(if self.has_host_faults { 10_000 } else { 1000 });
         (self.has_host_faults, self.has_store_troubles) = (false, false);
+        self.calm_since_ms = now_ms();
     }
 }

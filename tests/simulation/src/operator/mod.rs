@@ -1,19 +1,21 @@
 //! Plays a story: types its commands through the admin API, injects its faults, lets time pass, and asks the oracle.
 
+mod checks;
 mod commands;
 mod cures;
 mod faults;
 mod setup;
+mod store_commands;
 
 use std::path::{Path, PathBuf};
 
 use tonic::Status;
 use tresor_proto::v1;
 use tresor_testkit::random::Random;
-use tresor_vocabulary::values::{ItemState, JobState};
+use tresor_vocabulary::values::{JobKind, JobState};
 
 use crate::cluster::{Cluster, call};
-use crate::guests::{Guests, ITEMS};
+use crate::guests::Guests;
 use crate::oracle::{MAIN, Oracle};
 use crate::story::{Action, Step, Story};
 use crate::trace;
@@ -39,10 +41,14 @@ pub(crate) struct Operator<'a> {
     folder: PathBuf,
     /// The number of clusters and stores that the story has made.
     made: usize,
+    /// The store that the last command has named.
+    tended_store: String,
     has_host_faults: bool,
     has_store_troubles: bool,
     /// No job ran at the last look, and nothing has happened since.
     is_idle: bool,
+    /// No fault and no jump of the clocks has disturbed a job since this time.
+    calm_since_ms: u64,
     /// The file of the last `tresor cluster backup`, if the present cluster has made one.
     cluster_backup: Option<PathBuf>,
 }
@@ -63,7 +69,7 @@ fn accepted<T>(answer: Result<T, Box<Status>>) -> Option<T> {
 
 /// Plays the steps of a story. Its ending is the recovery from all faults.
 pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) -> Result<(), Failure> {
-    let mut world = World::new(seed);
+    let mut world = World::new(seed, story.has_versioned_stores);
     let guests = Guests::new(folder, &mut Random::seeded(seed));
     trace::remark(&format!(
         "a cluster begins; coordinators: {}, workers: 2",
@@ -77,9 +83,11 @@ pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) ->
         world,
         folder: folder.to_owned(),
         made: 0,
+        tended_store: String::new(),
         has_host_faults: false,
         has_store_troubles: false,
         is_idle: true,
+        calm_since_ms: 0,
         cluster_backup: None,
     }));
     operator.set_up();
@@ -99,6 +107,12 @@ impl Operator<'_> {
             Action::Night => {
                 self.let_guests_write(random);
                 self.jump_to_next_night();
+            }
+            Action::Hours => {
+                self.let_guests_write(random);
+                let hours = 1 + random.below(20);
+                self.jump(hours * HOUR_MS);
+                trace::remark(&format!("{hours} hours have passed"));
             }
             Action::Heal => self.heal(),
             Action::Command(command) => self.run_command(command, random)?,
@@ -125,16 +139,31 @@ impl Operator<'_> {
 
     /// The disks are those of stopped VMs, so no backup may be reading them.
     fn let_guests_write(&mut self, random: &mut Random) {
-        if self.is_idle && !self.has_host_faults {
+        if !self.has_host_faults && (self.is_idle || self.has_no_running_backup()) {
             self.oracle.guests.write(random);
         }
     }
 
-    fn jump_to_next_night(&mut self) {
-        self.world.jump(
-            DAY_MS - (now_ms() + DAY_MS - BACKUPS_MS) % DAY_MS,
-            self.cluster.coordinators,
+    fn has_no_running_backup(&mut self) -> bool {
+        let running = ask!(
+            self,
+            list_jobs,
+            ListJobsRequest {
+                page_size: 1,
+                kind: JobKind::Backup.word().into(),
+                state: JobState::Running.word().into()
+            }
         );
+        running.is_ok_and(|running| running.jobs.is_empty())
+    }
+
+    fn jump(&mut self, ms: u64) {
+        self.world.jump(ms, self.cluster.coordinators);
+        self.calm_since_ms = now_ms();
+    }
+
+    fn jump_to_next_night(&mut self) {
+        self.jump(DAY_MS - (now_ms() + DAY_MS - BACKUPS_MS) % DAY_MS);
         trace::remark("the night's backups are due");
     }
 
@@ -159,56 +188,8 @@ impl Operator<'_> {
         self.check()?;
         if self.is_idle && !self.has_faults() {
             self.oracle.racing_since_ms = None;
-        }
-        Ok(())
-    }
-
-    /// Has the oracle check the points. While no coordinator answers, it cannot know which points are kept.
-    fn check(&mut self) -> Result<bool, Failure> {
-        let Ok(listed) = ask!(self, list_points, ListPointsRequest { page_size: 1000 }) else {
-            return Ok(false);
-        };
-        self.oracle.note_listing(&listed.points);
-        self.oracle.check_points()?;
-        self.oracle.check_listing()?;
-        if self.is_idle
-            && self.oracle.vaults[MAIN].urls.len() > 1
-            && let Some(vault) = self.vault()
-        {
-            for point in listed
-                .points
-                .iter()
-                .filter(|point| point.vault == MAIN && !point.harmed)
-            {
-                for store in vault
-                    .stores
-                    .iter()
-                    .filter(|store| point.whole_in.contains(&store.number))
-                {
-                    self.oracle.check_replica(point.id.parse().unwrap(), &store.url)?;
-                }
-            }
-        }
-        Ok(true)
-    }
-
-    /// Has the oracle restore the newest point of each item that is called safe. `only` narrows that to one point.
-    fn check_safe_items(&mut self, only: Option<&str>) -> Result<(), Failure> {
-        for name in ITEMS {
-            let Ok(item) = ask!(
-                self,
-                get_item,
-                GetItemRequest {
-                    name: name.into(),
-                    vault: MAIN.into()
-                }
-            ) else {
-                continue;
-            };
-            let is_meant = only.is_none_or(|point| point == item.newest_point);
-            if is_meant && item.state() == Some(ItemState::Ok) && self.check()? {
-                self.oracle.check_safe(item.newest_point.parse().unwrap())?;
-            }
+            self.oracle.note_calm(self.calm_since_ms);
+            self.check_items_with_known_damage()?;
         }
         Ok(())
     }

@@ -11,8 +11,11 @@ use crate::oracle::{MAIN, Vault};
 use crate::story::Disaster;
 use crate::trace;
 use crate::verdict::Failure;
+use crate::world::system::now_ms;
 
 const ARCHIVE: &str = "archive";
+/// Items move to this vault and back. It has no faults.
+pub(super) const SECOND: &str = "second";
 const POLICY: &str = "nightly";
 const SCHEDULE: &str = "daily 02:00";
 const COPY_RETENTION: &str = "last 2";
@@ -27,6 +30,9 @@ impl Operator<'_> {
         }
         if self.story.has_backup_copies {
             self.create_vault(ARCHIVE);
+        }
+        if self.story.has_second_vault {
+            self.create_vault(SECOND);
         }
         self.protect_items();
     }
@@ -103,10 +109,13 @@ impl Operator<'_> {
             }
         ));
         for name in ITEMS {
-            trace::command(&format!("item protect {name} {name}.raw --policy {POLICY}"));
+            let vault = self.oracle.homes[name];
+            trace::command(&format!(
+                "item protect {name} {name}.raw --vault {vault} --policy {POLICY}"
+            ));
             let spec = Some(v1::ItemSpec {
                 name: name.into(),
-                vault: MAIN.into(),
+                vault: vault.into(),
                 policy: POLICY.into(),
                 disks: vec![v1::AdminDisk {
                     name: String::from("vda"),
@@ -132,7 +141,7 @@ impl Operator<'_> {
             return Ok(());
         }
         self.settle()?;
-        self.world.jump(CATALOGUE_MS, self.cluster.coordinators);
+        self.jump(CATALOGUE_MS);
         self.settle()?;
         let Some(vault) = self.vault().filter(|vault| self.can_be_taken_over(vault)) else {
             return Ok(());
@@ -153,6 +162,11 @@ impl Operator<'_> {
         for host in self.cluster.hosts() {
             self.world.crash(host);
         }
+        if self.has_store_troubles {
+            self.oracle.excuse_uncatalogued(&vault.url);
+        }
+        self.oracle.forget_damage_known_since(self.calm_since_ms);
+        self.calm_since_ms = now_ms();
         self.made += 1;
         let folder = self.folder.join(format!("cluster-{}", self.made));
         match self.cluster_backup.take().filter(|_| disaster == Disaster::Recover) {

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use tresor_storage::backend::{Backend, BackendError, ListedObject, OpenStore};
 use tresor_storage::keys::{Key, KeyError, Unlock};
 use tresor_storage::vault::VaultReader;
-use tresor_tests::disk::MemorySink;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::control::manifests;
@@ -21,8 +20,9 @@ use tresor_worker::home::{HomeError, UnlockSource};
 use tresor_worker::restore::{self, MERGE_GAP_LOCAL, RestoreRequest};
 use zeroize::Zeroizing;
 
+use super::sink::MemorySink;
 use crate::world::paused_runtime;
-use crate::world::store::{Damage, Object, Stores};
+use crate::world::store::{Contents, Damage, Object};
 
 /// How a view treats the injected damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,25 +33,33 @@ pub(crate) enum Reading {
     Lenient,
     /// As `Lenient`, without the damage that the product could not know at this time.
     WithoutUnknownDamage { at_ms: u64 },
+    /// The same for a backup, which must also notice a rollback.
+    WithoutUnnoticeableDamage { at_ms: u64 },
     /// As `Lenient`, without the damage that was injected since this time.
     WithoutRecentDamage { since_ms: u64 },
 }
 
 impl Reading {
+    /// As `Lenient`, without any injected damage.
+    pub(crate) const WITHOUT_DAMAGE: Self = Self::WithoutRecentDamage { since_ms: 0 };
+
     fn undoes(self, damage: &Damage) -> bool {
         match self {
             Self::Strict | Self::Lenient => false,
             Self::WithoutUnknownDamage { at_ms } => damage.known_ms.is_none_or(|known_ms| known_ms > at_ms),
+            Self::WithoutUnnoticeableDamage { at_ms } => {
+                let is_witnessed = damage.is_witnessed && damage.injected_ms <= at_ms;
+                !is_witnessed && Self::WithoutUnknownDamage { at_ms }.undoes(damage)
+            }
             Self::WithoutRecentDamage { since_ms } => damage.injected_ms >= since_ms,
         }
     }
 }
 
-/// Some stores of a vault as one read-only store.
+/// The contents of some stores of a vault, as one read-only store.
 #[derive(Clone)]
 pub(crate) struct View {
-    stores: Stores,
-    urls: Vec<String>,
+    stores: Arc<[Contents]>,
     kit: Key,
     reading: Reading,
     /// The names that were asked for.
@@ -59,10 +67,9 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) fn new(stores: &Stores, urls: &[String], kit: &Key, reading: Reading) -> Self {
+    pub(crate) fn new(stores: Vec<Contents>, kit: &Key, reading: Reading) -> Self {
         Self {
-            stores: stores.clone(),
-            urls: urls.to_vec(),
+            stores: stores.into(),
             kit: kit.clone(),
             reading,
             read: Arc::default(),
@@ -74,7 +81,13 @@ impl View {
     }
 
     async fn open_vault(&self) -> Result<OpenVault, HomeError> {
-        Box::pin(open_for_reading(None, VaultSelector::Url(&self.urls[0]), self, self)).await
+        Box::pin(open_for_reading(
+            None,
+            VaultSelector::Url("s3://oracle/vault"),
+            self,
+            self,
+        ))
+        .await
     }
 
     /// The contents of the only disk of the point with this manifest.
@@ -87,7 +100,7 @@ impl View {
                 _ => open.reader,
             };
             let disk = &manifest.disks[0];
-            let sink = MemorySink::new(disk.root.size);
+            let sink = Arc::new(MemorySink::new(disk.root.size));
             let request = RestoreRequest {
                 disk: disk.name.clone(),
                 root: disk.root,
@@ -116,11 +129,9 @@ impl View {
     }
 
     fn object(&self, name: &str) -> Option<Object> {
-        let mut buckets = self.stores.lock();
         let mut damaged: Option<Object> = None;
-        for url in &self.urls {
-            let bucket = buckets.bucket(url);
-            match (bucket.objects.get(name), bucket.damage.get(name)) {
+        for store in &*self.stores {
+            match (store.objects.get(name), store.damage.get(name)) {
                 (Some(object), None) => return Some(object.clone()),
                 (_, Some(damage)) if self.reading.undoes(damage) => {
                     return Some(Object::intact(damage.original.clone()));
@@ -163,10 +174,8 @@ impl Backend for View {
 
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
         let mut names = BTreeSet::new();
-        for url in &self.urls {
-            let mut buckets = self.stores.lock();
-            let bucket = buckets.bucket(url);
-            let all = bucket.objects.keys().chain(bucket.damage.keys());
+        for store in &*self.stores {
+            let all = store.objects.keys().chain(store.damage.keys());
             names.extend(all.filter(|name| name.starts_with(prefix)).cloned());
         }
         let listed = names.into_iter().filter_map(|name| {

@@ -3,6 +3,8 @@
 //! Each host has a tokio runtime with a paused clock. A step runs the hosts in turn until the next bytes arrive.
 //! A crash drops the runtime, and a paused host misses its turns.
 
+mod client;
+mod history;
 pub(crate) mod network;
 pub(crate) mod store;
 pub(crate) mod system;
@@ -41,13 +43,13 @@ struct Host {
 
 impl World {
     /// Turns this process into a simulation.
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, has_versioned_stores: bool) -> Self {
         system::begin(seed);
         let network = Network::new(seed);
         tresor_runtime::simulation::begin(Box::new(network.clone()));
         Self {
             network,
-            stores: Stores::new(seed),
+            stores: Stores::new(seed, has_versioned_stores),
             hosts: BTreeMap::new(),
         }
     }

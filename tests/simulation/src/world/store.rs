@@ -3,25 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream::{self, BoxStream};
-use tresor_storage::backend::{Backend, BackendError, ListedObject, OpenStore};
+use tresor_storage::backend::{BackendError, Version};
 use tresor_storage::vault::names;
 use tresor_testkit::random::Random;
 use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::lock::LockPolicy;
 
+use super::history::History;
 use super::system::now_ms;
 use crate::trace;
 
-const LATENCY_MS: u64 = 30;
 /// Each catalogue and manifest is longer.
 const REPEATABLE_BYTES: usize = 128;
-/// A late write lands within this time.
-const LATE_MS: u64 = 20_000;
 
 /// Clones share the buckets.
 #[derive(Clone)]
@@ -35,20 +30,41 @@ pub(crate) struct Buckets {
     pub(crate) generation: u64,
     /// The generation in which an object of this name has last changed.
     pub(crate) changed: BTreeMap<String, u64>,
-    late_writes: Vec<LateWrite>,
-    random: Random,
+    /// The manifests that were written since the oracle has last taken them.
+    pub(crate) publications: Vec<Publication>,
+    pub(super) are_versioned: bool,
+    pub(super) late_writes: Vec<LateWrite>,
+    pub(super) random: Random,
 }
 
 #[derive(Default)]
 pub(crate) struct Bucket {
-    pub(crate) objects: BTreeMap<String, Object>,
-    /// The injected damage that the product has neither repaired nor deleted.
-    pub(crate) damage: BTreeMap<String, Damage>,
+    pub(crate) contents: Contents,
+    /// Only the clients of versioned buckets see it.
+    pub(crate) history: History,
     pub(crate) troubles: Vec<Trouble>,
+    /// Each begins with the next put into its folder, and so in the middle of a job.
+    pub(crate) waiting_troubles: Vec<(&'static str, Trouble)>,
+    /// When it has got its newest catalogue.
+    pub(crate) catalogue_ms: u64,
     /// What a rollback returns to.
     pub(crate) snapshot: Option<BTreeMap<String, Object>>,
     /// The objects that have had their wrong answer.
-    denied: BTreeSet<String>,
+    pub(super) denied: BTreeSet<String>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Contents {
+    pub(crate) objects: BTreeMap<String, Object>,
+    /// The injected damage that the product has neither repaired nor deleted.
+    pub(crate) damage: BTreeMap<String, Damage>,
+}
+
+/// What a store had at the moment when it got a point's manifest.
+pub(crate) struct Publication {
+    pub(crate) url: String,
+    pub(crate) point: PointId,
+    pub(crate) contents: Contents,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -58,11 +74,16 @@ pub(crate) struct Object {
     pub(crate) bad_sector: Option<Range<u64>>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Damage {
     pub(crate) original: Bytes,
     pub(crate) injected_ms: u64,
+    /// When a job has last read the whole damaged pack, or has failed on its bad sector.
+    pub(crate) met_ms: Option<u64>,
     /// Since when the product must know of it.
     pub(crate) known_ms: Option<u64>,
+    /// A rollback has taken it together with the newest point, so each later backup must notice it.
+    pub(crate) is_witnessed: bool,
 }
 
 /// A fault that ends without a trace in the objects.
@@ -70,7 +91,7 @@ pub(crate) struct Damage {
 pub(crate) enum Trouble {
     Outage,
     Slow,
-    /// It takes this many bytes in all.
+    /// It takes this many further bytes. Once the trouble has begun, the number is the store's whole size.
     Full(usize),
     /// Some writes and deletions take effect, but their answers are lost.
     LostAnswers,
@@ -82,11 +103,12 @@ pub(crate) enum Trouble {
     WrongAnswers,
 }
 
-struct LateWrite {
-    due_ms: u64,
-    url: String,
-    name: String,
-    bytes: Bytes,
+pub(super) struct LateWrite {
+    pub(super) due_ms: u64,
+    pub(super) url: String,
+    pub(super) name: String,
+    pub(super) bytes: Bytes,
+    pub(super) lock: Option<LockPolicy>,
 }
 
 impl Object {
@@ -97,11 +119,15 @@ impl Object {
         }
     }
 
+    fn has_bad_sector_in(&self, range: &Range<u64>) -> bool {
+        (self.bad_sector.as_ref()).is_some_and(|bad| bad.start < range.end && range.start < bad.end)
+    }
+
     pub(crate) fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
         if range.end > self.bytes.len() as u64 {
             return Err(BackendError::Range(name.into(), range.end));
         }
-        if (self.bad_sector.as_ref()).is_some_and(|bad| bad.start < range.end && range.start < bad.end) {
+        if self.has_bad_sector_in(&range) {
             return Err(BackendError::Unreadable(name.into(), "input/output error".into()));
         }
         Ok(self.bytes.slice(range.start as usize..range.end as usize))
@@ -117,17 +143,46 @@ impl Object {
 
 impl Bucket {
     pub(crate) fn pack_count(&self) -> usize {
-        self.objects
+        self.contents
+            .objects
             .keys()
             .filter(|name| name.starts_with(names::PACKS))
             .count()
     }
 
     pub(crate) fn used_bytes(&self) -> usize {
-        let objects = self.objects.iter();
+        let objects = self.contents.objects.iter();
         objects
             .map(|(name, object)| repeatable_length(name, &object.bytes))
             .sum()
+    }
+
+    pub(crate) fn begin_trouble(&mut self, trouble: Trouble) {
+        self.troubles.push(match trouble {
+            Trouble::Full(room) => Trouble::Full(self.used_bytes() + room),
+            other => other,
+        });
+    }
+
+    /// Begins the troubles that wait for a put of this name.
+    pub(super) fn begin_troubles_at(&mut self, name: &str) {
+        let due = self
+            .waiting_troubles
+            .extract_if(.., |(folder, _)| name.starts_with(*folder));
+        for (_, trouble) in Vec::from_iter(due) {
+            self.begin_trouble(trouble);
+        }
+    }
+
+    /// Only the reader of a whole object is sure to check all that it gets. The reader of a `range` meets only a bad sector.
+    pub(super) fn note_read(&mut self, name: &str, range: Option<&Range<u64>>) {
+        let Contents { objects, damage } = &mut self.contents;
+        if let (Some(object), Some(damage)) = (objects.get(name), damage.get_mut(name))
+            && name.starts_with(names::PACKS)
+            && range.is_none_or(|range| object.has_bad_sector_in(range))
+        {
+            damage.met_ms = Some(now_ms());
+        }
     }
 }
 
@@ -146,35 +201,62 @@ impl Buckets {
 
     /// Replaces or removes an object behind the product's back.
     pub(crate) fn damage(&mut self, url: &str, name: &str, object: Option<Object>) {
+        self.bucket(url).history.damage(name, object.clone());
         if let Some(before) = self.set(url, name, object) {
-            let damage = self.bucket(url).damage.entry(name.to_owned()).or_insert(Damage {
-                original: before.bytes,
-                injected_ms: 0,
+            let damage = &mut self.bucket(url).contents.damage;
+            let original = damage.remove(name).map_or(before.bytes, |earlier| earlier.original);
+            let new = Damage {
+                original,
+                injected_ms: now_ms(),
+                met_ms: None,
                 known_ms: None,
-            });
-            (damage.injected_ms, damage.known_ms) = (now_ms(), None);
+                is_witnessed: false,
+            };
+            damage.insert(name.to_owned(), new);
         }
     }
 
-    fn write(&mut self, url: &str, name: &str, bytes: Option<Bytes>) {
+    pub(super) fn put(&mut self, url: &str, name: &str, bytes: Bytes, lock: Option<LockPolicy>) {
         if let Some((_, point)) = names::parse_point(name) {
             self.manifests_ms.entry(point).or_insert_with(now_ms);
         }
-        let damage = &mut self.bucket(url).damage;
-        // A copy of damaged bytes is no repair.
-        if bytes
-            .as_ref()
-            .is_none_or(|bytes| damage.get(name).is_some_and(|known| known.original == bytes))
-        {
-            damage.remove(name);
+        let bucket = self.bucket(url);
+        if name.starts_with(names::CATALOGUE) {
+            bucket.catalogue_ms = now_ms();
         }
-        self.set(url, name, bytes.map(Object::intact));
+        // A copy of damaged bytes is no repair.
+        (bucket.contents.damage).retain(|damaged, damage| damaged != name || damage.original != bytes);
+        let object = Object::intact(bytes);
+        bucket.history.add(name, Some(object.clone()), lock);
+        self.set(url, name, Some(object));
+    }
+
+    pub(super) fn note_publication(&mut self, url: &str, name: &str) {
+        if let Some((_, point)) = names::parse_point(name) {
+            let (url, contents) = (url.to_owned(), self.bucket(url).contents.clone());
+            self.publications.push(Publication { url, point, contents });
+        }
+    }
+
+    pub(super) fn delete(&mut self, url: &str, name: &str) {
+        let bucket = self.bucket(url);
+        bucket.contents.damage.remove(name);
+        bucket.history.add(name, None, None);
+        self.set(url, name, None);
+    }
+
+    pub(super) fn delete_version(&mut self, url: &str, version: &Version) -> Result<(), BackendError> {
+        let history = &mut self.bucket(url).history;
+        history.delete(version)?;
+        let current = history.current(&version.name);
+        self.set(url, &version.name, current);
+        Ok(())
     }
 
     fn set(&mut self, url: &str, name: &str, object: Option<Object>) -> Option<Object> {
         self.generation += 1;
         self.changed.insert(name.to_owned(), self.generation);
-        let objects = &mut self.bucket(url).objects;
+        let objects = &mut self.bucket(url).contents.objects;
         match object {
             Some(object) => objects.insert(name.to_owned(), object),
             None => objects.remove(name),
@@ -182,18 +264,20 @@ impl Buckets {
     }
 
     /// Whether a store has a trouble, and it strikes this request.
-    fn strikes(&mut self, url: &str, trouble: Trouble) -> bool {
+    pub(super) fn strikes(&mut self, url: &str, trouble: Trouble) -> bool {
         self.bucket(url).troubles.contains(&trouble) && self.random.one_in(5)
     }
 }
 
 impl Stores {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, are_versioned: bool) -> Self {
         Self(Arc::new(Mutex::new(Buckets {
             by_url: BTreeMap::new(),
             manifests_ms: BTreeMap::new(),
             generation: 0,
             changed: BTreeMap::new(),
+            publications: Vec::new(),
+            are_versioned,
             late_writes: Vec::new(),
             random: Random::seeded(seed),
         })))
@@ -206,154 +290,14 @@ impl Stores {
     pub(super) fn land_late_writes(&self) {
         let mut buckets = self.lock();
         let due = Vec::from_iter(buckets.late_writes.extract_if(.., |write| write.due_ms <= now_ms()));
-        for LateWrite { url, name, bytes, .. } in due {
-            if !buckets.bucket(&url).objects.contains_key(&name) {
+        for LateWrite {
+            url, name, bytes, lock, ..
+        } in due
+        {
+            if !buckets.bucket(&url).contents.objects.contains_key(&name) {
                 trace::event(format_args!("{url} late put {name}"));
-                buckets.write(&url, &name, Some(bytes));
+                buckets.put(&url, &name, bytes, lock);
             }
-        }
-    }
-}
-
-impl tresor_worker::home::Stores for Stores {
-    fn open(&self, url: &str, _: bool) -> Result<OpenStore, BackendError> {
-        let client = Client {
-            stores: self.clone(),
-            url: url.to_owned(),
-        };
-        Ok(OpenStore::simulated(url, move |_| client.clone(), None))
-    }
-}
-
-/// A worker's access to one bucket.
-#[derive(Clone)]
-struct Client {
-    stores: Stores,
-    url: String,
-}
-
-fn unavailable(verb: &'static str, name: &str) -> BackendError {
-    BackendError::Unavailable(verb, name.into(), "no answer".into())
-}
-
-impl Client {
-    /// Waits until a request reaches the bucket.
-    async fn send(&self, verb: &'static str, name: &str) -> Result<(), BackendError> {
-        let latency_ms = {
-            let mut buckets = self.stores.lock();
-            let is_slow = buckets.bucket(&self.url).troubles.contains(&Trouble::Slow);
-            1 + buckets.random.below(LATENCY_MS * if is_slow { 50 } else { 1 })
-        };
-        tokio::time::sleep(Duration::from_millis(latency_ms)).await;
-        trace::event(format_args!("{} {verb} {name}", self.url));
-        match self.stores.lock().bucket(&self.url).troubles.contains(&Trouble::Outage) {
-            true => Err(unavailable(verb, name)),
-            false => Ok(()),
-        }
-    }
-
-    async fn get(&self, verb: &'static str, name: &str) -> Result<Object, BackendError> {
-        self.send(verb, name).await?;
-        let mut buckets = self.stores.lock();
-        let strikes = buckets.strikes(&self.url, Trouble::WrongAnswers);
-        let bucket = buckets.bucket(&self.url);
-        // Each object gets one wrong answer at most. Repeated ones would be a loss.
-        let is_denied = strikes && bucket.denied.insert(name.to_owned());
-        let object = bucket.objects.get(name).filter(|_| !is_denied);
-        object.cloned().ok_or_else(|| BackendError::NotFound(name.into()))
-    }
-
-    async fn put(&self, name: &str, buffers: &[Bytes], may_replace: bool) -> Result<(), BackendError> {
-        self.send("put", name).await?;
-        let (mut buckets, bytes) = (self.stores.lock(), Bytes::from(buffers.concat()));
-        let bucket = buckets.bucket(&self.url);
-        if !may_replace && bucket.objects.contains_key(name) {
-            return Err(BackendError::Exists(name.into()));
-        }
-        let is_too_small = |trouble: &Trouble| match trouble {
-            Trouble::Full(size) => bucket.used_bytes() + repeatable_length(name, &bytes) > *size,
-            _ => false,
-        };
-        if bucket.troubles.iter().any(is_too_small) {
-            return Err(BackendError::Full("put", name.into(), "no space left".into()));
-        }
-        if buckets.strikes(&self.url, Trouble::LateWrites) {
-            let due_ms = now_ms() + buckets.random.below(LATE_MS);
-            let (url, name) = (self.url.clone(), name.to_owned());
-            let error = unavailable("put", &name);
-            buckets.late_writes.push(LateWrite {
-                due_ms,
-                url,
-                name,
-                bytes,
-            });
-            return Err(error);
-        }
-        buckets.write(&self.url, name, Some(bytes));
-        match buckets.strikes(&self.url, Trouble::LostAnswers) {
-            true => Err(unavailable("put", name)),
-            false => Ok(()),
-        }
-    }
-
-    async fn listing(&self, prefix: &str) -> Result<Vec<ListedObject>, BackendError> {
-        self.send("list", prefix).await?;
-        let mut buckets = self.stores.lock();
-        let bucket = buckets.bucket(&self.url);
-        let inside = bucket.objects.range(prefix.to_owned()..);
-        let inside = inside.take_while(|(name, _)| name.starts_with(prefix));
-        let mut listed = Vec::from_iter(inside.map(|(name, object)| ListedObject {
-            name: name.clone(),
-            length: object.bytes.len() as u64,
-        }));
-        let is_short = |trouble: &Trouble| matches!(trouble, Trouble::ShortListings(folder) if *folder == prefix);
-        if bucket.troubles.iter().any(is_short) {
-            listed.pop();
-        }
-        Ok(listed)
-    }
-}
-
-#[async_trait]
-impl Backend for Client {
-    async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        self.put(name, buffers, false).await
-    }
-
-    async fn overwrite(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
-        self.put(name, buffers, true).await
-    }
-
-    async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
-        self.get("get", name).await?.read_all(name, max)
-    }
-
-    async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
-        self.get("get", name).await?.read(name, range)
-    }
-
-    async fn length(&self, name: &str) -> Result<u64, BackendError> {
-        Ok(self.get("head", name).await?.bytes.len() as u64)
-    }
-
-    fn list(&self, prefix: &str) -> BoxStream<'_, Result<ListedObject, BackendError>> {
-        let prefix = prefix.to_owned();
-        let listing = async move {
-            stream::iter(match self.listing(&prefix).await {
-                Ok(listed) => listed.into_iter().map(Ok).collect(),
-                Err(error) => vec![Err(error)],
-            })
-        };
-        stream::once(listing).flatten().boxed()
-    }
-
-    async fn delete(&self, name: &str) -> Result<(), BackendError> {
-        self.send("delete", name).await?;
-        let mut buckets = self.stores.lock();
-        buckets.write(&self.url, name, None);
-        match buckets.strikes(&self.url, Trouble::LostAnswers) {
-            true => Err(unavailable("delete", name)),
-            false => Ok(()),
         }
     }
 }
