@@ -145,6 +145,15 @@ impl Error {
         matches!(self.kind(), Kind::Missing | Kind::Corrupt)
     }
 
+    /// Whether the store's disk cannot read some of the bytes that were asked for.
+    pub(crate) fn is_bad_sector(&self) -> bool {
+        match self {
+            Self::Backend(BackendError::Unreadable(..)) => true,
+            Self::While(_, source) => source.is_bad_sector(),
+            _ => false,
+        }
+    }
+
     /// Whether an unreachable store may have the data that the others lack, or an unreachable index may know its location.
     pub fn is_unseen(&self) -> bool {
         match self {

@@ -50,11 +50,15 @@ impl DamageReports {
                 read => return read,
             };
             if has_failed {
-                self.found().packs.extend(holds(Rule::Report).then_some(site));
+                self.add(site);
                 return Err(error);
             }
             has_failed = true;
         }
+    }
+
+    pub(crate) fn add(&self, site: PackDamage) {
+        self.found().packs.extend(holds(Rule::Report).then_some(site));
     }
 
     pub(crate) fn add_all(&self, other: &Self) {

@@ -32,6 +32,8 @@ pub struct Vault {
     damage: DamageReports,
     /// The number under which readers of a single store report its damage. `None`: they report nothing.
     store: Option<u16>,
+    /// The store that a verify reads alone.
+    verified_store: Option<u16>,
     /// The first data loss that a caller met and worked around.
     loss: Arc<Mutex<Option<String>>>,
 }
@@ -58,6 +60,7 @@ impl Vault {
             copies: None,
             damage: DamageReports::default(),
             store: Some(0),
+            verified_store: None,
             loss: Arc::default(),
         }
     }
@@ -95,6 +98,7 @@ impl Vault {
             copies: None,
             damage: self.damage.clone(),
             store,
+            verified_store: None,
             loss: Arc::clone(&self.loss),
         }
     }
@@ -104,6 +108,7 @@ impl Vault {
         match self.store {
             Some(_) => Arc::new(Self {
                 store: None,
+                verified_store: self.store,
                 ..self.in_store(Arc::clone(&self.backend))
             }),
             None => self,
@@ -153,6 +158,14 @@ impl Vault {
             Ok(finished(check.await).ok_or(super::VaultError::Stopped)??)
         };
         self.read_sound((pack, None), PACK_MAX as u64, read).await
+    }
+
+    /// Collects a bad sector that a verify has met beside the frame that it wanted. Other readers have reported it by their read.
+    pub(super) fn note_skipped_bad_sector(&self, pack: PackId, frame: u32) {
+        if let Some(store) = self.verified_store {
+            let frame = Some(frame);
+            self.damage.add(PackDamage { store, pack, frame });
+        }
     }
 
     /// Records an error that the caller works around, if it means that the store has lost data.

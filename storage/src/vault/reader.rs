@@ -15,7 +15,7 @@ use tresor_vocabulary::failure::Kind;
 use super::cache::Cache;
 use super::context::Vault;
 use super::duplicates::{Duplicates, is_of_object};
-use crate::backend::Backend;
+use crate::backend::{Backend, BackendError};
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, READ_REQUEST_MAX, RECIPE_NODE_MAX};
 use crate::buffers::Pool;
 use crate::error::{Error, ErrorContext, FormatError, Result};
@@ -126,7 +126,34 @@ impl VaultReader {
 
     /// Reads a byte range of a pack, with the pack's keys. If the keys are not cached and the range starts near the header, one request gets both.
     pub async fn part(&self, pack: PackId, part: Range<u64>) -> Result<(Arc<PackKeys>, Bytes)> {
-        self.part_in(self.vault.backend.as_ref(), pack, part).await
+        let read = self.part_in(self.vault.backend.as_ref(), pack, part.clone()).await;
+        if read.as_ref().is_err_and(Error::is_bad_sector) {
+            self.report_bad_frames(pack, part).await;
+        }
+        read
+    }
+
+    /// Reads each frame in a range alone, which reports the damaged ones. A long read may meet a bad sector in data that it only skips.
+    fn report_bad_frames(&self, pack: PackId, range: Range<u64>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // These reads report their own damage, and the caller's read fails or succeeds by itself.
+            let Ok((_, (_, footer, _))) = try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await else {
+                return;
+            };
+            for frame in footer.frames {
+                let at = Location {
+                    pack,
+                    frame_offset: frame.offset,
+                    frame_length: frame.length,
+                    place: 0,
+                };
+                if range.contains(&u64::from(frame.offset))
+                    && self.check_frame(at).await.is_err_and(|error| error.is_bad_sector())
+                {
+                    self.vault.note_skipped_bad_sector(pack, frame.offset);
+                }
+            }
+        })
     }
 
     async fn part_in(&self, backend: &dyn Backend, pack: PackId, part: Range<u64>) -> Result<(Arc<PackKeys>, Bytes)> {
@@ -140,7 +167,15 @@ impl VaultReader {
             return Ok((keys, backend.read_range(&name, part).await.doing(doing)?));
         }
         // No other caller waits on this read. If this store does not answer, the next one is asked for the same range.
-        let bytes = backend.read_range(&name, 0..part.end).await.doing(doing)?;
+        let bytes = match backend.read_range(&name, 0..part.end).await {
+            // The bad sector may lie before the range.
+            Err(BackendError::Unreadable(..)) => {
+                let keys = self.pack_keys(pack).await?;
+                self.report_bad_frames(pack, 0..part.start).await;
+                return Ok((keys, backend.read_range(&name, part).await.doing(doing)?));
+            }
+            read => read.doing(doing)?,
+        };
         let keys = PackKeys::from_header(&vault.keyring, vault.id, pack, &bytes).doing(doing)?;
         let fetched = || ready(Ok::<_, Error>(Arc::new(keys)));
         let keys = self.keys.get(pack, |_| 1, fetched).await?;

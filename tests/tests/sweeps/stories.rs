@@ -516,6 +516,33 @@ fn a_list_that_is_damaged_before_its_packs_go_stops_only_this_cycle() {
 }
 
 #[test]
+fn a_damaged_record_of_moves_stops_only_this_cycle() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let stage = &cluster.ground.stage;
+        make_small_packs(&cluster).await;
+        let small = stage.packs();
+        cluster.frees_space(MOVING).await;
+        cluster.begins_cycle(MOVING).unwrap();
+        while cluster.due() != Due::Parts(vec![SweepPart::Delete]) {
+            cluster.does_next().await.unwrap();
+        }
+        for name in stage.names(names::CYCLES) {
+            stage.memory.replace(&name, "damaged");
+        }
+        cluster.ends_cycle().await;
+        let left = || stage.packs().keys().filter(|pack| small.contains_key(*pack)).count();
+        assert_eq!(left(), small.len(), "nobody knows where their data went");
+        assert_eq!(cluster.loses().await, None);
+        for _ in 0..3 {
+            cluster.frees_space(MOVING).await;
+        }
+        assert_eq!(left(), 0);
+        assert_eq!(cluster.loses().await, None);
+    }));
+}
+
+#[test]
 fn the_index_helps_where_an_object_in_moved_is_damaged() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::vault::{Vault, names};
-use tresor_worker_pipeline::damage::of_harm;
+use tresor_worker_pipeline::damage::{is_in, of_harm};
 
 use super::calls::{CallRetryPolicy, repeat};
 use super::job::Job;
@@ -43,11 +43,13 @@ pub(super) async fn send_of(job: &Job, lease: &LeaseVault, vault: &Vault) {
     if job.integrity().is_some()
         && let Ok(missing) = timeout(CONFIRMATION_MAX, Box::pin(vault.missing_packs())).await
     {
-        findings.extend(
-            missing
-                .into_iter()
-                .map(|(number, pack)| (number, Finding::Lacks(names::pack(pack)))),
-        );
+        // No copy job brings a pack that is damaged everywhere. The verify after each report would ask for this job again.
+        let is_known = |number: u16, pack| {
+            let mut stores = lease.stores.iter();
+            is_in(&lease.damage, pack) || stores.any(|store| store.number == number && is_in(&store.damage, pack))
+        };
+        let unknown = missing.into_iter().filter(|(number, pack)| !is_known(*number, *pack));
+        findings.extend(unknown.map(|(number, pack)| (number, Finding::Lacks(names::pack(pack)))));
     }
     for (number, finding) in findings {
         if let Some(store) = lease.stores.iter().find(|store| store.number == number) {

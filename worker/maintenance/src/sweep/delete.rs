@@ -17,6 +17,8 @@ use tresor_storage::index::checkpoint::prune;
 use tresor_storage::index::slot::GROUPS;
 use tresor_storage::sweep::{List, PackStatus, read_names};
 use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
@@ -75,10 +77,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         if is_there(engine.vault.backend.as_ref(), &names::list(id)).await? {
             delete_damaged_list(engine, id).await?;
         }
-        return Ok(SweepJobResult {
-            freed: Some(DeletionTotals::default()),
-            ..SweepJobResult::default()
-        });
+        return Ok(nothing_freed());
     };
     if list.id != id {
         delete_damaged_list(engine, id).await?;
@@ -91,7 +90,18 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         papers: &engine.vault,
         writer: writer_of(engine.session),
     };
-    let unneeded = lead_on(&main.here, &leading, &list, (&names, &gone)).await?;
+    let unneeded = match lead_on(&main.here, &leading, &list, (&names, &gone)).await {
+        // A retry would meet the same loss for ever. The list is as useless as a damaged one, and the next run moves the data again.
+        Err(error) if is_loss(&error) && !is_in_replica(engine, list.id).await? => {
+            tracing::warn!(
+                error = chain(&error),
+                "the redirects of a pack list are lost, so this run frees nothing"
+            );
+            delete_damaged_list(engine, list.id).await?;
+            return Ok(nothing_freed());
+        }
+        written => written?,
+    };
     engine.port.put_catalogue(id).await?;
     let points = give_up(&main, &list).await?;
     let deleted = main.prove(Some(&list), &gone).await?.delete(&main).await?;
@@ -121,6 +131,30 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         }),
         ..SweepJobResult::default()
     })
+}
+
+fn nothing_freed() -> SweepJobResult {
+    SweepJobResult {
+        freed: Some(DeletionTotals::default()),
+        ..SweepJobResult::default()
+    }
+}
+
+fn is_loss(error: &WorkerError) -> bool {
+    matches!(error.kind(), Kind::Missing | Kind::Corrupt)
+}
+
+/// ◆ A replica that has a list may have deleted its gone packs. That list must stay, or the next run would free the moved data there, too.
+async fn is_in_replica(engine: &SweepEngine, id: ListId) -> Result<bool, WorkerError> {
+    let Some(copies) = engine.vault.copies() else {
+        return Ok(false);
+    };
+    for member in copies.members() {
+        if member.number != copies.main().number && is_there(member.backend.as_ref(), &names::list(id)).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// ◆ Deletes a list that could not be read. If a later read succeeded, its packs would count as gone without any redirect to their moved pieces.

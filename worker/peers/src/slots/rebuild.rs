@@ -7,17 +7,17 @@ use tokio::time::Instant;
 use tresor_proto::damage::Damage;
 use tresor_storage::ids::Location;
 use tresor_storage::index::ChunkIndex as _;
-use tresor_storage::index::rebuild::PackList;
+use tresor_storage::index::rebuild::{Finding, Loss, PackList};
 use tresor_storage::index::rebuild::slots::{SlotReport, rebuild_slots};
 use tresor_storage::index::rocks::SlotRebuild;
-use tresor_storage::vault::Vault;
+use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
-use tresor_worker_pipeline::damage::frame_of;
+use tresor_worker_pipeline::damage::{frame_of, is_in};
 use tresor_worker_pipeline::error::cause;
 use tresor_worker_pipeline::index;
 
-use super::keeper::AGAIN;
+use super::keeper::{AGAIN, VaultSource};
 use super::lists::Lists;
 use super::map::SlotMap;
 use super::owner::OwnedVault;
@@ -38,6 +38,8 @@ pub(super) struct SlotRebuildTask {
     pub(super) me: WorkerId,
     pub(super) peers: Arc<Peers>,
     pub(super) lists: Arc<Lists>,
+    pub(super) source: Arc<dyn VaultSource>,
+    pub(super) main_url: String,
 }
 
 impl SlotRebuildTask {
@@ -99,8 +101,23 @@ impl SlotRebuildTask {
         let by = self.owned.index().list();
         let dead = |pack| index::is_gone(by.as_deref(), pack);
         let report = rebuild_slots(&vault, &self.filling, &list, &dead, &damaged, &mut |_| {}).await?;
+        self.report_new_loss(&report.read.findings).await;
         self.filling.complete().await?;
         Ok(report)
+    }
+
+    /// Backups avoid the lost data from now on, but only a verify finds the points that already need them.
+    async fn report_new_loss(&self, findings: &[Finding]) {
+        let is_known = |object: &str| names::parse_pack(object).is_some_and(|pack| is_in(&self.damage, pack));
+        let is_new = |finding: &&Finding| finding.loss != Loss::Nothing && !is_known(&finding.object);
+        let Some(Finding { object, error, .. }) = findings.iter().find(is_new) else {
+            return;
+        };
+        let loss = format!("{object}: {}", chain(error));
+        if let Err(error) = self.source.report_loss(self.vault_id, &self.main_url, loss).await {
+            // The daily check finds missing and truncated packs, too.
+            tracing::warn!(vault = %self.vault_id, %error, "could not report the loss that a rebuild has met");
+        }
     }
 
     /// Fetches the damage records of other owners, which no checkpoint contains and which disappear with their owner.

@@ -30,7 +30,7 @@ type OpenedStore = (LeaseVault, ListedClaim, Result<SlotVault, JobError>);
 /// What decides the stores that an opened vault reads and writes.
 #[derive(PartialEq, Eq)]
 pub(super) struct StoreLayout {
-    main_url: String,
+    pub(super) main_url: String,
     members: Vec<StoreRole>,
 }
 

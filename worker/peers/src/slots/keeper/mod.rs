@@ -385,6 +385,8 @@ impl Keeper {
                 me: self.context.me,
                 peers: Arc::clone(&self.context.peers),
                 lists: Arc::clone(&self.context.lists),
+                source: Arc::clone(&self.context.vaults),
+                main_url: open.layout.main_url.clone(),
             };
             let cancel = CancellationToken::new();
             let stopped = cancel.clone();

@@ -1,6 +1,8 @@
-//! Provides the vaults, and asks the log for new grants.
+//! Provides the vaults, asks the log for new grants, and reports losses to it.
 
 use async_trait::async_trait;
+use tresor_proto::v1::{self, report_store_request::Finding};
+use tresor_vocabulary::ids::VaultId;
 use tresor_worker_lease::job_error::JobError;
 use tresor_worker_lease::port::{CallError, IndexVaults, LeaseVault, Life};
 
@@ -16,6 +18,9 @@ pub(crate) trait VaultSource: Send + Sync + 'static {
 
     /// Asks the log to grant again, empty, the slots that `life` holds in map `version`.
     async fn renew(&self, life: Life, version: u64) -> Result<(), CallError>;
+
+    /// Tells the log that a store has lost data, so that a verify finds the damaged points.
+    async fn report_loss(&self, vault: VaultId, url: &str, loss: String) -> Result<(), CallError>;
 }
 
 #[async_trait]
@@ -30,5 +35,14 @@ impl VaultSource for SharedResources {
 
     async fn renew(&self, life: Life, version: u64) -> Result<(), CallError> {
         self.coordinator.renew_slots(life, version).await
+    }
+
+    async fn report_loss(&self, vault: VaultId, url: &str, loss: String) -> Result<(), CallError> {
+        let report = v1::ReportStoreRequest {
+            vault: vault.0.to_vec().into(),
+            url: url.to_owned(),
+            finding: Some(Finding::Suspicion(loss)),
+        };
+        self.coordinator.report_store(&report).await
     }
 }

@@ -82,6 +82,8 @@ pub(super) struct Urls {
     pub(super) replacement: Option<String>,
     /// The URL of each opening of the vault.
     pub(super) opened: Vec<String>,
+    /// The URL of each report of a loss.
+    pub(super) suspected: Vec<String>,
 }
 
 impl OneVault {
@@ -172,6 +174,11 @@ impl VaultSource for OneVault {
         }
         Ok(())
     }
+
+    async fn report_loss(&self, _: VaultId, url: &str, _: String) -> Result<(), CallError> {
+        self.urls.lock().unwrap().suspected.push(url.to_owned());
+        Ok(())
+    }
 }
 
 pub(super) struct Member {
@@ -236,6 +243,16 @@ impl Fleet {
         }
         drop(unkept);
         self.tell_of_vaults();
+    }
+
+    /// Cuts each pack within its first frame.
+    pub(super) async fn truncate_packs(&self) {
+        for (pack, _) in PackList::list(&self.vault).await.unwrap().iter() {
+            let name = tresor_storage::vault::names::pack(pack);
+            let start = self.store.read_range(&name, 0..200).await.unwrap();
+            self.store.delete(&name).await.unwrap();
+            self.store.create(&name, &[start]).await.unwrap();
+        }
     }
 
     /// The log knows that every pack that is there is damaged; no owner was told.

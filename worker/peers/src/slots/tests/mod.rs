@@ -597,6 +597,24 @@ async fn an_owner_that_was_never_told_of_damage_learns_it_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_reports_a_truncated_pack_unless_the_log_knows_it() {
+    for is_known in [false, true] {
+        let mut fleet = Fleet::new(1).await;
+        fleet.back_up(1, &fleet.disk("a.img", 24, 1), None).await.unwrap();
+        fleet.truncate_packs().await;
+        if is_known {
+            fleet.know_all_damaged().await;
+        }
+        fleet.start(2);
+        fleet.stop(1).await;
+        fleet.deal(&[2]);
+        fleet.publish();
+        fleet.whole().await;
+        assert_eq!(fleet.urls.lock().unwrap().suspected.is_empty(), is_known);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lookups_of_a_backup_go_in_few_messages() {
     let fleet = Fleet::new(2).await;
     let disk = fleet.disk("a.img", 64, 1);
