@@ -233,9 +233,20 @@ impl std::fmt::Debug for ObjectSeal {
     }
 }
 
+/// Whether the key check passes with another generation's number. The object is damaged then, and no newer key would open it.
+fn has_corrupt_generation(keyring: &Keyring, header: &ObjectHeader) -> bool {
+    keyring.generations.iter().any(|(generation, keys)| {
+        let generation = *generation;
+        ObjectHeader { generation, ..*header }.is_of_key(&keys.meta)
+    })
+}
+
 impl ObjectSeal {
     /// Derives the keys of the object `name` that starts with `header`. Fails if the key ring lacks the generation, or the key check fails.
     pub fn new(keyring: &Keyring, header: &ObjectHeader, name: &str) -> Result<Self> {
+        if !keyring.generations.contains_key(&header.generation) && has_corrupt_generation(keyring, header) {
+            return Err(FormatError::Malformed("object header", "has a corrupt key generation").into());
+        }
         let generation = keyring.generation(header.generation)?;
         if !header.is_of_key(&generation.meta) {
             return Err(FormatError::Authentication("object header").into());
@@ -389,6 +400,28 @@ mod tests {
             ObjectSeal::new(&keyring, &header, name).expect("made under this key"),
             header,
         )
+    }
+
+    #[test]
+    fn a_flipped_bit_in_a_header_is_damage_and_a_newer_generation_is_none() {
+        let (older, writer) = (Keyring::generate(), Writer::new(ClusterId(1), SessionId(2), PartId(3)));
+        let header_under = |keyring: &Keyring| {
+            let meta = &keyring.generation(keyring.newest()).expect("newest").meta;
+            ObjectHeader::new(ObjectKind::Pack, VaultId([9; 16]), writer, 0, keyring.newest(), meta).encode()
+        };
+        let is_damage = |bytes: &[u8]| {
+            let opened = ObjectHeader::parse(bytes).map(|header| ObjectSeal::new(&older, &header, "packs/x"));
+            opened.map_or(true, |seal| seal.is_err_and(|error| error.is_lost()))
+        };
+        let intact = header_under(&older);
+        for bit in 0..intact.len() * 8 {
+            let mut damaged = intact;
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(is_damage(&damaged), "bit {bit}");
+        }
+        let mut newer = older.clone();
+        newer.add_generation();
+        assert!(!is_damage(&header_under(&newer)));
     }
 
     #[test]
