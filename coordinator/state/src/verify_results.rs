@@ -241,6 +241,7 @@ impl State {
         if reading.is_some() && reads_all && found.is_all {
             self.clear_harm_in(vault, number, session, &found.harmed);
         }
+        let has_resync_failed = reading.is_some_and(|reading| self.has_resync_left(vault, number, reading));
         self.report_damage(vault, verified(found.damage_is_all && reads_all && !is_resumed));
         self.change_store(vault, number, |store| {
             store.unread = None;
@@ -261,12 +262,25 @@ impl State {
             self.mark_if_lost(vault, number, found, reading);
         }
         // Only a resync brings objects other than packs.
-        let needs_resync = found.damage.is_empty() && harmful(findings, reading) > 0;
+        let needs_resync = found.damage.is_empty() && harmful(findings, reading) > 0 && !has_resync_failed;
         if needs_resync || findings > 0 && !self.has_damage_tables() {
             // Another store is trusted, so this is never refused.
             let why = "a verify found that something is wrong there";
             let _ = self.doubt_store(vault, number, why, &found.damage);
         }
+    }
+
+    /// Whether the first verify after a store's resync finds only objects that were known to be damaged there.
+    ///
+    /// Another resync would leave them, too, and ask for this verify again. The store stays faulty, and its next verify may have it resynced.
+    fn has_resync_left(&self, id: VaultId, number: u16, reading: &Reading) -> bool {
+        let is_first = self.store(id, number).is_ok_and(|(_, store)| {
+            let mut verifies = store.looks.iter();
+            verifies.all(|look| look.verified.job.0 < store.stands_since())
+        });
+        let (_, known) = self.damage_table(id).to_read(number);
+        let objects = &reading.missing_objects | &reading.corrupt_objects;
+        is_first && !objects.is_empty() && objects.is_subset(&known)
     }
 
     /// Clears the damage flag of the points that a full verify has found intact in one of several stores.

@@ -33,6 +33,18 @@ impl NeededPacks {
         }
     }
 
+    /// Lists `moved/` now. Later calls follow only these redirects, while the old packs exist.
+    #[doc(hidden)]
+    pub async fn list_redirects(&self) {
+        self.moves.list().await;
+    }
+
+    /// Lets later calls return all packs again.
+    #[doc(hidden)]
+    pub fn forget_packs(&mut self) {
+        self.told.clear();
+    }
+
     /// Returns the packs that a point needs and that no earlier call returned. Fails if a leaf or node of the point is unreadable.
     pub async fn by(&mut self, point: &Manifest) -> Result<Vec<PackId>> {
         let options = MarkOptions {

@@ -84,7 +84,11 @@ impl Copier<'_> {
         let cut = lengths.filter(|pack| main_lacks.packs.length(*pack).is_some());
         self.mend(cut.collect()).await?;
         // ◆ Do this before changing `moved/`. Data that only this store has are found through its existing forwarding objects.
-        self.give_back(&main, &main_lacks, &logged).await?;
+        let incomplete = self.give_back(&main, &main_lacks, &logged).await?;
+        self.harmed.extend(&incomplete);
+        // ◆ Garbage collection may write forwarding objects meanwhile. A point must not depend on one that this store does not get next.
+        let needed = self.needed(&self.engine.vault);
+        needed.list_redirects().await;
         // ◆ If a forwarding object or its target is missing, the old packs may have the only copy.
         self.keeps |= !self.align_moved(&main).await?;
 
@@ -94,7 +98,7 @@ impl Copier<'_> {
         let there = there.iter().filter_map(|name| names::parse_point(name));
         let there: BTreeSet<PointId> = there.map(|(_, point)| point).collect();
         let mut bringing = PointCopyState {
-            needed: self.needed(&self.engine.vault),
+            needed,
             packs: BTreeSet::new(),
         };
         self.bring_newest(&logged, &there, lacks.packs.len(), &mut bringing)
@@ -251,12 +255,13 @@ impl Copier<'_> {
     /// Copies objects that only this store has to the main store, as far as points need them.
     ///
     /// A log that was rebuilt from an older backup may not know such a point. The point is then adopted.
+    /// So is a damaged one, because garbage collection waits for each unknown manifest. Returns these damaged points.
     async fn give_back(
         &self,
         main: &Vault,
         lacks: &MissingObjects,
         logged: &LoggedPointSet,
-    ) -> Result<(), WorkerError> {
+    ) -> Result<Vec<PointId>, WorkerError> {
         check_standing(main.backend.as_ref(), main.id, self.engine.claim)
             .await
             .map_err(fenced)?;
@@ -268,7 +273,7 @@ impl Copier<'_> {
         let target = main.backend.as_ref();
         let mut writers = self.give_back_moved(target, &ours, lacks).await?;
         let mut needed = self.needed(&self.there);
-        let mut unknown = Vec::new();
+        let (mut unknown, mut incomplete) = (Vec::new(), Vec::new());
         // ◆ A former holder's copy may have reached the main store after the takeover listed it. Both stores have that point, and the log does not.
         let listed = names_in(self.target(), names::POINTS).await?;
         let listed = listed.iter().filter_map(|name| names::parse_point(name));
@@ -289,24 +294,27 @@ impl Copier<'_> {
                 continue;
             }
             let packs = match needed.by(&manifest).await {
-                Ok(packs) => packs,
+                Ok(packs) => Some(packs),
                 // The point is incomplete in this store.
-                Err(error) if error.is_lost() => continue,
+                Err(error) if error.is_lost() => None,
                 Err(error) => return Err(error.into()),
             };
-            let mut is_whole = true;
-            for pack in packs.into_iter().filter(|pack| lacks.packs.length(*pack).is_some()) {
+            let mut is_whole = packs.is_some();
+            let packs = packs.into_iter().flatten();
+            for pack in packs.filter(|pack| lacks.packs.length(*pack).is_some()) {
                 writers.insert(pack.writer);
                 is_whole &= matches!(ours.pack(target, pack).await?, CopyOutcome::Put(_) | CopyOutcome::There);
             }
-            match is_whole {
-                true => {
-                    tracing::info!(%point, "the main store lacked a point, and has it now");
-                    ours.object(target, &name, None).await?;
-                    unknown.extend((!logged.points.contains_key(point)).then_some(name));
-                }
+            let is_unknown = !logged.points.contains_key(point);
+            if is_whole || is_unknown {
+                tracing::info!(%point, is_whole, "the main store lacked a point, and has it now");
+                ours.object(target, &name, None).await?;
+                unknown.extend(is_unknown.then_some(name));
+                incomplete.extend((!is_whole).then_some(*point));
+            }
+            if !is_whole {
                 // Reset the cache, because other points may need the same packs.
-                false => needed = self.needed(&self.there),
+                needed = self.needed(&self.there);
             }
         }
         for segment in lacks
@@ -316,7 +324,8 @@ impl Copier<'_> {
         {
             ours.object(target, &names::index_segment(*segment), None).await?;
         }
-        self.adopt(main, unknown).await
+        self.adopt(main, unknown).await?;
+        Ok(incomplete)
     }
 
     /// Copies the newest list's moved data to the main store, if that has neither the old pack nor its forwarding object. Returns the packs' writers.
@@ -473,7 +482,7 @@ impl Copier<'_> {
         }
         if !is_whole {
             // ◆ Reset the cache, because other points may need the same packs.
-            bringing.needed = self.needed(&self.engine.vault);
+            bringing.needed.forget_packs();
         }
         Ok(is_whole)
     }

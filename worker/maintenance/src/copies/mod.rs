@@ -511,10 +511,12 @@ impl<'a> Copier<'a> {
     async fn has_newer_list(&self) -> Result<bool, WorkerError> {
         // A catalogue names a list before anything is deleted by it.
         let named = read_newest(&Vault::in_main(&self.engine.vault)).await?.catalogue.list;
-        let (known, ours) = (
-            self.list.as_ref().map(|counted| counted.list.id),
-            self.engine.claim.cluster,
-        );
+        let known = match self.engine.store.standing {
+            // A resync must not wait for a list that it cannot read, because the next list waits for the resync.
+            LeaseStoreState::New | LeaseStoreState::Doubted => self.engine.list.map(|list| list.id),
+            _ => self.list.as_ref().map(|counted| counted.list.id),
+        };
+        let ours = self.engine.claim.cluster;
         let is_newer = |named: &ListId| {
             // The list of a former holder is older than any of ours.
             let is_later =

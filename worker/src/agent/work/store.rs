@@ -28,7 +28,7 @@ use tresor_worker_pipeline::control::{ControlError, Session};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::critical_objects::write_spare;
-use super::inspection::Inspection;
+use super::inspection::{Inspected, Inspection};
 use super::resync_need::{ResyncNeed, resync_need};
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
@@ -256,7 +256,9 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     let spill = job.vaults.spill_folder();
     match resync_need(&vault.vault, &inspected.report, &options.manifests, &spill).await {
         // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
-        ResyncNeed::Needed if !inspected.report.marks.damage.is_empty() => ask_for_resync(job, store).await?,
+        ResyncNeed::Needed if !inspected.report.marks.damage.is_empty() && has_new_objects(job, &inspected) => {
+            ask_for_resync(job, store).await?;
+        }
         ResyncNeed::Needed => {}
         // These findings do not count against this store. The report still names their points as damaged.
         ResyncNeed::Useless { lost_points } => {
@@ -266,6 +268,15 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         }
     }
     Ok(inspected.done(vault.meter().requests(), level.is_some()))
+}
+
+/// Whether a verify has found damaged objects that the log does not have yet. The known ones have had their resync, and it has left them.
+fn has_new_objects(job: &Job, inspected: &Inspected) -> bool {
+    let (Some(told), Some(reading)) = (job.integrity(), &inspected.reading) else {
+        return true;
+    };
+    let mut objects = reading.missing_objects.iter().chain(&reading.corrupt_objects);
+    objects.any(|name| !told.recorded_objects.contains(name))
 }
 
 async fn ask_for_resync(job: &Job, store: &VaultStore) -> Result<(), JobError> {

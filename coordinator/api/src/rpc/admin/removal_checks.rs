@@ -16,6 +16,7 @@ use tresor_coordinator_view::convert;
 use tresor_coordinator_view::error::found;
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::stores::key_for;
 use crate::rpc::caller::Caller;
@@ -168,7 +169,7 @@ impl Services {
         let url = self.handle.read(|state| {
             let store = state.stores().get(&vault)?.stores.get(&leaving)?;
             let has_damage = state.points_in(vault).harmed > 0 || state.has_lost_data(vault);
-            (store.stays() && has_damage).then(|| store.url.clone())
+            (store.stays() && has_damage && holds(Rule::LastCopy)).then(|| store.url.clone())
         });
         let Some(url) = url else { return Ok(Vec::new()) };
         let needed = self.whole_nowhere(remaining, leaving)?;
