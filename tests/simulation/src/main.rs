@@ -70,7 +70,8 @@ fn main() -> ExitCode {
             let story = Story::of(seed);
             println!("coordinators: {}, stores: {}", story.coordinators, story.stores);
             for (number, step) in story.steps.iter().enumerate() {
-                println!("{number:2}  {:?}", step.action);
+                let haste = step.next_after_ms.map(|ms| format!(", and the next after {ms} ms"));
+                println!("{number:2}  {:?}{}", step.action, haste.unwrap_or_default());
             }
             ExitCode::SUCCESS
         }

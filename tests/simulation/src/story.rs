@@ -235,6 +235,7 @@ impl Story {
 fn reactions(action: Action) -> &'static [Action] {
     const BACKUP: Action = Action::Command(Command::Backup);
     const DRAIN: Action = Action::Command(Command::DrainStore);
+    const FILL: Action = Action::Command(Command::FillStore);
     const REMOVE: Action = Action::Command(Command::RemoveStore);
     const SWEEP: Action = Action::Command(Command::Sweep);
     const VERIFY: Action = Action::Command(Command::Verify);
@@ -243,11 +244,12 @@ fn reactions(action: Action) -> &'static [Action] {
     match action {
         Action::Damage(_) => &[VERIFY, VERIFY_STORE, SWEEP],
         Action::StoreTrouble(TroubleKind::Full) => &[SWEEP],
-        Action::StoreTrouble(TroubleKind::Slow | TroubleKind::Outage) => &[BACKUP],
+        Action::StoreTrouble(TroubleKind::Slow | TroubleKind::Outage) => &[BACKUP, DRAIN],
         VERIFY | VERIFY_STORE => &[REMOVE],
         SWEEP => &[SWEEP, BACKUP],
-        BACKUP => &[ROT, DRAIN],
-        DRAIN => &[BACKUP, ROT],
+        BACKUP => &[BACKUP, ROT, DRAIN],
+        DRAIN => &[BACKUP, ROT, FILL],
+        FILL => &[BACKUP],
         _ => &[],
     }
 }

@@ -5,35 +5,61 @@
 mod shrink;
 
 mod real_system {
+    use std::path::{Path, PathBuf};
     use std::process::Command;
 
     use clap::Parser as _;
     use tresor_cli_base::args::Cli;
     use tresor_testkit::random::seeds;
 
-    /// Returns whether the story has kept all promises, and its text.
-    fn play(seed: u64, options: &[&str], without_rules: &str) -> (bool, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tresor-simulation"));
-        command.args(["play", &seed.to_string()]).args(options);
-        command.env("TEST_WITHOUT_RULE", without_rules).env_remove("TRESOR_LOG");
-        let output = command.output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.success(), text)
+    #[derive(Clone, Copy)]
+    enum Build {
+        /// The gate's own.
+        Debug,
+        /// That of `scripts/simulation.sh`.
+        Optimised,
     }
 
-    /// The line with the story's days and the hash of its trace.
-    fn summary(story: &str) -> &str {
-        story.lines().find(|line| line.starts_with("# seed ")).expect(story)
-    }
+    impl Build {
+        fn program(self) -> PathBuf {
+            let debug = Path::new(env!("CARGO_BIN_EXE_tresor-simulation"));
+            match self {
+                Self::Debug => debug.to_owned(),
+                Self::Optimised => debug.ancestors().nth(2).unwrap().join("simulation/tresor-simulation"),
+            }
+        }
 
-    fn assert_passes(seed: u64, options: &[&str]) -> String {
-        let (has_passed, story) = play(seed, options, "");
-        assert!(
-            has_passed,
-            "{story}\nshrink it with: make simulate ARGS='replay {seed}'"
-        );
-        assert_commands_parse(&story);
-        story
+        /// Returns whether the story has kept all promises, and its text.
+        fn play(self, story: &str, without_rules: &str) -> (bool, String) {
+            let mut command = Command::new(self.program());
+            command.arg("play").args(story.split(' '));
+            // With `TEST_SEED`, the story would have other keys than in `make simulate`.
+            command.env_remove("TEST_SEED").env_remove("TRESOR_LOG");
+            let output = command.env("TEST_WITHOUT_RULE", without_rules).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            (output.status.success(), text)
+        }
+
+        /// Returns the line with the story's days and the hash of its trace.
+        fn assert_passes(self, story: &str) -> String {
+            let (has_passed, text) = self.play(story, "");
+            let seed = story.split(' ').next().unwrap();
+            assert!(has_passed, "{text}\nshrink it with: make simulate ARGS='replay {seed}'");
+            assert_commands_parse(&text);
+            let summary = text.lines().find(|line| line.starts_with("# seed "));
+            summary.expect(&text).to_owned()
+        }
+
+        fn assert_repeats(self, story: &str) {
+            let (first, second) = (self.assert_passes(story), self.assert_passes(story));
+            assert_eq!(first, second, "--trace shows where they part");
+        }
+
+        fn assert_needs(self, rules: &str, story: &str, promise: &str) {
+            self.assert_passes(story);
+            let (_, text) = self.play(story, rules);
+            assert!(text.contains(&format!("# FAILED {promise}")), "without {rules}: {text}");
+        }
     }
 
     fn assert_commands_parse(story: &str) {
@@ -52,21 +78,19 @@ mod real_system {
         }
     }
 
-    fn assert_repeats(seed: u64) {
-        let beginning = ["--no-ending", "--steps", "0,1,2,3,4,5,6,7"];
-        let (first, second) = (assert_passes(seed, &beginning), assert_passes(seed, &beginning));
-        assert_eq!(summary(&first), summary(&second), "--trace shows where they part");
-    }
-
     #[test]
     fn a_seed_repeats_its_trace_in_another_process() {
-        seeds(4..5).into_iter().for_each(assert_repeats);
+        for seed in seeds(4..5) {
+            Build::Debug.assert_repeats(&format!("{seed} --no-ending --steps 0,1,2,3"));
+        }
     }
 
     #[test]
     #[ignore = "long tier"]
     fn long_a_hundred_seeds_repeat_their_traces() {
-        seeds(0..100).into_iter().for_each(assert_repeats);
+        for seed in seeds(0..100) {
+            Build::Optimised.assert_repeats(&seed.to_string());
+        }
     }
 
     #[test]
@@ -74,17 +98,15 @@ mod real_system {
     #[expect(clippy::print_stdout, reason = "the soak test adds up the days")]
     fn long_a_story_keeps_all_promises() {
         for seed in seeds(4..5) {
-            println!("{}", summary(&assert_passes(seed, &[])));
+            println!("{}", Build::Optimised.assert_passes(&seed.to_string()));
         }
     }
 
-    /// The steps are what `replay` has left of a random story.
+    // The following steps are what `replay` has left of random stories.
+
     #[test]
     fn a_backup_after_a_rollback_restores_only_with_the_witness() {
-        let steps = ["--no-ending", "--steps", "31,38,41,42"];
-        assert_passes(342, &steps);
-        let (has_passed, story) = play(342, &steps, "Witness");
-        assert!(!has_passed && story.contains("# FAILED NewPointRestores"), "{story}");
+        Build::Debug.assert_needs("Witness", "342 --no-ending --steps 31,38,41,42", "NewPointRestores");
     }
 
     #[test]

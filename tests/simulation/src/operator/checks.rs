@@ -26,7 +26,7 @@ impl Operator<'_> {
         for (item, target) in moved {
             self.oracle.note_move(item, target)?;
         }
-        self.oracle.check_points()?;
+        self.oracle.check_points().inspect_err(|_| self.print_points())?;
         if let Err(dropped) = self.oracle.check_listing()
             && !self.admits_missing_points()
         {
@@ -92,17 +92,14 @@ impl Operator<'_> {
         Ok(())
     }
 
+    /// The protected item. Its vault may have another one of this name, with the points that an earlier move has left.
     pub(super) fn item(&mut self, name: &str) -> Option<v1::Item> {
         let vault = self.oracle.homes[name].into();
-        ask!(
-            self,
-            get_item,
-            GetItemRequest {
-                name: name.into(),
-                vault
-            }
-        )
-        .ok()
+        let listed = ask!(self, list_items, ListItemsRequest { page_size: 100, vault }).ok()?;
+        listed
+            .items
+            .into_iter()
+            .find(|item| item.protected && item.spec.as_ref().is_some_and(|spec| spec.name == name))
     }
 
     /// Has the oracle restore the newest point of each item that is called safe. `only` narrows that to one point.

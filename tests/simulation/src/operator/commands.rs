@@ -44,8 +44,11 @@ impl Operator<'_> {
                     self.release(point);
                 }
             }
-            (Command::RemovePoint, Some(point)) if !self.oracle.held.contains(&point) => {
-                self.remove_point(point, !random.one_in(3));
+            (Command::RemovePoint, Some(point)) => {
+                let (forget, point) = (!random.one_in(3), *random.pick(&[point, *points.last().unwrap()]));
+                if !self.oracle.held.contains(&point) {
+                    self.remove_point(point, forget);
+                }
             }
             (Command::Verify, _) => {
                 self.verify(*random.pick(&[Level::All, Level::All, Level::Names, Level::Recipes]))?;
@@ -175,7 +178,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    fn sweep(&mut self) {
+    pub(super) fn sweep(&mut self) {
         trace::command(&format!("vault sweep {MAIN} --now --yes"));
         accepted(ask!(
             self,

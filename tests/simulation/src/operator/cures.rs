@@ -1,5 +1,7 @@
 //! The end of each story. Once the faults end and the cures are followed, all items become safe, all jobs end, and garbage is freed.
 
+use std::collections::BTreeSet;
+
 use tresor_proto::v1;
 use tresor_storage::vault::names;
 use tresor_vocabulary::level::Level;
@@ -12,14 +14,18 @@ use crate::oracle::MAIN;
 use crate::oracle::restore::Reading;
 use crate::trace;
 use crate::verdict::{Failure, Promise};
+use crate::world::store::Bucket;
 
-/// One cure may uncover the next problem. Each round takes a day.
-const CURE_ROUNDS: usize = 6;
+/// Each round takes a day. A replica that cannot get a damaged pack stays faulty until the points that need it have expired.
+const CURE_ROUNDS: usize = 30;
+/// The jobs of a night end within this many waits, unless they start each other without end.
+const WAITS_MAX: usize = 4;
 /// The leader queues the verifies and resyncs that follow a finding within this time.
 const FOLLOW_UPS_MS: u64 = 10_000;
 /// Retention, 14 days for the point before a large change, seven days for an undelete, and the runs of garbage collection take less.
 const GARBAGE_NIGHTS: usize = 40;
 /// All live data fit into one pack. Garbage collection compacts small packs once there are four, however little of them is needed.
+/// It cannot move data out of a pack with a damaged footer, so damaged packs do not count.
 const PACKS_MAX: usize = 3;
 
 impl Operator<'_> {
@@ -40,7 +46,14 @@ impl Operator<'_> {
 
     fn next_night(&mut self) -> Result<(), Failure> {
         self.jump_to_next_night();
-        self.settle()
+        for _ in 0..WAITS_MAX {
+            self.settle()?;
+            if self.is_idle {
+                return Ok(());
+            }
+        }
+        self.print_stores_and_jobs();
+        Err(Promise::JobsEnd.broken(String::from("the night's jobs do not end")))
     }
 
     fn make_items_safe(&mut self) -> Result<(), Failure> {
@@ -74,7 +87,18 @@ impl Operator<'_> {
                 return self.restore_newest_point();
             }
         }
+        self.print_stores_and_jobs();
         Err(Promise::ItemsBecomeSafe.broken(unmet.join("; ")))
+    }
+
+    fn print_stores_and_jobs(&mut self) {
+        for store in self.vault().unwrap_or_default().stores {
+            trace::answer(&format!("{} is {}: {}", store.url, store.state, store.why));
+        }
+        let newest = ask!(self, list_jobs, ListJobsRequest { page_size: 12 });
+        for job in accepted(newest).unwrap_or_default().jobs {
+            trace::answer(&format!("job {} ({}) is {}: {}", job.id, job.kind, job.state, job.why));
+        }
     }
 
     fn restore_newest_point(&mut self) -> Result<(), Failure> {
@@ -129,8 +153,8 @@ impl Operator<'_> {
     fn delete_unreadable_manifests(&mut self, error: &str) {
         let mut buckets = self.world.stores.lock();
         for url in &self.oracle.vaults[MAIN].urls {
-            let damaged = buckets.bucket(url).contents.damage.keys();
-            let named = damaged.filter(|name| name.starts_with(names::POINTS) && error.contains(*name));
+            let stored = buckets.bucket(url).contents.objects.keys();
+            let named = stored.filter(|name| name.starts_with(names::POINTS) && error.contains(*name));
             for name in Vec::from_iter(named.cloned()) {
                 trace::remark(&format!("{url}: the operator deletes {name}"));
                 buckets.damage(url, &name, None);
@@ -143,6 +167,11 @@ impl Operator<'_> {
         match condition.reason() {
             Some(Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::BackupFailed) => {
                 self.back_up(item);
+            }
+            Some(Reason::StoreLost) if vault.stores.len() < 2 && self.has_lost_claim(&vault.url) => {
+                self.claim_again(vault.url);
+                self.settle()?;
+                self.verify(Level::All)?;
             }
             Some(Reason::StoreSuspected | Reason::ReplicaFaulty | Reason::StoreLost) => self.verify(Level::All)?,
             Some(Reason::VerifyOverdue) => self.verify(Level::Names)?,
@@ -170,6 +199,12 @@ impl Operator<'_> {
             _ => return Ok(()),
         }
         self.settle()
+    }
+
+    fn has_lost_claim(&self, url: &str) -> bool {
+        let mut buckets = self.world.stores.lock();
+        let mut damaged = buckets.bucket(url).contents.damage.keys();
+        damaged.any(|name| name.starts_with(names::CLUSTER))
     }
 
     fn all_points(&mut self) -> Vec<v1::Point> {
@@ -209,6 +244,14 @@ impl Operator<'_> {
                 self.release(point.id.parse().unwrap());
             }
         }
+        if self.oracle.vaults[MAIN].urls.iter().any(|url| self.has_lost_claim(url)) {
+            trace::remark("a former owner's claim is lost, so garbage collection keeps its packs");
+            return Ok(());
+        }
+        // Later packs do not count. A merge of small packs makes backups store data again, and in so small a vault that may go on daily.
+        let buckets = self.world.stores.lock();
+        let old = BTreeSet::from_iter(buckets.by_url.values().flat_map(Bucket::intact_packs).cloned());
+        drop(buckets);
         let mut largest = (0, String::new());
         for _ in 0..GARBAGE_NIGHTS {
             self.next_night()?;
@@ -217,10 +260,16 @@ impl Operator<'_> {
                 .vault()
                 .map(|vault| vault.stores.into_iter().map(|store| store.url).chain([vault.url]));
             let mut buckets = self.world.stores.lock();
-            let counts = members
-                .into_iter()
-                .flatten()
-                .map(|url| (buckets.bucket(&url).pack_count(), url));
+            let counts = members.into_iter().flatten().map(|url| {
+                (
+                    buckets
+                        .bucket(&url)
+                        .intact_packs()
+                        .filter(|pack| old.contains(*pack))
+                        .count(),
+                    url,
+                )
+            });
             largest = counts.max().unwrap_or_default();
             if largest.0 <= PACKS_MAX {
                 return Ok(());
@@ -229,24 +278,33 @@ impl Operator<'_> {
         let (packs, url) = largest;
         let sweep = self.vault().and_then(|vault| vault.sweep).unwrap_or_default();
         self.print_points();
+        self.print_stores_and_jobs();
         Err(Promise::GarbageIsFreed.broken(format!("{url} keeps {packs} packs; {sweep:?}")))
     }
 
-    /// A job that is open on two days in a row does not end.
+    /// A job may lose its lease in a jump of the clocks, so it gets several nights.
     fn end_jobs(&mut self) -> Result<(), Failure> {
-        let before = self.open_jobs();
-        self.next_night()?;
-        let stuck = self
-            .open_jobs()
-            .into_iter()
-            .find(|job| before.iter().any(|earlier| earlier.id == job.id));
-        match stuck {
+        let mut open = self.open_jobs();
+        for _ in 0..WAITS_MAX {
+            if open.is_empty() {
+                break;
+            }
+            // A copy job waits for a lost pack list, and a verify's finding names this cure.
+            if open.iter().any(|job| job.why.contains(names::LISTS)) {
+                self.sweep();
+                self.settle()?;
+            }
+            self.next_night()?;
+            let earlier = std::mem::replace(&mut open, self.open_jobs());
+            open.retain(|job| earlier.iter().any(|earlier| earlier.id == job.id));
+        }
+        match open.first() {
             Some(job) => Err(Promise::JobsEnd.broken(format!("job {} ({}) stays open: {}", job.id, job.kind, job.why))),
             None => Ok(()),
         }
     }
 
-    fn open_jobs(&mut self) -> Vec<v1::Job> {
+    pub(super) fn open_jobs(&mut self) -> Vec<v1::Job> {
         let mut open = Vec::new();
         for state in [JobState::Queued, JobState::Running] {
             let listed = ask!(

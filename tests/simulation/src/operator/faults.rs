@@ -36,9 +36,14 @@ impl Operator<'_> {
         if !self.check()? {
             return Ok(());
         }
-        if !self.is_idle || self.has_faults() {
+        if !self.is_idle || self.has_host_faults || self.has_misleading_store() {
             self.oracle.racing_since_ms.get_or_insert_with(now_ms);
         }
+        // Only directories have bad sectors, and only buckets have versions.
+        let kind = match kind {
+            DamageKind::BadSector if self.story.has_versioned_stores => DamageKind::FlippedBit,
+            kind => kind,
+        };
         let urls = self.oracle.vaults[MAIN].urls.clone();
         let url = random.pick(&urls);
         if kind == DamageKind::Rollback {
@@ -54,6 +59,13 @@ impl Operator<'_> {
             }
         }
         self.oracle.excuse_destroyed()
+    }
+
+    /// A store that refuses each request makes jobs fail at once. Other troubles delay them, or hide objects from them.
+    fn has_misleading_store(&self) -> bool {
+        self.world.stores.lock().by_url.values().any(|bucket| {
+            !bucket.waiting_troubles.is_empty() || bucket.troubles.iter().any(|trouble| *trouble != Trouble::Denial)
+        })
     }
 
     /// Mostly a pack, and often a new one, because older ones are mostly garbage.
@@ -146,7 +158,7 @@ impl Operator<'_> {
         let mut buckets = self.world.stores.lock();
         let bucket = buckets.bucket(url);
         let trouble = match kind {
-            TroubleKind::Outage => Trouble::Outage,
+            TroubleKind::Outage => *random.pick(&[Trouble::Outage, Trouble::Denial]),
             TroubleKind::Slow => Trouble::Slow,
             TroubleKind::Full => Trouble::Full(if random.one_in(3) { random.place(100_000) } else { 0 }),
             TroubleKind::LostAnswers => Trouble::LostAnswers,
@@ -154,7 +166,7 @@ impl Operator<'_> {
             TroubleKind::ShortListings => Trouble::ShortListings(LISTED_FOLDERS[random.place(LISTED_FOLDERS.len())]),
             TroubleKind::WrongAnswers => Trouble::WrongAnswers,
         };
-        if matches!(trouble, Trouble::ShortListings(_)) || random.one_in(3) {
+        if matches!(trouble, Trouble::ShortListings(_) | Trouble::Denial) || random.one_in(3) {
             trace::remark(&format!("{url} has the fault {trouble:?}"));
             bucket.begin_trouble(trouble);
         } else {
@@ -165,6 +177,7 @@ impl Operator<'_> {
             bucket.waiting_troubles.push((folder, trouble));
         }
         self.has_store_troubles = true;
+        self.tended_store.clone_from(url);
     }
 
     pub(super) fn fail_host(&mut self, fault: HostFault, random: &mut Random) {

@@ -41,7 +41,7 @@ pub(crate) struct Operator<'a> {
     folder: PathBuf,
     /// The number of clusters and stores that the story has made.
     made: usize,
-    /// The store that the last command has named.
+    /// The store that the last command has named, or that has just got a trouble.
     tended_store: String,
     has_host_faults: bool,
     has_store_troubles: bool,

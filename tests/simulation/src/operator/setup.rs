@@ -2,9 +2,9 @@
 
 use tresor_proto::v1;
 use tresor_storage::keys::Key;
-use tresor_vocabulary::values::SlotKind;
+use tresor_vocabulary::values::{JobKind, SlotKind};
 
-use super::{Operator, accepted, ask};
+use super::{HOUR_MS, Operator, accepted, ask};
 use crate::cluster::{Cluster, idempotency_key};
 use crate::guests::ITEMS;
 use crate::oracle::{MAIN, Vault};
@@ -21,6 +21,8 @@ const SCHEDULE: &str = "daily 02:00";
 const COPY_RETENTION: &str = "last 2";
 /// A catalogue follows a change within this time.
 const CATALOGUE_MS: u64 = 11 * 60_000;
+/// A take-over ends within this time, also in a slow store.
+const TAKE_OVER_MS: u64 = 60_000;
 
 impl Operator<'_> {
     pub(super) fn set_up(&mut self) {
@@ -148,24 +150,22 @@ impl Operator<'_> {
         };
         let mut key_files = Vec::new();
         for name in Vec::from_iter(self.oracle.vaults.keys().copied()) {
-            trace::command(&format!("vault export-key {name} {name}.key"));
-            let Some(key) = accepted(ask!(
-                self,
-                export_vault_key,
-                ExportVaultKeyRequest { vault: name.into() }
-            )) else {
+            let Some(key_file) = self.export_key(name) else {
                 return Ok(());
             };
-            key_files.push((name, key.text));
+            key_files.push((name, key_file));
         }
+        let is_catalogue = |job: &v1::Job| job.kind == JobKind::Catalogue.word();
+        let is_catalogue_late = self.open_jobs().iter().any(is_catalogue);
         trace::remark("all hosts are lost, and new ones replace them");
         for host in self.cluster.hosts() {
             self.world.crash(host);
         }
-        if self.has_store_troubles {
+        if self.has_store_troubles || is_catalogue_late {
             self.oracle.excuse_uncatalogued(&vault.url);
         }
-        self.oracle.forget_damage_known_since(self.calm_since_ms);
+        let catalogued_ms = if is_catalogue_late { 0 } else { self.calm_since_ms };
+        self.oracle.forget_damage_known_since(catalogued_ms);
         self.calm_since_ms = now_ms();
         self.made += 1;
         let folder = self.folder.join(format!("cluster-{}", self.made));
@@ -196,6 +196,48 @@ impl Operator<'_> {
         self.is_idle && !vault.has_unwritten_protection
     }
 
+    /// The cure for an only store that has lost the cluster's claim.
+    pub(super) fn claim_again(&mut self, url: String) {
+        let Some(key_file) = self.export_key(MAIN) else { return };
+        for name in ITEMS
+            .into_iter()
+            .filter(|name| self.oracle.homes[name] == MAIN)
+            .collect::<Vec<_>>()
+        {
+            trace::command(&format!("item unprotect {name} --vault {MAIN} --yes"));
+            accepted(ask!(
+                self,
+                unprotect_item,
+                UnprotectItemRequest {
+                    idempotency_key: idempotency_key(),
+                    name: name.into(),
+                    vault: MAIN.into()
+                }
+            ));
+        }
+        trace::command(&format!("vault remove {MAIN} --yes {MAIN}"));
+        let removed = ask!(
+            self,
+            remove_vault,
+            RemoveVaultRequest {
+                idempotency_key: idempotency_key(),
+                name: MAIN.into()
+            }
+        );
+        if accepted(removed).is_some() {
+            self.oracle.forget_damage_known_since(0);
+            self.calm_since_ms = now_ms();
+            self.take_over(MAIN, url, key_file);
+        }
+        self.protect_items();
+    }
+
+    fn export_key(&mut self, name: &str) -> Option<String> {
+        trace::command(&format!("vault export-key {name} {name}.key"));
+        let key = ask!(self, export_vault_key, ExportVaultKeyRequest { vault: name.into() });
+        accepted(key).map(|key| key.text)
+    }
+
     fn take_over(&mut self, name: &str, url: String, key_file: String) {
         trace::command(&format!("vault take-over {name} --store {url} --key-file {name}.key"));
         let job = ask!(
@@ -209,6 +251,14 @@ impl Operator<'_> {
                 key_file: key_file.into(),
             }
         );
+        if let (Ok(v1::Job { id, .. }), true) = (&job, self.has_faults()) {
+            // The job has to write a claim. If a store's fault prevents that, the operator repairs the store.
+            self.world.run_for(TAKE_OVER_MS);
+            if ask!(self, get_job, GetJobRequest { id: *id }).is_ok_and(|job| job.ended.is_empty()) {
+                self.heal();
+                self.jump(HOUR_MS);
+            }
+        }
         self.wait_for(job);
     }
 

@@ -21,12 +21,14 @@ use tresor_vocabulary::ids::PointId;
 use crate::guests::{Guests, ITEMS};
 use crate::verdict::{Failure, Promise};
 use crate::world::store::{Contents, Damage, Stores};
-use crate::world::system::now_ms;
+use crate::world::system::{now_ms, wall};
 use restore::{Reading, View};
 
 pub(crate) const MAIN: &str = "main";
 /// A backup may have begun this long before it wrote its manifest.
 const BACKUP_MS: u64 = 600_000;
+/// No host's clock is further behind.
+const CLOCK_ERROR_MS: u64 = 3_600_000;
 /// A catalogue may show the state of this long before it was written.
 const CATALOGUE_JOB_MS: u64 = 60_000;
 
@@ -149,7 +151,9 @@ impl Oracle {
                 let made_ms = written.get(&id).copied().unwrap_or_else(now_ms);
                 self.points.insert(id, self.new_point(id, shown, made_ms));
             }
-            self.points.get_mut(&id).unwrap().is_listed = true;
+            // A take-over rounds the times.
+            let point = self.points.get_mut(&id).unwrap();
+            (point.is_listed, point.time) = (true, shown.time.clone());
         }
     }
 
@@ -160,7 +164,12 @@ impl Oracle {
         let is_branch = originals
             .first()
             .map_or(!shown.held.is_empty(), |first| first.is_branch);
-        let is_backup = shown.vault == self.homes[&*shown.item_name] && !is_branch;
+        // A copy may have no known original. Garbage collection adopts those of failed attempts, and rounds their times.
+        let age_ms = wall().as_millisecond() - shown.time.parse::<Timestamp>().unwrap().as_millisecond();
+        let shown_ms = now_ms().saturating_add_signed(-age_ms);
+        let is_copy = shown_ms + CLOCK_ERROR_MS < made_ms;
+        let own_ms = if is_copy { shown_ms } else { made_ms };
+        let is_backup = shown.vault == self.homes[&*shown.item_name] && !is_branch && !is_copy;
         let contents_ms = match originals[..] {
             [] => is_backup.then_some(made_ms),
             [original] => original.contents_ms,
@@ -172,7 +181,7 @@ impl Oracle {
             manifest: names::point(shown.item.parse().unwrap(), id),
             time: shown.time.clone(),
             made_ms,
-            taken_ms: originals.first().map_or(made_ms, |first| first.taken_ms),
+            taken_ms: originals.first().map_or(own_ms, |first| first.taken_ms),
             contents_ms,
             is_branch,
             is_listed: true,
@@ -244,10 +253,11 @@ impl Oracle {
     /// Promises 1 and 2. A point that fails the strict restore gets a second one, in which it can fail only by the product's fault.
     fn check_restores(&mut self, is_after_fault: bool) -> Result<(), Failure> {
         let promised = self.promised();
-        let kept = self
-            .points
-            .iter()
-            .filter(|(id, point)| point.is_listed && !point.is_removed || promised.contains(id));
+        let kept = self.points.iter().filter(|(id, point)| {
+            // A rollback may bring back a removed point, which a fault has destroyed meanwhile.
+            let may_return = is_after_fault && matches!(point.state, State::Restorable(_));
+            point.is_listed && !point.is_removed || promised.contains(id) || may_return
+        });
         for id in Vec::from_iter(kept.map(|(id, _)| *id)) {
             let point = &self.points[&id];
             let excuse = match &point.state {

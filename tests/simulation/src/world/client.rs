@@ -55,7 +55,11 @@ impl Client {
         };
         tokio::time::sleep(Duration::from_millis(latency_ms)).await;
         trace::event(format_args!("{} {verb} {name}", self.url));
-        match self.stores.lock().bucket(&self.url).troubles.contains(&Trouble::Outage) {
+        let has = |trouble| self.stores.lock().bucket(&self.url).troubles.contains(&trouble);
+        if has(Trouble::Denial) {
+            return Err(BackendError::Denied(verb, name.into(), "access denied".into()));
+        }
+        match has(Trouble::Outage) {
             true => Err(unavailable(verb, name)),
             false => Ok(()),
         }

@@ -18,7 +18,6 @@ use tresor_storage::index::slot::GROUPS;
 use tresor_storage::sweep::{List, PackStatus, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
@@ -30,7 +29,7 @@ use tresor_worker_pipeline::damage::by_pack;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::deleting::{
-    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, gone, lead_on, objects, outdated, segments,
+    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, gone, is_loss, lead_on, objects, outdated, segments,
 };
 use super::proof::{DeletionProof, prove};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
@@ -138,10 +137,6 @@ fn nothing_freed() -> SweepJobResult {
         freed: Some(DeletionTotals::default()),
         ..SweepJobResult::default()
     }
-}
-
-fn is_loss(error: &WorkerError) -> bool {
-    matches!(error.kind(), Kind::Missing | Kind::Corrupt)
 }
 
 /// ◆ A replica that has a list may have deleted its gone packs. That list must stay, or the next run would free the moved data there, too.

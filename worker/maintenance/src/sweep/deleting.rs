@@ -11,6 +11,7 @@ use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
+use tresor_vocabulary::failure::Kind;
 use tresor_worker_pipeline::control::{ControlError, catalogue};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
@@ -87,7 +88,12 @@ pub(crate) async fn lead_on(
     Ok(unneeded)
 }
 
-/// Packs whose objects in `moved/` no hint needs, according to the list's step results. If those results are missing, the objects stay.
+/// Whether [`lead_on`] has failed on a missing or corrupt object. A retry would meet it again.
+pub(crate) fn is_loss(error: &WorkerError) -> bool {
+    matches!(error.kind(), Kind::Missing | Kind::Corrupt)
+}
+
+/// Packs whose objects in `moved/` no hint needs, according to the list's step results. If those results are lost, the objects stay.
 pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, WorkerError> {
     let mut unneeded = BTreeSet::new();
     for session in &list.moves {
@@ -103,7 +109,7 @@ pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, Wo
                     unneeded.extend(empty.map(|moved| moved.pack));
                 }
                 Ok(_) => {}
-                Err(error) if error.is_missing() || error.is_unseen() => break,
+                Err(error) if error.is_lost() || error.is_unseen() => break,
                 Err(error) => return Err(error.into()),
             }
         }

@@ -176,6 +176,9 @@ impl StorePair<'_> {
         for finding in report.findings.iter().filter(|finding| !finding.harms.is_empty()) {
             let pack = names::parse_pack(&finding.object);
             let known = pack.filter(|pack| is_in(&self.damage, *pack));
+            if known.is_some() && !holds(Rule::LastCopy) {
+                continue;
+            }
             // The pack's data may have been moved. Then the other store lacks the object that redirects to the new location.
             for name in std::iter::once(finding.object.clone()).chain(pack.map(names::moved)) {
                 // Both stores may have the same damage, which the comparison decides.
