@@ -352,7 +352,14 @@ impl State {
         for strike in list.said.struck.iter_mut().filter(|strike| strike.at == 0) {
             strike.at = index;
         }
+        let dates_all_strikes = self.has_damage_tables();
         self.change_sweep(id, |row| {
+            // A run that went by an earlier list brings back condemnations that the log has dropped. Their grace period begins again.
+            for strike in list.said.struck.iter().filter(|_| dates_all_strikes) {
+                if strike.at != index && row.strikes.iter().all(|(entry, _)| *entry != strike.at) {
+                    row.strikes.push((strike.at, now));
+                }
+            }
             let is_left = |entry: u64| list.said.struck.iter().any(|strike| strike.at == entry);
             row.strikes.push((index, now));
             row.strikes.retain(|(entry, _)| is_left(*entry));

@@ -226,6 +226,7 @@ impl Story {
         };
         if random.one_in(2) {
             add_reactions(&mut story.steps, &actions, &mut random);
+            add_removals(&mut story.steps, &mut random);
         }
         story
     }
@@ -262,6 +263,19 @@ fn add_reactions(steps: &mut [Step], actions: &[Action], random: &mut Random) {
         let possible = Vec::from_iter(reactions(steps[number - 1].action).iter().filter(is_possible));
         if !possible.is_empty() && steps[number].action != Action::Heal && !random.one_in(3) {
             steps[number].action = **random.pick(&possible);
+        }
+    }
+}
+
+/// While a store is full, the operator also removes points to make room.
+fn add_removals(steps: &mut [Step], random: &mut Random) {
+    let mut is_full = false;
+    for step in steps {
+        match step.action {
+            Action::StoreTrouble(TroubleKind::Full) => is_full = true,
+            Action::Heal => is_full = false,
+            _ if is_full && random.one_in(3) => step.action = Action::Command(Command::RemovePoint),
+            _ => {}
         }
     }
 }

@@ -12,6 +12,23 @@ mod real_system {
     use tresor_cli_base::args::Cli;
     use tresor_testkit::random::seeds;
 
+    /// The disabled rules, what `replay` has left of a random story, and the promise that it breaks.
+    const KNOWN_LOSSES: [(&str, &str, &str); 5] = [
+        ("Account", "29560 --steps 2,3,15,16,19", "KeptPointIsListed"),
+        ("Report,Reread,Survivor", "13354 --steps 0,3,5", "KeptPointRestores"),
+        ("LastCopy", "326661 --steps 7,8,9,10,12", "KeptPointRestores"),
+        (
+            "Backlog",
+            "1653176 --steps 0,1,2,3,4,5,6,7,10,11,13,14,15,16,17",
+            "ReplicaRestores",
+        ),
+        (
+            "Duplicate,RedirectTarget",
+            "459528 --steps 1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17",
+            "KeptPointRestores",
+        ),
+    ];
+
     #[derive(Clone, Copy)]
     enum Build {
         /// The gate's own.
@@ -106,7 +123,20 @@ mod real_system {
 
     #[test]
     fn a_backup_after_a_rollback_restores_only_with_the_witness() {
-        Build::Debug.assert_needs("Witness", "342 --no-ending --steps 31,38,41,42", "NewPointRestores");
+        Build::Debug.assert_needs("Witness", "1272 --no-ending --steps 14,16,18,19", "NewPointRestores");
+    }
+
+    #[test]
+    fn an_item_whose_backup_has_met_a_bad_sector_is_not_safe() {
+        Build::Debug.assert_needs("BadSector", "480 --no-ending --steps 0,1,2,5", "SafeItemRestores");
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn long_stories_find_the_known_losses_without_their_rules() {
+        for (rules, story, promise) in KNOWN_LOSSES {
+            Build::Optimised.assert_needs(rules, &format!("{story} --no-ending"), promise);
+        }
     }
 
     #[test]
