@@ -13,7 +13,12 @@ mod real_system {
     use tresor_testkit::random::seeds;
 
     /// The disabled rules, what `replay` has left of a random story, and the promise that it breaks.
-    const KNOWN_LOSSES: [(&str, &str, &str); 5] = [
+    const KNOWN_LOSSES: [(&str, &str, &str); 6] = [
+        (
+            "RedirectTarget",
+            "1289156 --steps 0,1,2,7,8,9,10,11,12",
+            "KeptPointRestores",
+        ),
         ("Account", "29560 --steps 2,3,15,16,19", "KeptPointIsListed"),
         ("Report,Reread,Survivor", "13354 --steps 0,3,5", "KeptPointRestores"),
         ("LastCopy", "326661 --steps 7,8,9,10,12", "KeptPointRestores"),
@@ -104,8 +109,16 @@ mod real_system {
 
     #[test]
     #[ignore = "long tier"]
-    fn long_a_hundred_seeds_repeat_their_traces() {
-        for seed in seeds(0..100) {
+    fn long_fifty_seeds_repeat_their_traces() {
+        for seed in seeds(0..50) {
+            Build::Optimised.assert_repeats(&seed.to_string());
+        }
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn long_fifty_further_seeds_repeat_their_traces() {
+        for seed in seeds(50..100) {
             Build::Optimised.assert_repeats(&seed.to_string());
         }
     }

@@ -601,7 +601,7 @@ fn a_new_store_is_filled_although_all_pack_lists_are_lost() {
             cluster.ground.loses_object(FIRST_STORE, name).await;
         }
         let replica = cluster.adds_store(true).await;
-        fill(&cluster, replica).await;
+        assert!(cluster.has_everything(replica));
         assert_eq!(cluster.restored_by(replica).await, BTreeSet::from([point]));
     }));
 }

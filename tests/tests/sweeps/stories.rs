@@ -520,6 +520,7 @@ fn a_damaged_record_of_moves_stops_only_this_cycle() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;
         let stage = &cluster.ground.stage;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
         make_small_packs(&cluster).await;
         let small = stage.packs();
         cluster.frees_space(MOVING).await;

@@ -85,7 +85,11 @@ impl Copier<'_> {
         self.mend(cut.collect()).await?;
         // ◆ Do this before changing `moved/`. Data that only this store has are found through its existing forwarding objects.
         let incomplete = self.give_back(&main, &main_lacks, &logged).await?;
-        self.harmed.extend(&incomplete);
+        if !incomplete.is_empty() {
+            // ◆ The log has adopted these points as intact, and a later attempt would not look at them again.
+            self.harmed.extend(&incomplete);
+            self.report().await?;
+        }
         // ◆ Garbage collection may write forwarding objects meanwhile. A point must not depend on one that this store does not get next.
         let needed = self.needed(&self.engine.vault);
         needed.list_redirects().await;

@@ -21,9 +21,7 @@ use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::{Copier, LOOKS, names_in};
-use crate::sweep::deleting::{
-    BATCH, DeletionTarget, RedirectContext, delete_all, is_loss, lead_on, outdated, unneeded,
-};
+use crate::sweep::deleting::{BATCH, DeletionTarget, RedirectContext, delete_all, lead_on, outdated, unneeded};
 use crate::sweep::proof::{DeletionProof, prove};
 
 #[async_trait]
@@ -93,11 +91,8 @@ impl Copier<'_> {
             papers: &self.engine.vault,
             writer: writer_of(self.engine.session),
         };
-        match lead_on(&self.there, &leading, list, (&names, &gone(list))).await {
-            // The main store had all forwarding objects before its catalogue named the list. The next job copies those that came late.
-            Err(error) if is_loss(&error) && read_newest(&main).await?.catalogue.list == Some(list.id) => Ok(false),
-            written => written.map(|_| lost == 0),
-        }
+        lead_on(&self.there, &leading, list, (&names, &gone(list))).await?;
+        Ok(lost == 0)
     }
 
     /// Copies the data moved out of a pack that no store has, for a store that may lack the newest list's moves. Returns whether nothing is lost.

@@ -57,6 +57,7 @@ use tresor_worker_pipeline::damage::{by_pack, is_in, whole};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 use tresor_worker_pipeline::home::{PROGRAM, now};
 
+use crate::sweep::deleting::has_lost_moves;
 #[doc(hidden)]
 pub use divided::run_batch;
 use point_damage::DamagedPointSet;
@@ -295,7 +296,11 @@ impl<'a> Copier<'a> {
         let list = match engine.store.standing {
             _ if engine.keeps => read_or_any_before(&engine.vault, id).await?,
             // The next list waits for this resync, so the resync must not wait for a lost list. It then copies all packs, and deletes none.
-            LeaseStoreState::New | LeaseStoreState::Doubted => read_unless_missing(&engine.vault, id).await?,
+            // ◆ The same holds if the list's moves are lost. The store would otherwise take its moved packs for unneeded ones.
+            LeaseStoreState::New | LeaseStoreState::Doubted => match read_unless_missing(&engine.vault, id).await? {
+                Some(list) if Box::pin(has_lost_moves(&engine.vault, &list)).await => None,
+                list => list,
+            },
             _ => Some(read_or_before(&engine.vault, id).await?),
         };
         self.list = list.map(|list| CommittedPackList { list, at: counted });

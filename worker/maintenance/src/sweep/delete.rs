@@ -15,9 +15,10 @@ use tresor_proto::damage::Damage;
 use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::index::checkpoint::prune;
 use tresor_storage::index::slot::GROUPS;
-use tresor_storage::sweep::{List, PackStatus, read_names};
+use tresor_storage::sweep::{List, PackStatus, VaultListing, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
@@ -29,7 +30,7 @@ use tresor_worker_pipeline::damage::by_pack;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::deleting::{
-    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, gone, is_loss, lead_on, objects, outdated, segments,
+    BATCH, DeletionTarget, IN_FLIGHT, RedirectContext, delete_all, gone, lead_on, objects, outdated, segments,
 };
 use super::proof::{DeletionProof, prove};
 use super::{LOOKS, PreviousList, SweepEngine, SweepError};
@@ -91,7 +92,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
     };
     let unneeded = match lead_on(&main.here, &leading, &list, (&names, &gone)).await {
         // A retry would meet the same loss for ever. The list is as useless as a damaged one, and the next run moves the data again.
-        Err(error) if is_loss(&error) && !is_in_replica(engine, list.id).await? => {
+        Err(error) if is_loss(&error) && !is_applied_in_replica(engine, &list, &names).await? => {
             tracing::warn!(
                 error = chain(&error),
                 "the redirects of a pack list are lost, so this run frees nothing"
@@ -139,13 +140,27 @@ fn nothing_freed() -> SweepJobResult {
     }
 }
 
-/// ◆ A replica that has a list may have deleted its gone packs. That list must stay, or the next run would free the moved data there, too.
-async fn is_in_replica(engine: &SweepEngine, id: ListId) -> Result<bool, WorkerError> {
+fn is_loss(error: &WorkerError) -> bool {
+    matches!(error.kind(), Kind::Missing | Kind::Corrupt)
+}
+
+/// Whether a replica has the list, or a redirect of one of its gone packs that the main store lacks.
+///
+/// ◆ That list must stay. The next run would move the data elsewhere, and later free the packs to which the replica's redirects lead.
+async fn is_applied_in_replica(engine: &SweepEngine, list: &List, main: &VaultListing) -> Result<bool, WorkerError> {
     let Some(copies) = engine.vault.copies() else {
         return Ok(false);
     };
-    for member in copies.members() {
-        if member.number != copies.main().number && is_there(member.backend.as_ref(), &names::list(id)).await? {
+    let is_ahead = |pack: &PackId| list.standing(*pack) == PackStatus::Gone && !main.moved.contains(pack);
+    for member in copies
+        .members()
+        .iter()
+        .filter(|member| member.number != copies.main().number)
+    {
+        let there = engine.vault.in_store(Arc::clone(&member.backend));
+        if is_there(there.backend.as_ref(), &names::list(list.id)).await?
+            || read_names(&there).await?.moved.iter().any(is_ahead)
+        {
             return Ok(true);
         }
     }

@@ -11,7 +11,6 @@ use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
-use tresor_vocabulary::failure::Kind;
 use tresor_worker_pipeline::control::{ControlError, catalogue};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
@@ -88,9 +87,19 @@ pub(crate) async fn lead_on(
     Ok(unneeded)
 }
 
-/// Whether [`lead_on`] has failed on a missing or corrupt object. A retry would meet it again.
-pub(crate) fn is_loss(error: &WorkerError) -> bool {
-    matches!(error.kind(), Kind::Missing | Kind::Corrupt)
+/// Whether a step result with the list's moves is missing or corrupt. No store can apply the list then.
+pub(crate) async fn has_lost_moves(vault: &Vault, list: &List) -> bool {
+    for session in &list.moves {
+        let attempt = ListId {
+            session: *session,
+            ..list.id
+        };
+        let read = read_papers(vault, attempt).try_for_each(|_| async { Ok(()) }).await;
+        if read.is_err_and(|error| error.is_lost()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Packs whose objects in `moved/` no hint needs, according to the list's step results. If those results are lost, the objects stay.

@@ -13,7 +13,7 @@ use tresor_storage::copy::{LocationOverlap, find_place_of_full};
 
 use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::verify::{Options, Scope};
+use tresor_storage::verify::{Finding, Options, Scope};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -29,7 +29,7 @@ use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::critical_objects::write_spare;
 use super::inspection::{Inspected, Inspection};
-use super::resync_need::{ResyncNeed, resync_need};
+use super::lost_points::count_lost_points;
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::attempt_client::AttemptClient;
@@ -253,19 +253,15 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         ..verifying::expect(scope, &logged)
     };
     let mut inspected = Box::pin(inspection.run(level, &options)).await?;
-    let spill = job.vaults.spill_folder();
-    match resync_need(&vault.vault, &inspected.report, &options.manifests, &spill).await {
+    if has_new_objects(job, &inspected) {
         // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
-        ResyncNeed::Needed if !inspected.report.marks.damage.is_empty() && has_new_objects(job, &inspected) => {
+        if !inspected.report.marks.damage.is_empty() {
             ask_for_resync(job, store).await?;
         }
-        ResyncNeed::Needed => {}
+    } else if let Some(reading) = &mut inspected.reading {
         // These findings do not count against this store. The report still names their points as damaged.
-        ResyncNeed::Useless { lost_points } => {
-            if let Some(reading) = &mut inspected.reading {
-                reading.harmless += lost_points;
-            }
-        }
+        let spill = job.vaults.spill_folder();
+        reading.harmless += count_lost_points(&vault.vault, &inspected.report, &options.manifests, &spill).await;
     }
     Ok(inspected.done(vault.meter().requests(), level.is_some()))
 }
@@ -273,7 +269,9 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
 /// Whether a verify has found damaged objects that the log does not have yet. The known ones have had their resync, and it has left them.
 fn has_new_objects(job: &Job, inspected: &Inspected) -> bool {
     let (Some(told), Some(reading)) = (job.integrity(), &inspected.reading) else {
-        return true;
+        let is_beside_packs =
+            |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
+        return inspected.report.findings.iter().any(is_beside_packs);
     };
     let mut objects = reading.missing_objects.iter().chain(&reading.corrupt_objects);
     objects.any(|name| !told.recorded_objects.contains(name))

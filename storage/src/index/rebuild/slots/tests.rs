@@ -358,6 +358,7 @@ async fn once_a_group_cannot_be_taken_no_other_is_begun() {
     let name = name.unwrap();
     let mut bytes = store.bytes(&name).unwrap().to_vec();
     bytes[4] += 1;
+    bytes[88] = bytes[4];
     store.plant(&name, &bytes);
 
     let index = RocksIndex::create(&world.dir.path().join("far"), STAMP).await.unwrap();
