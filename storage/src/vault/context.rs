@@ -160,10 +160,9 @@ impl Vault {
         self.read_sound((pack, None), PACK_MAX as u64, read).await
     }
 
-    /// Collects a bad sector that a verify has met beside the frame that it wanted. Other readers have reported it by their read.
-    pub(super) fn note_skipped_bad_sector(&self, pack: PackId, frame: u32) {
-        if let Some(store) = self.verified_store {
-            let frame = Some(frame);
+    /// Collects a bad sector that a reader of one store has met beside the frame that it wanted. `None`: its frame is unknown.
+    pub(super) fn note_skipped_bad_sector(&self, pack: PackId, frame: Option<u32>) {
+        if let Some(store) = self.verified_store.or(self.store) {
             self.damage.add(PackDamage { store, pack, frame });
         }
     }

@@ -137,8 +137,11 @@ impl VaultReader {
     fn report_bad_frames(&self, pack: PackId, range: Range<u64>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // These reads report their own damage, and the caller's read fails or succeeds by itself.
-            let Ok((_, (_, footer, _))) = try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await else {
-                return;
+            let footer = match try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await {
+                Ok((_, (_, footer, _))) => footer,
+                // ◆ Only a verify of the whole pack can find the frame then.
+                Err(error) if error.is_lost() => return self.vault.note_skipped_bad_sector(pack, None),
+                Err(_) => return,
             };
             for frame in footer.frames {
                 let at = Location {
@@ -150,7 +153,7 @@ impl VaultReader {
                 if range.contains(&u64::from(frame.offset))
                     && self.check_frame(at).await.is_err_and(|error| error.is_bad_sector())
                 {
-                    self.vault.note_skipped_bad_sector(pack, frame.offset);
+                    self.vault.note_skipped_bad_sector(pack, Some(frame.offset));
                 }
             }
         })

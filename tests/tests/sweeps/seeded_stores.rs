@@ -543,6 +543,11 @@ fn no_point_is_lost_with_the_only_store_that_has_the_newest_list() {
 }
 
 #[test]
+fn a_store_that_omits_packs_from_its_listing_gives_back_whole_points() {
+    run_at_once(Box::pin(live_with_helpers(796_222_750_220_000_000)));
+}
+
+#[test]
 fn a_copy_job_that_began_before_a_doubt_publishes_no_incomplete_point() {
     run_at_once(Box::pin(live(1_798_842_976_000_003)));
 }

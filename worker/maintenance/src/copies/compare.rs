@@ -304,10 +304,13 @@ impl Copier<'_> {
                 Err(error) => return Err(error.into()),
             };
             let mut is_whole = packs.is_some();
-            let packs = packs.into_iter().flatten();
-            for pack in packs.filter(|pack| lacks.packs.length(*pack).is_some()) {
-                writers.insert(pack.writer);
-                is_whole &= matches!(ours.pack(target, pack).await?, CopyOutcome::Put(_) | CopyOutcome::There);
+            // ◆ This store's listing may have omitted a pack that the main store lacks. So the main store is asked for each one.
+            for pack in packs.into_iter().flatten() {
+                let copied = ours.pack(target, pack).await?;
+                if matches!(copied, CopyOutcome::Put(_)) || lacks.packs.length(pack).is_some() {
+                    writers.insert(pack.writer);
+                }
+                is_whole &= matches!(copied, CopyOutcome::Put(_) | CopyOutcome::There);
             }
             let is_unknown = !logged.points.contains_key(point);
             if is_whole || is_unknown {
