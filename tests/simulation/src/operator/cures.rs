@@ -1,7 +1,5 @@
 //! The end of each story. Once the faults end and the cures are followed, all items become safe, all jobs end, and garbage is freed.
 
-use std::collections::BTreeSet;
-
 use tresor_proto::v1;
 use tresor_storage::vault::names;
 use tresor_vocabulary::level::Level;
@@ -14,10 +12,9 @@ use crate::oracle::MAIN;
 use crate::oracle::restore::Reading;
 use crate::trace;
 use crate::verdict::{Failure, Promise};
-use crate::world::store::Bucket;
 
-/// Each round takes a day. A replica that cannot get a damaged pack stays faulty until the points that need it have expired.
-const CURE_ROUNDS: usize = 30;
+/// One cure may uncover the next problem. Each round takes a day.
+const CURE_ROUNDS: usize = 6;
 /// The jobs of a night end within this many waits, unless they start each other without end.
 const WAITS_MAX: usize = 4;
 /// The leader queues the verifies and resyncs that follow a finding within this time.
@@ -25,7 +22,6 @@ const FOLLOW_UPS_MS: u64 = 10_000;
 /// Retention, 14 days for the point before a large change, seven days for an undelete, and the runs of garbage collection take less.
 const GARBAGE_NIGHTS: usize = 40;
 /// All live data fit into one pack. Garbage collection compacts small packs once there are four, however little of them is needed.
-/// It cannot move data out of a pack with a damaged footer, so damaged packs do not count.
 const PACKS_MAX: usize = 3;
 
 impl Operator<'_> {
@@ -244,14 +240,6 @@ impl Operator<'_> {
                 self.release(point.id.parse().unwrap());
             }
         }
-        if self.oracle.vaults[MAIN].urls.iter().any(|url| self.has_lost_claim(url)) {
-            trace::remark("a former owner's claim is lost, so garbage collection keeps its packs");
-            return Ok(());
-        }
-        // Later packs do not count. A merge of small packs makes backups store data again, and in so small a vault that may go on daily.
-        let buckets = self.world.stores.lock();
-        let old = BTreeSet::from_iter(buckets.by_url.values().flat_map(Bucket::intact_packs).cloned());
-        drop(buckets);
         let mut largest = (0, String::new());
         for _ in 0..GARBAGE_NIGHTS {
             self.next_night()?;
@@ -260,16 +248,10 @@ impl Operator<'_> {
                 .vault()
                 .map(|vault| vault.stores.into_iter().map(|store| store.url).chain([vault.url]));
             let mut buckets = self.world.stores.lock();
-            let counts = members.into_iter().flatten().map(|url| {
-                (
-                    buckets
-                        .bucket(&url)
-                        .intact_packs()
-                        .filter(|pack| old.contains(*pack))
-                        .count(),
-                    url,
-                )
-            });
+            let counts = members
+                .into_iter()
+                .flatten()
+                .map(|url| (buckets.bucket(&url).pack_count(), url));
             largest = counts.max().unwrap_or_default();
             if largest.0 <= PACKS_MAX {
                 return Ok(());

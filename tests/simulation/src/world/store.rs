@@ -125,10 +125,6 @@ impl Object {
         (self.bad_sector.as_ref()).is_some_and(|bad| bad.start < range.end && range.start < bad.end)
     }
 
-    fn has_whole_bad_sector_in(&self, range: &Range<u64>) -> bool {
-        (self.bad_sector.as_ref()).is_some_and(|bad| range.start <= bad.start && bad.end <= range.end)
-    }
-
     pub(crate) fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
         if range.end > self.bytes.len() as u64 {
             return Err(BackendError::Range(name.into(), range.end));
@@ -148,10 +144,12 @@ impl Object {
 }
 
 impl Bucket {
-    pub(crate) fn intact_packs(&self) -> impl Iterator<Item = &String> {
-        let Contents { objects, damage } = &self.contents;
-        let names = objects.keys();
-        names.filter(|name| name.starts_with(names::PACKS) && !damage.contains_key(*name))
+    pub(crate) fn pack_count(&self) -> usize {
+        self.contents
+            .objects
+            .keys()
+            .filter(|name| name.starts_with(names::PACKS))
+            .count()
     }
 
     pub(crate) fn used_bytes(&self) -> usize {
@@ -178,12 +176,12 @@ impl Bucket {
         }
     }
 
-    /// Only the reader of a whole object is sure to check all that it gets. The reader of a `range` meets only a bad sector within it.
+    /// Only the reader of a whole object is sure to check all that it gets. The reader of a `range` meets only a bad sector.
     pub(super) fn note_read(&mut self, name: &str, range: Option<&Range<u64>>) {
         let Contents { objects, damage } = &mut self.contents;
         if let (Some(object), Some(damage)) = (objects.get(name), damage.get_mut(name))
             && name.starts_with(names::PACKS)
-            && range.is_none_or(|range| object.has_whole_bad_sector_in(range))
+            && range.is_none_or(|range| object.has_bad_sector_in(range))
         {
             damage.met_ms = Some(now_ms());
         }
