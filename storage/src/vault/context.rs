@@ -160,8 +160,8 @@ impl Vault {
         self.read_sound((pack, None), PACK_MAX as u64, read).await
     }
 
-    /// Collects a bad sector that a reader of one store has met beside the frame that it wanted. `None`: its frame is unknown.
-    pub(super) fn note_skipped_bad_sector(&self, pack: PackId, frame: Option<u32>) {
+    /// Collects damage that a reader of one store has met, and that its caller will not see. `None`: its frame is unknown.
+    pub(super) fn note_passed_damage(&self, pack: PackId, frame: Option<u32>) {
         if let Some(store) = self.verified_store.or(self.store) {
             self.damage.add(PackDamage { store, pack, frame });
         }

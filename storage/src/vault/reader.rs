@@ -140,7 +140,7 @@ impl VaultReader {
             let footer = match try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await {
                 Ok((_, (_, footer, _))) => footer,
                 // ◆ Only a verify of the whole pack can find the frame then.
-                Err(error) if error.is_lost() => return self.vault.note_skipped_bad_sector(pack, None),
+                Err(error) if error.is_lost() => return self.vault.note_passed_damage(pack, None),
                 Err(_) => return,
             };
             for frame in footer.frames {
@@ -153,7 +153,7 @@ impl VaultReader {
                 if range.contains(&u64::from(frame.offset))
                     && self.check_frame(at).await.is_err_and(|error| error.is_bad_sector())
                 {
-                    self.vault.note_skipped_bad_sector(pack, Some(frame.offset));
+                    self.vault.note_passed_damage(pack, Some(frame.offset));
                 }
             }
         })
@@ -337,11 +337,21 @@ impl VaultReader {
                         .insert(lost.pack);
                     return Ok(Some((at, piece)));
                 }
+                // ◆ Other points may need this frame, and a verify reports only the errors that it sees.
+                Err(error) if error.kind() == Kind::Corrupt => self.report_if_corrupt(at).await,
                 Err(error) if is_of_object(&error) => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(None)
+    }
+
+    /// Reads a frame a second time, because one wrong answer is no damage.
+    async fn report_if_corrupt(&self, at: Location) {
+        let checked = Box::pin(self.check_frame(at)).await;
+        if checked.is_err_and(|error| error.kind() == Kind::Corrupt) {
+            self.vault.note_passed_damage(at.pack, Some(at.frame_offset));
+        }
     }
 
     pub(crate) fn replaced_packs(&self) -> BTreeSet<PackId> {

@@ -588,6 +588,39 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_verify_reports_a_corrupt_duplicate_that_it_has_tried() {
+        let mut history = History::new();
+        let mut packs = Vec::new();
+        for _ in 0..2 {
+            history.stage.index = Arc::default();
+            history.back_up(&[1], false).await;
+            let (point, _) = history.points.last().unwrap();
+            packs.push(point.attachments[0].hint.pack);
+        }
+        let stage = &history.stage;
+        stage.store.delete(&object_names::pack(packs[0])).await.unwrap();
+        let name = object_names::pack(packs[1]);
+        let mut bytes = stage.store.objects()[&name].to_vec();
+        let shape = crate::pack::PackShape::check(stage.vault.id, packs[1], &bytes).unwrap();
+        let (offset, frame) = &shape.frames[0];
+        bytes[*offset as usize + frame.length() - 1] ^= 1;
+        stage.store.replace(&name, bytes);
+        let leaf = stage.tree(&history.points[1].0).leaf(0).await.unwrap().unwrap();
+        let part = leaf.chunks().next().unwrap();
+        let lost = crate::ids::Location {
+            pack: packs[0],
+            ..part.hint
+        };
+        let reader = crate::vault::VaultReader::new(Arc::clone(&stage.vault).for_verify(), None);
+        assert!(reader.chunk(part.id, lost).await.is_err());
+        let met = stage.vault.damage_met();
+        assert_eq!(
+            Vec::from_iter(met.iter().map(|site| (site.pack, site.frame))),
+            [(packs[1], Some(*offset))]
+        );
+    }
+
+    #[tokio::test]
     async fn what_cycles_let_go_is_no_damage_and_what_is_lost_is() {
         let mut history = History::new();
         for last in 4..10 {

@@ -287,6 +287,24 @@ fn lost_chunks_keep_the_duplicate_that_reads_correctly() {
 }
 
 #[test]
+fn a_pack_with_a_corrupt_footer_is_moved_and_deleted() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let (item, stage) = (cluster.protects(), &cluster.ground.stage);
+        let point = cluster.backs_up(item, &disk(1), How::default()).await;
+        let pack = stage.packs().into_keys().next_back().unwrap();
+        flip_bits(&cluster, pack, &stage.frames(pack, FrameKind::Footer));
+        make_small_packs(&cluster).await;
+        for _ in 0..2 {
+            cluster.frees_space(MOVING).await;
+        }
+        assert!(!stage.packs().contains_key(&pack));
+        let reader = stage.reader_without_index();
+        cluster.ground.restores(&reader, item, point).await.unwrap();
+    }));
+}
+
+#[test]
 fn an_intact_chunk_is_not_traded_for_a_corrupt_duplicate() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;

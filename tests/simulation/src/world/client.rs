@@ -149,7 +149,8 @@ impl Backend for Client {
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
         let object = self.get("get", name).await?;
         self.stores.lock().bucket(&self.url).note_read(name, Some(&range));
-        object.read(name, range)
+        let read = object.read(name, range.clone());
+        read.inspect_err(|_| trace::event(format_args!("{} cannot read {range:?} of {name}", self.url)))
     }
 
     async fn length(&self, name: &str) -> Result<u64, BackendError> {

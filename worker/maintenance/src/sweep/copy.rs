@@ -9,15 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
-use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN};
+use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::LookupResult;
-use tresor_storage::pack::{Footer, PACK_ROOM, read_footer};
+use tresor_storage::pack::PACK_ROOM;
 use tresor_storage::recipe::NodeSink as _;
 use tresor_storage::seal::FrameKind;
-use tresor_storage::sweep::{MarkSet, Moved, PackNeeds, StepResult, StepResultWriter, plan_moves};
+use tresor_storage::sweep::{MarkSet, Moved, StepResult, StepResultWriter, plan_moves};
 use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
@@ -27,6 +26,7 @@ use tresor_worker_pipeline::backup::{Coding, KnownDamage, Refill, Steering, writ
 use tresor_worker_pipeline::cores::Cores;
 use tresor_worker_pipeline::error::WorkerError;
 
+use super::live_pieces::{NeedsOfPacks, Piece, PiecesToMove, next_batch};
 use super::{PreviousList, SweepEngine, in_place, mark, names};
 
 /// In a replicated vault, the log records the packs on which a job relies. After this many, the job copies chunks without looking them up.
@@ -37,8 +37,6 @@ const WINDOW: usize = 16 << 20;
 const READS: usize = 8;
 /// Memory budget: two packs, the read-ahead, and frames in flight, each in encrypted, compressed and plain form.
 const _: () = assert!(2 * PACK_ROOM + WINDOW + READS * 3 * FRAME_CHUNKS_PLAIN_MAX <= 128 << 20);
-/// Concurrent footer reads.
-const FOOTERS: usize = 8;
 /// Default zstd level: moved data stay for long, and nobody waits for the move.
 const THOROUGH: i32 = 9;
 /// Most cores that compress. Each needs 12 MB at that level.
@@ -158,94 +156,12 @@ pub(super) async fn pieces(
     Ok(moves)
 }
 
-/// The marks of packs, in order. Each step may read the spill file.
-type NeedsOfPacks<'a> = dyn Iterator<Item = tresor_storage::Result<PackNeeds>> + Send + 'a;
-
 /// What live points need of the chosen packs.
 fn chosen_needs<'a>(marked: &'a MarkSet, chosen: &'a BTreeSet<PackId>) -> Box<NeedsOfPacks<'a>> {
     Box::new(marked.needs().filter_map(|needs| match needs {
         Ok((forgotten, needs)) => (forgotten == 0 && chosen.contains(&needs.pack)).then_some(Ok(needs)),
         Err(error) => Some(Err(error)),
     }))
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Piece {
-    at: Location,
-    id: ChunkId,
-    is_recipe: bool,
-    /// Bytes of plaintext.
-    length: usize,
-}
-
-/// Pieces to move, by old location: pack, frame, and position in the frame.
-type PiecesToMove = BTreeMap<Location, Piece>;
-
-/// Reads the next pieces to move from pack footers. Skips packs with unreadable footers. Empty at the end.
-async fn next_batch(engine: &SweepEngine, rest: &mut NeedsOfPacks<'_>) -> Result<PiecesToMove, WorkerError> {
-    let pieces_max = engine.port.move_sizes().batch_pieces;
-    let mut wanted = PiecesToMove::new();
-    while wanted.len() < pieces_max {
-        let packs: Vec<PackNeeds> = in_place(|| (&mut *rest).take(FOOTERS.min(pieces_max)).collect::<Result<_, _>>())?;
-        if packs.is_empty() {
-            break;
-        }
-        let pieces = try_join_all(packs.into_iter().map(|needs| live_pieces(engine, needs))).await?;
-        wanted.extend(pieces.into_iter().flatten().map(|piece| (piece.at, piece)));
-    }
-    Ok(wanted)
-}
-
-async fn live_pieces(engine: &SweepEngine, needs: PackNeeds) -> Result<Vec<Piece>, WorkerError> {
-    let vault = &engine.vault;
-    match read_footer(vault.backend.as_ref(), &vault.keyring, vault.id, needs.pack, None).await {
-        Ok((_, footer, _)) => Ok(pieces_of(&needs, &footer).unwrap_or_default()),
-        Err(error) if error.is_lost() => {
-            tracing::warn!(pack = %needs.pack, error = chain(&error), "cannot move what is needed of a pack");
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The live pieces of a pack. None if its footer does not cover all marks.
-fn pieces_of(needs: &PackNeeds, footer: &Footer) -> Option<Vec<Piece>> {
-    let mut pieces = Vec::new();
-    for (offset, needed) in &needs.frames {
-        let frame = footer.frames.binary_search_by_key(offset, |frame| frame.offset).ok()?;
-        let frame = &footer.frames[frame];
-        let is_recipe = frame.kind == FrameKind::Recipe;
-        if (frame.length, is_recipe) != (needed.length, needed.is_recipe) {
-            return None;
-        }
-        let unit = if is_recipe { 1 } else { GRAIN as usize };
-        let (mut place, mut covered) = (0, 0);
-        for (length, id) in &frame.pieces {
-            let end = place + length;
-            let marks = needed.places.ranges();
-            let marks = marks.map(|(first, last)| last.min(end).saturating_sub(first.max(place)));
-            let marked: u32 = marks.sum();
-            if marked > 0 {
-                covered += u64::from(marked);
-                pieces.push(Piece {
-                    at: Location {
-                        pack: needs.pack,
-                        frame_offset: *offset,
-                        frame_length: frame.length,
-                        place,
-                    },
-                    id: *id,
-                    is_recipe,
-                    length: *length as usize * unit,
-                });
-            }
-            place = end;
-        }
-        if covered != needed.places.count() {
-            return None;
-        }
-    }
-    Some(pieces)
 }
 
 /// Orders pieces as restores of the newest points read them. All other pieces follow by location.
@@ -555,10 +471,8 @@ impl<'a> Mover<'a> {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use tresor_storage::ids::{ClusterId, PartId, Writer};
-    use tresor_storage::pack::FooterFrame;
     use tresor_vocabulary::ids::SessionId;
 
     use super::*;
@@ -572,40 +486,6 @@ mod tests {
             frame_length,
             place,
         }
-    }
-
-    fn footer(pieces: &[u32]) -> Footer {
-        let pieces = pieces.iter().zip(0..).map(|(length, id)| (*length, ChunkId([id; 32])));
-        Footer {
-            frames: vec![FooterFrame {
-                kind: FrameKind::Data,
-                offset: 96,
-                length: 500,
-                plain_length: 900,
-                pieces: pieces.collect(),
-            }],
-        }
-    }
-
-    fn needs(length: u32, marks: &[(u32, u32)]) -> PackNeeds {
-        let mut needs = PackNeeds::new(PACK);
-        for (place, places) in marks {
-            needs.add(at(length, *place), false, *places).unwrap();
-        }
-        needs
-    }
-
-    #[test]
-    fn the_footer_tells_which_pieces_the_marks_mean() {
-        let footer = footer(&[4, 2, 8]);
-        let pieces = pieces_of(&needs(500, &[(0, 4), (6, 8)]), &footer).unwrap();
-        let pieces: Vec<_> = pieces.iter().map(|piece| (piece.at.place, piece.length)).collect();
-        assert_eq!(pieces, [(0, 4 * 4096), (6, 8 * 4096)]);
-        assert!(pieces_of(&needs(499, &[(0, 4)]), &footer).is_none(), "another frame");
-        assert!(
-            pieces_of(&needs(500, &[(6, 9)]), &footer).is_none(),
-            "nothing is known of the end"
-        );
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod delete;
 pub mod deleting;
 mod evict;
 mod list;
+mod live_pieces;
 mod locked;
 mod mark;
 mod names;
