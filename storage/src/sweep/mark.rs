@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -183,14 +184,24 @@ impl Marker {
 
     /// Resolves hints to current locations. ◆ A moved piece is marked at its new location, even while the old pack still exists.
     /// A `moved/` object is kept only while marks pass through it, and the new pack only if it has marks.
-    async fn places(&mut self, layer: u64, hints: &[Location]) -> Result<Vec<Location>> {
+    /// `name` describes the hint of that index for an error.
+    async fn places(
+        &mut self,
+        layer: u64,
+        hints: &[Location],
+        name: impl Fn(usize) -> String + Send,
+    ) -> Result<Vec<Location>> {
         if !holds(Rule::Follow) {
             return Ok(hints.to_vec());
         }
-        self.moves.fetch(hints).await?;
+        match self.moves.fetch(hints).await {
+            // The loop below meets the same error, and knows which point needs the redirect.
+            Err(error) if error.is_lost() => {}
+            fetched => fetched?,
+        }
         let mut places = Vec::with_capacity(hints.len());
-        for hint in hints {
-            let (at, passed) = self.moves.follow(*hint).await?;
+        for (number, hint) in hints.iter().enumerate() {
+            let (at, passed) = self.moves.follow(*hint).await.doing(|| name(number))?;
             if layer == NEEDED {
                 self.marked.add_followed(passed);
             }
@@ -202,7 +213,9 @@ impl Marker {
     /// Marks unvisited leaves and nodes, and the chunks of those leaves. Returns the children of the nodes.
     async fn pieces(&mut self, walk: &Walk, pieces: Vec<Piece>) -> Result<Vec<Piece>> {
         let hints: Vec<Location> = pieces.iter().map(|piece| piece.at).collect();
-        let places = self.places(walk.layer, &hints).await?;
+        let places = self
+            .places(walk.layer, &hints, |number| walk.name(&pieces[number]))
+            .await?;
         let mut new = Vec::new();
         for (piece, at) in pieces.into_iter().zip(places) {
             let piece = Piece { at, ..piece };
@@ -259,7 +272,7 @@ impl Marker {
 
     async fn chunks(&mut self, layer: u64, chunks: &[Chunk]) -> Result<()> {
         let hints: Vec<Location> = chunks.iter().map(|chunk| chunk.at).collect();
-        let places = self.places(layer, &hints).await?;
+        let places = self.places(layer, &hints, |number| chunks[number].name()).await?;
         let mut damaged = Vec::new();
         for (chunk, at) in chunks.iter().zip(places) {
             let is_new = self.mark(layer, at, false, chunk.grains).doing(|| chunk.name())?;
@@ -317,7 +330,14 @@ impl Marker {
 
     /// The current location of a copy that the index found, unless that copy is also damaged or gone.
     async fn usable(&mut self, lost: Location, found: Location) -> Result<Option<Location>> {
-        let at = self.places(NEEDED, &[found]).await?[0];
+        let at = match self
+            .places(NEEDED, &[found], |_| String::from("find a duplicate"))
+            .await
+        {
+            // No reader gets past a damaged redirect either.
+            Err(error) if error.kind() == Kind::Corrupt => return Ok(None),
+            places => places?[0],
+        };
         if at == lost || (self.options.damaged)(&at) {
             return Ok(None);
         }

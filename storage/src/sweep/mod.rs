@@ -72,7 +72,8 @@ async fn put(vault: &Vault, kind: ObjectKind, writer: Writer, seq: u32, name: &s
         Err(BackendError::Exists(..)) => {
             let there = vault.main_store().read(name, SMALL_OBJECT_MAX).await;
             let there = there.doing(|| format!("compare {name}"))?;
-            let (_, there) = open_object(&vault.keyring, kind, vault.id, name, &there)?;
+            let opened = open_object(&vault.keyring, kind, vault.id, name, &there);
+            let (_, there) = opened.doing(|| format!("compare {name}"))?;
             match there == plain {
                 true => Ok(length),
                 false => Err(VaultError::Collision(name.to_owned()).into()),

@@ -239,6 +239,10 @@ impl Operator<'_> {
             if !point.held.is_empty() {
                 self.release(point.id.parse().unwrap());
             }
+            // A move leaves damaged points in the old vault, and no newer point ever expires them there.
+            if point.harmed && point.hidden_at.is_empty() && point.vault != self.oracle.homes[&*point.item_name] {
+                self.remove_point(point.id.parse().unwrap(), false);
+            }
         }
         let mut largest = (0, String::new());
         for _ in 0..GARBAGE_NIGHTS {

@@ -61,6 +61,14 @@ struct PointCopyState {
     packs: BTreeSet<PackId>,
 }
 
+/// A redirect of the resynced store, compared with the main store's.
+enum Redirect {
+    Same,
+    LostInMain,
+    /// Has the main store's.
+    Differs(Moved),
+}
+
 impl Copier<'_> {
     pub(super) async fn compare(&mut self) -> Result<(), WorkerError> {
         if self.is_main {
@@ -193,19 +201,30 @@ impl Copier<'_> {
             stores: &sources,
         };
         let missing = theirs.difference(&ours).filter_map(|name| names::parse_moved(name));
-        let is_whole = self.bring_new_moved((main, &sources), missing.collect()).await?;
+        let mut is_whole = self.bring_new_moved((main, &sources), missing.collect()).await?;
         let looks = both.map(|pack| async move {
-            let right = read_moved(main, pack).await?;
-            let is_same = match read_moved(&self.there, pack).await {
-                Ok(here) => here == right,
-                Err(error) if error.is_lost() => false,
+            let right = match read_moved(main, pack).await {
+                Ok(right) => right,
+                Err(error) if error.is_lost() => return Ok(Redirect::LostInMain),
                 Err(error) => return Err(error),
             };
-            Ok((!is_same).then_some(right))
+            match read_moved(&self.there, pack).await {
+                Ok(here) if here == right => Ok(Redirect::Same),
+                Err(error) if !error.is_lost() => Err(error),
+                _ => Ok(Redirect::Differs(right)),
+            }
         });
-        let looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(OBJECTS);
-        let wrong: Vec<Option<Moved>> = looks.try_collect().await?;
-        for right in wrong.into_iter().flatten() {
+        let mut looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(OBJECTS);
+        let mut wrong = Vec::new();
+        while let Some(redirect) = looks.try_next().await? {
+            match redirect {
+                Redirect::Same => {}
+                // ◆ This store's redirect or old pack may be the only way to the data, so both stay.
+                Redirect::LostInMain => is_whole = false,
+                Redirect::Differs(right) => wrong.push(right),
+            }
+        }
+        for right in wrong {
             // ◆ Copy the target packs first. Otherwise the store would briefly list points that it cannot restore, and the others might fail then.
             // If a target is lost, this store may have the only copy.
             if self.bring_heirs(main, &right).await? {

@@ -23,6 +23,7 @@ use tresor_vocabulary::ids::PointId;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{DeletionTotals, ItemShare, SweepJobResult, SweepWork};
 use tresor_worker_pipeline::backup::writer_of;
+use tresor_worker_pipeline::control::catalogue::is_damage;
 use tresor_worker_pipeline::control::lists::read_unless_missing;
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, manifests};
@@ -236,7 +237,7 @@ async fn read_writer(vault: &Vault, logged: LoggedPoint) -> Result<(PointId, Str
     let name = names::point(logged.item, logged.point);
     match manifests::read(vault, &name).await {
         Ok((manifest, _)) => Ok((logged.point, name, Some(manifest.writer))),
-        Err(error) if error.is_lost() => Ok((logged.point, name, None)),
+        Err(error) if is_damage(&error) => Ok((logged.point, name, None)),
         Err(error) => Err(error.into()),
     }
 }

@@ -11,6 +11,7 @@ use tresor_storage::ids::{ListId, PackId, Writer};
 use tresor_storage::sweep::{List, Moved, PackStatus, StepResult, VaultListing, put_moved, read_moved, read_papers};
 use tresor_storage::vault::{Vault, VaultError, names};
 use tresor_storage::{Error, ErrorContext as _};
+use tresor_vocabulary::failure::Kind;
 use tresor_worker_pipeline::control::{ControlError, catalogue};
 use tresor_worker_pipeline::error::{WorkerError, cause};
 
@@ -130,15 +131,22 @@ pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, Wo
 ///
 /// A different redirect may exist, if the log was rolled back into this run after the run had ended. It is accepted if it covers all pieces.
 async fn put_and_read(here: &Vault, writer: Writer, moved: Moved) -> Result<(), WorkerError> {
-    if let Err(error) = put_moved(here, writer, &moved).await
-        && !matches!(cause(&error), Error::Vault(VaultError::Collision(..)))
-    {
-        return Err(error.into());
+    let was_corrupt = match put_moved(here, writer, &moved).await {
+        Err(error) if is_corrupt(&error) => true,
+        Err(error) if !matches!(cause(&error), Error::Vault(VaultError::Collision(..))) => return Err(error.into()),
+        _ => false,
+    };
+    match read_moved(here, moved.pack).await {
+        Ok(there) if there.covers(&moved) => Ok(()),
+        Ok(_) => Err(SweepError::NotKept(names::moved(moved.pack)).into()),
+        // An earlier attempt's redirect has rotted, and a retry would not help. The proof keeps its old pack.
+        Err(error) if was_corrupt && is_corrupt(&error) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    match read_moved(here, moved.pack).await?.covers(&moved) {
-        true => Ok(()),
-        false => Err(SweepError::NotKept(names::moved(moved.pack)).into()),
-    }
+}
+
+fn is_corrupt(error: &Error) -> bool {
+    error.kind() == Kind::Corrupt
 }
 
 /// Deletes objects, and checks the claims before each batch. Returns those that the store keeps.

@@ -17,6 +17,7 @@ use tresor_worker_host::blocking::blocking;
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::sweep::{ItemShare, StepResultRef, SweepJobResult, SweepStep, SweepWork};
 use tresor_worker_pipeline::backup::KnownDamage;
+use tresor_worker_pipeline::control::catalogue::is_damage;
 use tresor_worker_pipeline::control::manifests;
 use tresor_worker_pipeline::error::WorkerError;
 
@@ -196,7 +197,7 @@ async fn read_points(
             Some(entry) => match manifests::read(vault, &names::point(item, point)).await {
                 Ok((manifest, _)) => Ok(Some((Some(entry), manifest))),
                 // The manifest is already deleted, or unreadable.
-                Err(error) if error.is_lost() || error.is_unseen() => Ok(None),
+                Err(error) if is_damage(&error) || error.is_unseen() => Ok(None),
                 Err(error) => Err(error),
             },
         }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use tresor_storage::bounds::SMALL_OBJECT_MAX;
 use tresor_storage::manifest::{self, Manifest};
 use tresor_storage::vault::{Vault, names};
-use tresor_storage::{ErrorContext as _, FormatError, Result};
+use tresor_storage::{Error, ErrorContext as _, FormatError, Result};
 use tresor_vocabulary::ids::{ItemId, PointId, hex};
 
 /// Reads a manifest, and returns it with its BLAKE3 hash.
@@ -20,8 +20,12 @@ async fn read_with(
     check: impl Fn(&[u8; 32]) -> Result<()> + Send + Sync,
 ) -> Result<(Manifest, [u8; 32])> {
     let open = |bytes: &Bytes| {
-        let manifest = Manifest::open(&vault.keyring, &vault.ids, vault.profile, vault.id, name, bytes)?;
         let hash = manifest::hash(bytes);
+        let manifest = match Manifest::open(&vault.keyring, &vault.ids, vault.profile, vault.id, name, bytes) {
+            // A corrupt header may ask for keys that never existed. Only the hash tells that from a lost key revision.
+            Err(error @ Error::Key(_)) => return check(&hash).and(Err(error)),
+            opened => opened?,
+        };
         check(&hash)?;
         Ok((manifest, hash))
     };
