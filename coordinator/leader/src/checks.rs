@@ -12,7 +12,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::{protocol_level, v1};
-use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_vocabulary::ids::{PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values::{ClaimState, WorkerFaultKind};
 
@@ -28,11 +28,14 @@ const ONLY_STORE_MS: u64 = 60 * 1000;
 /// After this many missed heartbeats, another worker takes over reading a store's claims.
 const BEATS_MISSED: u64 = 3;
 
+/// The log index of a suspicion, and its point. One entry may suspect many points, and each needs its own verify.
+type VerifyCause = (u64, Option<PointId>);
+
 /// When the leader last requested each check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checks {
-    /// The request time, and the log index of the suspicion that caused it.
-    verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
+    /// The request time, and what caused the request.
+    verifies: BTreeMap<(VaultId, u16), (Time, Option<VerifyCause>)>,
     /// The reading worker, and the monotonic request time.
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
     suspects: BTreeMap<(VaultId, u16), access::Suspects>,
@@ -70,10 +73,10 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
             .condition(vault, number)
             .and_then(|known| known.suspicions.first());
         let cause = suspicion
-            .map(|known| known.at)
-            .or(state.store_integrity(vault, number).reread_after);
+            .map(|known| (known.at, known.point.filter(|point| state.points().contains(point))))
+            .or(state.store_integrity(vault, number).reread_after.map(|at| (at, None)));
         let is_recent =
-            |(asked, of): &(Time, Option<u64>)| now.since(*asked) < HOUR && (cause.is_none() || cause == *of);
+            |(asked, of): &(Time, Option<VerifyCause>)| now.since(*asked) < HOUR && (cause.is_none() || cause == *of);
         if presence.checks.verifies.get(&(vault, number)).is_some_and(is_recent) {
             continue;
         }

@@ -23,7 +23,7 @@ use crate::ids::{ChunkId, Location, PackId};
 use crate::index::ChunkIndex;
 use crate::pack::{PackKeys, Pieces};
 use crate::recipe::{NodeSource, Part};
-use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind};
+use crate::seal::{FRAME_HEADER, FRAME_OVERHEAD, FrameHeader, FrameKind, OBJECT_HEADER};
 use crate::sweep::RelocationResolver;
 use crate::vault::names;
 
@@ -137,26 +137,54 @@ impl VaultReader {
     fn report_bad_frames(&self, pack: PackId, range: Range<u64>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // These reads report their own damage, and the caller's read fails or succeeds by itself.
-            let footer = match try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await {
-                Ok((_, (_, footer, _))) => footer,
-                // ◆ Only a verify of the whole pack can find the frame then.
-                Err(error) if error.is_lost() => return self.vault.note_passed_damage(pack, None),
+            let frames = match try_join(self.pack_keys(pack), self.vault.footer(pack, None)).await {
+                Ok((_, (_, footer, _))) => {
+                    Vec::from_iter(footer.frames.iter().map(|frame| (frame.offset, frame.length)))
+                }
+                Err(error) if error.is_lost() => self.frames_by_headers(pack, range.end).await,
                 Err(_) => return,
             };
-            for frame in footer.frames {
+            for (frame_offset, frame_length) in frames {
                 let at = Location {
                     pack,
-                    frame_offset: frame.offset,
-                    frame_length: frame.length,
+                    frame_offset,
+                    frame_length,
                     place: 0,
                 };
-                if range.contains(&u64::from(frame.offset))
+                if range.contains(&u64::from(frame_offset))
                     && self.check_frame(at).await.is_err_and(|error| error.is_bad_sector())
                 {
-                    self.vault.note_passed_damage(pack, Some(frame.offset));
+                    self.vault.note_passed_damage(pack, Some(frame_offset));
                 }
             }
         })
+    }
+
+    /// The offsets and lengths of the frames that start before `end`, for a pack without a footer. Stops at a damaged header, and reports it.
+    ///
+    /// A report of the whole pack would be simpler. But a verify would narrow it, and the next reader would report it as new, for ever.
+    async fn frames_by_headers(&self, pack: PackId, end: u64) -> Vec<(u32, u32)> {
+        let (mut frames, mut offset) = (Vec::new(), OBJECT_HEADER as u64);
+        while offset < end {
+            let read = async {
+                let range = offset..offset + FRAME_HEADER as u64;
+                let bytes = self.vault.backend.read_range(&names::pack(pack), range).await?;
+                Ok::<_, Error>(FrameHeader::parse_fields(&bytes)?.length())
+            };
+            match read.await {
+                Ok(length) => {
+                    frames.push((offset as u32, length as u32));
+                    offset += length as u64;
+                }
+                Err(error) => {
+                    if error.kind() == Kind::Corrupt {
+                        self.vault.note_passed_damage(pack, Some(offset as u32));
+                    }
+                    break;
+                }
+            }
+        }
+        frames
     }
 
     async fn part_in(&self, backend: &dyn Backend, pack: PackId, part: Range<u64>) -> Result<(Arc<PackKeys>, Bytes)> {

@@ -53,6 +53,19 @@ fn a_suspicion_is_looked_into_at_once() {
 }
 
 #[test]
+fn a_suspicion_whose_point_is_gone_waits_for_no_hour() {
+    let (mut story, presence) = (with_a_point(), &mut Presence::default());
+    let item = story.protect("db", None);
+    let (vault, store, point) = (MAIN, 0, story.backs_up(item));
+    let finding = StoreFinding::Suspicion(String::from("a restore failed"), Some(point));
+    story.does(Command::NoteStore { vault, store, finding });
+    assert_eq!(levels(&story, presence), ["all"]);
+    let points = vec![point];
+    story.does(Command::ForgetPoints { vault, points });
+    assert_eq!(levels(&story, presence), ["recipes"]);
+}
+
+#[test]
 fn claims_are_read_with_each_heartbeat_when_a_vault_has_several_stores() {
     let (mut story, presence) = (with_a_point(), &mut Presence::default());
     let beat = presence.timing().beat_ms;

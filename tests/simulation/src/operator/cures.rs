@@ -178,6 +178,13 @@ impl Operator<'_> {
                     self.check_locks(&url, LockCheck::Repair, "");
                 }
             }
+            Some(Reason::LockProofFailed) => {
+                for locks in vault.locks.into_iter().filter(|locks| locks.period_seconds > 0) {
+                    self.lock_store(&locks.url, &format!("{}s", locks.period_seconds));
+                    trace::command(&format!("vault verify {MAIN} --level locks"));
+                    self.check_locks(&locks.url, LockCheck::Prove, "");
+                }
+            }
             Some(Reason::PointSuspect) => {
                 let vault = self.oracle.homes[item];
                 trace::command(&format!("item accept {item} --vault {vault}"));

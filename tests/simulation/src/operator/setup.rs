@@ -189,7 +189,18 @@ impl Operator<'_> {
                 self.protect_items();
             }
         }
+        self.note_returned_stores();
         Ok(())
+    }
+
+    /// A catalogue that a fault has delayed still names a removed store. The new cluster then shows and fills that store again.
+    fn note_returned_stores(&mut self) {
+        for store in self.vault().unwrap_or_default().stores {
+            let urls = &mut self.oracle.vaults.get_mut(MAIN).unwrap().urls;
+            if !urls.contains(&store.url) {
+                urls.push(store.url);
+            }
+        }
     }
 
     fn can_be_taken_over(&self, vault: &v1::Vault) -> bool {

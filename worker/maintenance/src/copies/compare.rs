@@ -123,6 +123,10 @@ impl Copier<'_> {
         let missing = logged.points.values().filter(|logged| !there.contains(&logged.point));
         let missing: Vec<LoggedPoint> = missing.cloned().collect();
         let of_main: BTreeSet<PointId> = lacks.points.iter().map(|(_, point)| *point).collect();
+        if !missing.is_empty() {
+            // ◆ The main store's listing may have omitted a pack. The index segments show that, before a point can need it here.
+            self.prove(&LoggedPointSet::default()).await?;
+        }
         let mut whole = Vec::with_capacity(missing.len());
         for logged in missing {
             // The packs that the main store has were copied above.

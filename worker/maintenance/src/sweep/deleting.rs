@@ -68,8 +68,7 @@ pub(crate) async fn lead_on(
                 Ok(_) => continue,
                 // A later run deletes step results only after this work. By then each gone pack has its redirect or is deleted.
                 Err(error)
-                    if (error.is_missing() || error.is_unseen())
-                        && gone.keys().all(|pack| names.moved.contains(pack)) =>
+                    if (error.is_lost() || error.is_unseen()) && gone.keys().all(|pack| names.moved.contains(pack)) =>
                 {
                     break;
                 }
