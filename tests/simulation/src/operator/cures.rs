@@ -15,6 +15,8 @@ use crate::verdict::{Failure, Promise};
 
 /// One cure may uncover the next problem. Each round takes a day.
 const CURE_ROUNDS: usize = 6;
+/// The operator removes this many obstacles of garbage collection on one day.
+const OBSTACLES_MAX: usize = 12;
 /// The jobs of a night end within this many waits, unless they start each other without end.
 const WAITS_MAX: usize = 4;
 /// The leader queues the verifies and resyncs that follow a finding within this time.
@@ -56,7 +58,7 @@ impl Operator<'_> {
         let mut unmet = Vec::new();
         for _ in 0..CURE_ROUNDS {
             self.next_night()?;
-            self.cure_vault();
+            self.cure_vault()?;
             self.world.run_for(FOLLOW_UPS_MS);
             self.settle()?;
             unmet.clear();
@@ -107,8 +109,8 @@ impl Operator<'_> {
     }
 
     /// Follows the hints of `tresor vault show`.
-    fn cure_vault(&mut self) {
-        let Some(vault) = self.vault() else { return };
+    fn cure_vault(&mut self) -> Result<(), Failure> {
+        let Some(vault) = self.vault() else { return Ok(()) };
         if !vault.unaccounted.is_empty() {
             trace::answer(&vault.unaccounted);
             trace::command(&format!("vault accept-loss {MAIN} --yes"));
@@ -123,39 +125,56 @@ impl Operator<'_> {
             // The loss may be that of the catalogue with the holds.
             self.oracle.held.clear();
         }
-        let sweep_error = vault.sweep.unwrap_or_default().error;
-        if !sweep_error.is_empty() {
-            trace::answer(&sweep_error);
-            self.forget_unreadable_points(&sweep_error);
-            self.delete_unreadable_manifests(&sweep_error);
-        }
+        self.unblock_garbage_collection()?;
         for store in vault.stores {
             if matches!(store.state(), Some(StoreState::Drained | StoreState::BeingDeleted)) {
                 self.set_store(store.url, "fill");
             }
         }
+        Ok(())
     }
 
-    /// Garbage collection stops at a point whose recipes it cannot read, and names that point.
-    fn forget_unreadable_points(&mut self, error: &str) {
-        for point in self.all_points() {
-            if point.held.is_empty() && error.contains(&format!("point {} needs", point.id)) {
-                self.remove_point(point.id.parse().unwrap(), true);
+    /// An error names only the first object that stops a run. So the operator starts another run after each cure.
+    fn unblock_garbage_collection(&mut self) -> Result<(), Failure> {
+        for _ in 0..OBSTACLES_MAX {
+            let error = self.vault().and_then(|vault| vault.sweep).unwrap_or_default().error;
+            if error.is_empty() {
+                break;
             }
+            trace::answer(&error);
+            if !(self.forget_unreadable_point(&error) | self.delete_unreadable_manifest(&error)) {
+                break;
+            }
+            self.sweep();
+            self.settle()?;
         }
+        Ok(())
+    }
+
+    /// Garbage collection stops at a point whose recipes it cannot read, and names that point. Returns whether the error is such a one.
+    fn forget_unreadable_point(&mut self, error: &str) -> bool {
+        let is_named =
+            |point: &v1::Point| point.held.is_empty() && error.contains(&format!("point {} needs", point.id));
+        let named = self.all_points().into_iter().find(is_named);
+        if let Some(point) = &named {
+            self.remove_point(point.id.parse().unwrap(), true);
+        }
+        named.is_some()
     }
 
     /// Garbage collection stops at a corrupt manifest that the cluster does not know. Its error asks a person to delete that object.
-    fn delete_unreadable_manifests(&mut self, error: &str) {
-        let mut buckets = self.world.stores.lock();
+    fn delete_unreadable_manifest(&mut self, error: &str) -> bool {
+        let (mut buckets, mut has_deleted) = (self.world.stores.lock(), false);
         for url in &self.oracle.vaults[MAIN].urls {
             let stored = buckets.bucket(url).contents.objects.keys();
             let named = stored.filter(|name| name.starts_with(names::POINTS) && error.contains(*name));
             for name in Vec::from_iter(named.cloned()) {
                 trace::remark(&format!("{url}: the operator deletes {name}"));
                 buckets.damage(url, &name, None);
+                has_deleted = true;
             }
         }
+        has_deleted
     }
 
     fn follow_cure(&mut self, item: &str, condition: &v1::Condition) -> Result<(), Failure> {
@@ -254,7 +273,7 @@ impl Operator<'_> {
         let mut largest = (0, String::new());
         for _ in 0..GARBAGE_NIGHTS {
             self.next_night()?;
-            self.cure_vault();
+            self.cure_vault()?;
             let members = self
                 .vault()
                 .map(|vault| vault.stores.into_iter().map(|store| store.url).chain([vault.url]));

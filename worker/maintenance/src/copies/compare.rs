@@ -101,6 +101,7 @@ impl Copier<'_> {
         // ◆ Garbage collection may write forwarding objects meanwhile. A point must not depend on one that this store does not get next.
         let needed = self.needed(&self.engine.vault);
         needed.list_redirects().await;
+        let followed = names_in(self.engine.vault.backend.as_ref(), names::MOVED).await?;
         // ◆ If a forwarding object or its target is missing, the old packs may have the only copy.
         self.keeps |= !self.align_moved(&main).await?;
 
@@ -113,8 +114,12 @@ impl Copier<'_> {
             needed,
             packs: BTreeSet::new(),
         };
-        self.bring_newest(&logged, &there, lacks.packs.len(), &mut bringing)
-            .await?;
+        // ◆ The main store may lack forwarding objects of another store. They arrive with the pack list, so the points wait for that.
+        if followed.is_subset(&names_in(self.target(), names::MOVED).await?) {
+            self.bring_newest(&logged, &there, lacks.packs.len(), &mut bringing)
+                .await?;
+        }
+        drop(followed);
         self.bring_rest(&lacks.packs, &bringing.packs).await?;
         self.copy_segments(&lacks.segments).await?;
         // ◆ Copy the list after all data that it moved. If the other stores are lost before that, a takeover here must not delete by this list.

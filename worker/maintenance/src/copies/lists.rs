@@ -171,6 +171,12 @@ impl Copier<'_> {
     ///
     /// ◆ Manifests are deleted before packs, also those of points removed since. The data moved out of a pack may be gone by now, too.
     pub(super) async fn delete(&mut self) -> Result<(), WorkerError> {
+        if let Some(lost) = self.engine.list.filter(|_| self.list.is_none() && !self.keeps) {
+            // There is nothing to apply, and the log would ask again at once. The next list drops the same packs.
+            if self.reached.level >= lost.counted {
+                self.reached.swept = self.reached.swept.max(lost.counted);
+            }
+        }
         let Some(counted) = self.list.as_ref().filter(|_| !self.is_main && !self.keeps) else {
             return Ok(());
         };

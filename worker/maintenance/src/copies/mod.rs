@@ -301,6 +301,8 @@ impl<'a> Copier<'a> {
                 Some(list) if Box::pin(has_lost_moves(&engine.vault, &list)).await => None,
                 list => list,
             },
+            // New points need no list, and must not wait for the next garbage collection. A missing pack or a list's row still does.
+            _ if engine.from.level >= counted => read_unless_missing(&engine.vault, id).await?,
             _ => Some(read_or_before(&engine.vault, id).await?),
         };
         self.list = list.map(|list| CommittedPackList { list, at: counted });
