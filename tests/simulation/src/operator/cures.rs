@@ -17,6 +17,8 @@ use crate::verdict::{Failure, Promise};
 const CURE_ROUNDS: usize = 6;
 /// The operator removes this many obstacles of garbage collection on one day.
 const OBSTACLES_MAX: usize = 12;
+/// A job that has met damage tries once more within this time. Only then does its run end.
+const RETRY_MS: u64 = 40_000;
 /// The jobs of a night end within this many waits, unless they start each other without end.
 const WAITS_MAX: usize = 4;
 /// The leader queues the verifies and resyncs that follow a finding within this time.
@@ -145,7 +147,10 @@ impl Operator<'_> {
             if !(self.forget_unreadable_point(&error) | self.delete_unreadable_manifest(&error)) {
                 break;
             }
+            self.world.run_for(RETRY_MS);
             self.sweep();
+            self.settle()?;
+            self.world.run_for(RETRY_MS);
             self.settle()?;
         }
         Ok(())
@@ -153,10 +158,12 @@ impl Operator<'_> {
 
     /// Garbage collection stops at a point whose recipes it cannot read, and names that point. Returns whether the error is such a one.
     fn forget_unreadable_point(&mut self, error: &str) -> bool {
-        let is_named =
-            |point: &v1::Point| point.held.is_empty() && error.contains(&format!("point {} needs", point.id));
+        let is_named = |point: &v1::Point| error.contains(&format!("point {} needs", point.id));
         let named = self.all_points().into_iter().find(is_named);
         if let Some(point) = &named {
+            if !point.held.is_empty() {
+                self.release(point.id.parse().unwrap());
+            }
             self.remove_point(point.id.parse().unwrap(), true);
         }
         named.is_some()
