@@ -125,7 +125,11 @@ impl Round {
             return Ok(is_rewritten);
         }
         let Some(bytes) = read_intact(store, self.vault, current).await? else {
-            return Ok(true);
+            // If no version is intact, a repaired object has rotted again. A verify reports that, and no repair could end an alarm.
+            return match original(store, self.vault, history).await? {
+                Some(first) => Ok(read_intact(store, self.vault, first).await?.is_some()),
+                None => Ok(false),
+            };
         };
         // A repair writes the same bytes, except for redirects and saved branch points. A verify authenticates those.
         match original(store, self.vault, history).await? {

@@ -34,6 +34,11 @@ mod real_system {
         ),
     ];
 
+    /// Seeds that have each found a fault. A later change may alter their course, so the mends have tests of their own where that is practical.
+    const MENDED: [u64; 16] = [
+        50, 10096, 10121, 10160, 10187, 10204, 10235, 10282, 10522, 10570, 10712, 10816, 10892, 10970, 11150, 11349,
+    ];
+
     #[derive(Clone, Copy)]
     enum Build {
         /// The gate's own.
@@ -149,6 +154,14 @@ mod real_system {
     fn long_stories_find_the_known_losses_without_their_rules() {
         for (rules, story, promise) in KNOWN_LOSSES {
             Build::Optimised.assert_needs(rules, &format!("{story} --no-ending"), promise);
+        }
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn long_stories_that_have_found_faults_pass() {
+        for seed in MENDED {
+            Build::Optimised.assert_passes(&seed.to_string());
         }
     }
 

@@ -121,6 +121,13 @@ pub async fn maintain_divided(
         Some(divided) => Box::pin(divided.survey()).await?,
         None => round.survey().await?,
     };
+    if survey.foreign > 0 {
+        tracing::warn!(
+            count = survey.foreign,
+            first = survey.first_foreign,
+            "somebody else has deleted or overwritten needed objects"
+        );
+    }
     let totals = match &divided {
         _ if work.task() != Some(LockTask::Round) => Default::default(),
         Some(divided) => Box::pin(divided.run(&survey, work.shares as u8)).await?,

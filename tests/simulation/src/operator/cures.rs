@@ -92,8 +92,12 @@ impl Operator<'_> {
     }
 
     fn print_stores_and_jobs(&mut self) {
-        for store in self.vault().unwrap_or_default().stores {
+        let vault = self.vault().unwrap_or_default();
+        for store in vault.stores {
             trace::answer(&format!("{} is {}: {}", store.url, store.state, store.why));
+        }
+        for locks in vault.locks {
+            trace::answer(&format!("{}: {}", locks.url, locks.summary));
         }
         let newest = ask!(self, list_jobs, ListJobsRequest { page_size: 12 });
         for job in accepted(newest).unwrap_or_default().jobs {
