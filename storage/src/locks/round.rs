@@ -126,10 +126,13 @@ impl Round {
         }
         let Some(bytes) = read_intact(store, self.vault, current).await? else {
             // If no version is intact, a repaired object has rotted again. A verify reports that, and no repair could end an alarm.
-            return match original(store, self.vault, history).await? {
-                Some(first) => Ok(read_intact(store, self.vault, first).await?.is_some()),
-                None => Ok(false),
-            };
+            // ◆ One wrong answer must not hide an overwrite, so each version gets two reads.
+            for version in Vec::from_iter(history.versions().chain(history.versions())) {
+                if read_intact(store, self.vault, version).await?.is_some() {
+                    return Ok(true);
+                }
+            }
+            return Ok(false);
         };
         // A repair writes the same bytes, except for redirects and saved branch points. A verify authenticates those.
         match original(store, self.vault, history).await? {

@@ -222,6 +222,19 @@ fn a_repair_undoes_foreign_changes() {
 }
 
 #[test]
+fn an_object_without_an_intact_version_raises_no_alarm() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        back_up(&cluster, 1).await;
+        damage_pack(&cluster, cluster.ground.stage.packs().into_keys().next().unwrap());
+        let mut store = Locked::new(&cluster, 0, false).await;
+        store.suffers(PACKS, true);
+        store.runs(LockTask::Repair).await.unwrap();
+        assert_eq!((store.report.repaired, store.report.foreign), (0, 0));
+    }));
+}
+
+#[test]
 fn promised_points_survive_random_months() {
     for seed in seeds(0..4) {
         let (_replay, mut random) = (Replay(seed), Random::seeded(seed));

@@ -605,3 +605,24 @@ fn a_new_store_is_filled_although_all_pack_lists_are_lost() {
         assert_eq!(cluster.restored_by(replica).await, BTreeSet::from([point]));
     }));
 }
+
+#[test]
+fn a_replica_gets_new_points_although_all_pack_lists_are_lost() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let replica = cluster.adds_store(false).await;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        fill(&cluster, replica).await;
+        cluster.frees_space(STILL).await;
+        fill(&cluster, replica).await;
+        for store in [FIRST_STORE, replica] {
+            let objects = cluster.ground.objects(store).into_keys();
+            for name in objects.filter(|name| name.starts_with(names::LISTS)) {
+                cluster.ground.loses_object(store, &name).await;
+            }
+        }
+        let point = cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+        fill(&cluster, replica).await;
+        assert!(cluster.restored_by(replica).await.contains(&point));
+    }));
+}

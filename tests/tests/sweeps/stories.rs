@@ -562,6 +562,26 @@ fn a_damaged_record_of_moves_stops_only_this_cycle() {
 }
 
 #[test]
+fn a_redirect_that_has_rotted_keeps_its_pack_and_the_list() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let stage = &cluster.ground.stage;
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let first = stage.packs().into_keys().next().unwrap();
+        make_small_packs(&cluster).await;
+        let small = stage.packs();
+        cluster.frees_space(MOVING).await;
+        run_until_deletion(&cluster, MOVING).await;
+        let rotten = bytes::Bytes::from_static(b"what an earlier attempt has written");
+        stage.memory.create(&names::moved(first), &[rotten]).await.unwrap();
+        cluster.ends_cycle().await;
+        let left = stage.packs().into_keys().filter(|pack| small.contains_key(pack));
+        assert_eq!(Vec::from_iter(left), [first]);
+        assert_eq!(cluster.loses().await, None);
+    }));
+}
+
+#[test]
 fn the_index_helps_where_an_object_in_moved_is_damaged() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_proto::v1::report_store_request::Finding;
+use tresor_storage::backend::BackendError;
 use tresor_storage::catalogue::CatalogueId;
 use tresor_storage::ids::PackId;
 use tresor_storage::manifest::ManifestDisk;
@@ -38,6 +39,8 @@ use super::wire::millis;
 pub(crate) struct LeaseControl {
     pub(super) coordinator: Arc<dyn Coordinator>,
     pub(super) vault: Arc<Vault>,
+    /// The name of the key revision that has opened the vault.
+    pub(super) key_revision: String,
     pub(super) claim: ListedClaim,
     pub(super) lease: LeaseId,
     pub(super) reports: super::store_reports::StoreReports,
@@ -89,6 +92,7 @@ impl LeaseControl {
         let lost = async { Ok(self.lost_witness().await) };
         let ((), (), (), lost) = try_join4(catalogues, lists, self.check_claim(), lost).await?;
         self.check_stores().await?;
+        Box::pin(self.leave_stores_without_keys()).await;
         if let Some(object) = lost {
             self.distrusts_index.store(true, Ordering::Relaxed);
             // ◆ This attempt's point will be the next witness, so the log must know first.
@@ -165,6 +169,23 @@ impl LeaseControl {
             }
         }
         Ok(())
+    }
+
+    /// ◆ After a change of keys that has missed a store, that store could not open what this attempt encrypts. A copy job brings keys and data.
+    async fn leave_stores_without_keys(&self) {
+        // Every revision has the first generation.
+        let Some(copies) = self.vault.copies().filter(|_| self.vault.keyring.generations.len() > 1) else {
+            return;
+        };
+        let name = &self.key_revision;
+        let answers = copies.each(|member| async move { is_there(member.backend.as_ref(), name).await });
+        let answers = answers.await;
+        // If no store has it, a spare has opened the vault, or the keys have changed again.
+        if answers.iter().any(|(_, has_keys)| *has_keys) {
+            for (store, _) in answers.iter().filter(|(_, has_keys)| !has_keys) {
+                copies.leave(*store, &BackendError::NotFound(name.clone()).into());
+            }
+        }
     }
 
     /// Builds the report on a point whose manifest is written.

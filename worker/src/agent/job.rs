@@ -271,6 +271,7 @@ impl Job {
         Arc::new(LeaseControl {
             coordinator: Arc::clone(&self.coordinator),
             vault: Arc::clone(&vault.vault),
+            key_revision: vault.keys.revision.object_name(),
             claim,
             lease: self.lease.id,
             session: Session {

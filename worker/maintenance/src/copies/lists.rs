@@ -13,14 +13,16 @@ use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::LoggedPoint;
+use tresor_worker_lease::port::store::LeaseStoreState;
 use tresor_worker_lease::port::sweep::ItemShare;
 use tresor_worker_pipeline::backup::writer_of;
 use tresor_worker_pipeline::control::catalogue::read_newest;
+use tresor_worker_pipeline::control::lists::{KnownList, read_or_before};
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::error::WorkerError;
 
-use super::{Copier, LOOKS, names_in};
+use super::{CommittedPackList, Copier, LOOKS, names_in};
 use crate::sweep::deleting::{BATCH, DeletionTarget, RedirectContext, delete_all, lead_on, outdated, unneeded};
 use crate::sweep::proof::{DeletionProof, prove};
 
@@ -116,7 +118,12 @@ impl Copier<'_> {
             }
         }
         let list = self.list.as_ref().map(|counted| &counted.list);
-        Ok(has_list && list.is_some_and(|list| list.standing(old) == PackStatus::Gone))
+        let is_released = list.is_some_and(|list| list.standing(old) == PackStatus::Gone)
+            || self
+                .unusable_list
+                .as_ref()
+                .is_some_and(|list| list.explains_absence(old));
+        Ok(has_list && is_released)
     }
 
     /// Copies the target packs of a forwarding object, and follows later moves. `from` is the vault in the store that has the object.
@@ -171,12 +178,7 @@ impl Copier<'_> {
     ///
     /// ◆ Manifests are deleted before packs, also those of points removed since. The data moved out of a pack may be gone by now, too.
     pub(super) async fn delete(&mut self) -> Result<(), WorkerError> {
-        if let Some(lost) = self.engine.list.filter(|_| self.list.is_none() && !self.keeps) {
-            // There is nothing to apply, and the log would ask again at once. The next list drops the same packs.
-            if self.reached.level >= lost.counted {
-                self.reached.swept = self.reached.swept.max(lost.counted);
-            }
-        }
+        Box::pin(self.require_list()).await?;
         let Some(counted) = self.list.as_ref().filter(|_| !self.is_main && !self.keeps) else {
             return Ok(());
         };
@@ -215,6 +217,29 @@ impl Copier<'_> {
         delete_all(place, &rest).await?;
         self.reached.swept = at;
         Ok(())
+    }
+
+    /// Brings the newest list if this store is past its row, but could not get it then. Fails while the list or its moves are lost.
+    ///
+    /// A job that merely left out the deletions would be repeated every few seconds. ◆ A report of them would make a purge look complete.
+    async fn require_list(&mut self) -> Result<(), WorkerError> {
+        let is_in_sync = self.engine.store.standing == LeaseStoreState::Counts;
+        let is_due = |list: &KnownList| self.reached.level >= list.counted && self.reached.swept < list.counted;
+        let due = self.engine.list.filter(is_due);
+        let Some(due) = due.filter(|_| is_in_sync && !self.is_main && !self.keeps) else {
+            return Ok(());
+        };
+        let is_read = self.list.as_ref().map(|counted| counted.list.id == due.id);
+        if is_read == Some(false) || is_read.is_some() && is_there(self.target(), &names::list(due.id)).await? {
+            return Ok(());
+        }
+        // The new points count, whatever follows.
+        self.report().await?;
+        if self.list.is_none() {
+            let list = read_or_before(&self.engine.vault, due.id).await?;
+            self.list = Some(CommittedPackList { list, at: due.counted });
+        }
+        self.take_list().await
     }
 
     /// Deletes dropped packs in a store that is too full to catch up. Needs no upload. Returns whether any were deleted.

@@ -231,6 +231,8 @@ struct Copier<'a> {
     /// Whether the target is the main store, where garbage collection handles lists and deletions.
     is_main: bool,
     list: Option<CommittedPackList>,
+    /// The newest list, if its moves are lost. It only explains why packs are missing.
+    unusable_list: Option<List>,
     reached: ReplicaProgress,
     /// The newest pack list row that this job has processed.
     listed: u64,
@@ -263,6 +265,7 @@ impl<'a> Copier<'a> {
             others: others.map(|other| Arc::clone(&other.backend)).collect(),
             is_main: copies.main().number == number,
             list: None,
+            unusable_list: None,
             reached: engine.from,
             listed: 0,
             keeps: engine.keeps,
@@ -298,7 +301,10 @@ impl<'a> Copier<'a> {
             // The next list waits for this resync, so the resync must not wait for a lost list. It then copies all packs, and deletes none.
             // ◆ The same holds if the list's moves are lost. The store would otherwise take its moved packs for unneeded ones.
             LeaseStoreState::New | LeaseStoreState::Doubted => match read_unless_missing(&engine.vault, id).await? {
-                Some(list) if Box::pin(has_lost_moves(&engine.vault, &list)).await => None,
+                Some(list) if Box::pin(has_lost_moves(&engine.vault, &list)).await => {
+                    self.unusable_list = Some(list);
+                    None
+                }
                 list => list,
             },
             // New points need no list, and must not wait for the next garbage collection. A missing pack or a list's row still does.
@@ -493,7 +499,7 @@ impl<'a> Copier<'a> {
             CopyOutcome::Missing | CopyOutcome::Damaged => {
                 self.check_list_is_newest(pack).await?;
                 // ◆ Another store may have the newest list's moved data that this store lacks. Then nothing is lost.
-                if self.engine.keeps && self.bring_moved(pack).await? {
+                if (self.engine.keeps || self.list.is_none()) && self.bring_moved(pack).await? {
                     return Ok(false);
                 }
                 tracing::error!(%pack, "no store has this pack whole");

@@ -94,8 +94,12 @@ pub(crate) async fn has_lost_moves(vault: &Vault, list: &List) -> bool {
             session: *session,
             ..list.id
         };
-        let read = read_papers(vault, attempt).try_for_each(|_| async { Ok(()) }).await;
-        if read.is_err_and(|error| error.is_lost()) {
+        let is_lost = async || {
+            let read = read_papers(vault, attempt).try_for_each(|_| async { Ok(()) }).await;
+            read.is_err_and(|error| error.is_lost())
+        };
+        // One wrong answer is no damage.
+        if is_lost().await && is_lost().await {
             return true;
         }
     }

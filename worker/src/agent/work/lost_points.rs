@@ -1,4 +1,4 @@
-//! Counts the manifests that a store lacks because no store has their points whole. A resync leaves these out, so they are no fault of the store.
+//! Finds the manifests that a store lacks because no store has their points whole. A resync leaves these out, so they are no fault of the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,14 +12,14 @@ use tresor_vocabulary::ids::PointId;
 use tresor_worker_pipeline::control::manifests;
 
 /// `vault` reads from all stores. `report` has the damage that the repair from the other stores has left. `hashes` are the log's.
-pub(super) async fn count_lost_points(
+pub(super) async fn lost_manifests(
     vault: &Arc<Vault>,
     report: &Report,
     hashes: &BTreeMap<PointId, [u8; 32]>,
     spill: &Path,
-) -> u64 {
+) -> BTreeSet<String> {
     let damaged = BTreeSet::from_iter(report.marks.damage.iter().map(|(pack, _)| *pack));
-    let mut lost_points = 0;
+    let mut lost = BTreeSet::new();
     for finding in &report.findings {
         let Some((item, point)) = names::parse_point(&finding.object).filter(|_| finding.kind.is_damage()) else {
             continue;
@@ -31,9 +31,11 @@ pub(super) async fn count_lost_points(
             };
             NeededPacks::new(Arc::clone(vault), spill).by(&manifest).await
         };
-        lost_points += u64::from(is_lost(Box::pin(needed_packs).await, &damaged));
+        if is_lost(Box::pin(needed_packs).await, &damaged) {
+            lost.insert(finding.object.clone());
+        }
     }
-    lost_points
+    lost
 }
 
 /// ◆ An outage proves no loss. The unreachable store may have the point.

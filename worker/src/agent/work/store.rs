@@ -1,6 +1,6 @@
 //! Maintains one store of a replicated vault, for a lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -29,7 +29,7 @@ use tresor_worker_pipeline::error::{WorkerError, cause};
 
 use super::critical_objects::write_spare;
 use super::inspection::{Inspected, Inspection};
-use super::lost_points::count_lost_points;
+use super::lost_points::lost_manifests;
 use super::sweep::told;
 use super::{AttemptSuccess, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::attempt_client::AttemptClient;
@@ -253,28 +253,45 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         ..verifying::expect(scope, &logged)
     };
     let mut inspected = Box::pin(inspection.run(level, &options)).await?;
-    if has_new_objects(job, &inspected) {
+    let new = new_objects(job, &inspected);
+    // No resync brings the manifest of a lost point. The damage table names only some objects, so many such manifests would stay new for ever.
+    let lost = match inspected.reading.is_some() {
+        true => {
+            lost_manifests(
+                &vault.vault,
+                &inspected.report,
+                &options.manifests,
+                &job.vaults.spill_folder(),
+            )
+            .await
+        }
+        false => BTreeSet::new(),
+    };
+    if !new.is_subset(&lost) {
         // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
         if !inspected.report.marks.damage.is_empty() {
             ask_for_resync(job, store).await?;
         }
     } else if let Some(reading) = &mut inspected.reading {
         // These findings do not count against this store. The report still names their points as damaged.
-        let spill = job.vaults.spill_folder();
-        reading.harmless += count_lost_points(&vault.vault, &inspected.report, &options.manifests, &spill).await;
+        reading.harmless += lost.len() as u64;
     }
     Ok(inspected.done(vault.meter().requests(), level.is_some()))
 }
 
-/// Whether a verify has found damaged objects that the log does not have yet. The known ones have had their resync, and it has left them.
-fn has_new_objects(job: &Job, inspected: &Inspected) -> bool {
+/// The damaged objects beside packs that the log does not have yet. The known ones have had their resync, and it has left them.
+fn new_objects(job: &Job, inspected: &Inspected) -> BTreeSet<String> {
     let (Some(told), Some(reading)) = (job.integrity(), &inspected.reading) else {
         let is_beside_packs =
-            |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
-        return inspected.report.findings.iter().any(is_beside_packs);
+            |finding: &&Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
+        let findings = inspected.report.findings.iter().filter(is_beside_packs);
+        return findings.map(|finding| finding.object.clone()).collect();
     };
-    let mut objects = reading.missing_objects.iter().chain(&reading.corrupt_objects);
-    objects.any(|name| !told.recorded_objects.contains(name))
+    let objects = reading.missing_objects.iter().chain(&reading.corrupt_objects);
+    objects
+        .filter(|name| !told.recorded_objects.contains(name))
+        .cloned()
+        .collect()
 }
 
 async fn ask_for_resync(job: &Job, store: &VaultStore) -> Result<(), JobError> {
