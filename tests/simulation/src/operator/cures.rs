@@ -131,6 +131,15 @@ impl Operator<'_> {
             // The loss may be that of the catalogue with the holds.
             self.oracle.held.clear();
         }
+        // No other cluster is alive. A rollback has taken the newest claims of one store, so an older owner's claim in another one is the highest.
+        if vault
+            .stores
+            .iter()
+            .any(|store| store.state() == Some(StoreState::TakenOver))
+        {
+            self.claim_again(vault.url);
+            return self.settle();
+        }
         self.unblock_garbage_collection()?;
         for store in vault.stores {
             if matches!(store.state(), Some(StoreState::Drained | StoreState::BeingDeleted)) {

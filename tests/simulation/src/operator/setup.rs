@@ -207,7 +207,7 @@ impl Operator<'_> {
         self.is_idle && !vault.has_unwritten_protection
     }
 
-    /// The cure for an only store that has lost the cluster's claim.
+    /// The cure for a claim that is lost in an only store, or outranked by a dead cluster's.
     pub(super) fn claim_again(&mut self, url: String) {
         let Some(key_file) = self.export_key(MAIN) else { return };
         for name in ITEMS

@@ -238,6 +238,9 @@ async fn is_emptied(store: &dyn Backend) -> Result<bool, Error> {
     Ok(!has_objects(store, names::PACKS).await?)
 }
 
+/// In a lease's recorded objects, this stands for those that the damage table had no room to name.
+const MORE_OBJECTS: &str = "*";
+
 /// Verifies one store, or tests one point there. Reports only the damage that remains after repairs.
 async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<AttemptSuccess, JobError> {
     refuse_empty_folder(job, store).await?;
@@ -254,8 +257,11 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     };
     let mut inspected = Box::pin(inspection.run(level, &options)).await?;
     let new = new_objects(job, &inspected);
-    // No resync brings the manifest of a lost point. The damage table names only some objects, so many such manifests would stay new for ever.
-    let lost = match inspected.reading.is_some() {
+    // A full damage table cannot name all manifests of lost points. They would stay new, and ask for a resync for ever.
+    let is_table_full = job
+        .integrity()
+        .is_some_and(|told| told.recorded_objects.iter().any(|name| name == MORE_OBJECTS));
+    let lost = match inspected.reading.is_some() && (new.is_empty() || is_table_full) {
         true => {
             lost_manifests(
                 &vault.vault,
