@@ -146,6 +146,15 @@ mod real_system {
     }
 
     #[test]
+    fn a_removed_point_stays_the_witness_of_a_rollback() {
+        Build::Debug.assert_needs(
+            "Witness",
+            "20252 --no-ending --steps 33,35,36,37,39,40",
+            "NewPointRestores",
+        );
+    }
+
+    #[test]
     fn an_item_whose_backup_has_met_a_bad_sector_is_not_safe() {
         Build::Debug.assert_needs("BadSector", "480 --no-ending --steps 0,1,2,5", "SafeItemRestores");
     }

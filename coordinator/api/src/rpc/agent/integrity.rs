@@ -9,7 +9,7 @@ use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::rows::Job;
 use tresor_coordinator_state::work::{StoreJob, VerifyJob};
 use tresor_proto::{protocol_level, v1};
-use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::report_parsing::damage;
@@ -46,10 +46,9 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
     told.writes_spares = matches!(work, Work::Claim | Work::Keys(_) | Work::Verify(_) | Work::Store(_))
         && state.all_workers_reach(protocol_level::INTEGRITY);
     if let Some(id) = row.and_then(|row| row.newest_point)
-        && let Some(point) = state.points().get(&id)
-        && state.restores(vault, state.main_store(vault), id)
+        && let Some(item) = item_of_witness(state, vault, id)
     {
-        (told.newest_item, told.newest_point) = (point.item.0.to_vec().into(), id.0.to_vec().into());
+        (told.newest_item, told.newest_point) = (item.0.to_vec().into(), id.0.to_vec().into());
     }
     match work {
         Work::Store(StoreJob {
@@ -66,6 +65,21 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
         _ => {}
     }
     Some(told)
+}
+
+/// The item of the vault's newest point, if the main store must have its manifest.
+fn item_of_witness(state: &State, vault: VaultId, id: PointId) -> Option<ItemId> {
+    if let Some(point) = state.points().get(&id) {
+        return state.restores(vault, state.main_store(vault), id).then_some(point.item);
+    }
+    // ◆ An operator may remove the point that a rollback has taken. Its manifest stays the witness until garbage collection can delete it.
+    let run = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
+    let may_be_gone = state.stores_of(vault).len() > 1 || run.is_some_and(|run| run.has_counted || run.spec.is_urgent);
+    state
+        .given_up()
+        .get(&id)
+        .filter(|_| !may_be_gone)
+        .map(|point| point.item)
 }
 
 fn of_verify(state: &State, vault: VaultId, store: u16) -> v1::LeaseIntegrity {
