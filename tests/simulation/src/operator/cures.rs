@@ -286,7 +286,12 @@ impl Operator<'_> {
                 self.release(point.id.parse().unwrap());
             }
             // A move leaves damaged points in the old vault, and no newer point ever expires them there.
-            if point.harmed && point.hidden_at.is_empty() && point.vault != self.oracle.homes[&*point.item_name] {
+            if point.harmed
+                && point.hidden_at.is_empty()
+                && self
+                    .item(&point.item_name)
+                    .is_some_and(|protected| protected.id != point.item)
+            {
                 self.remove_point(point.id.parse().unwrap(), false);
             }
         }
