@@ -157,6 +157,14 @@ impl Operator<'_> {
                 break;
             }
             trace::answer(&error);
+            // If all items have moved away, only this error shows that the claim is lost.
+            if let [url] = &self.oracle.vaults[MAIN].urls.clone()[..]
+                && error.contains(names::CLUSTER)
+                && self.has_lost_claim(url)
+            {
+                self.claim_again(url.clone());
+                return self.settle();
+            }
             if !(self.forget_unreadable_point(&error) | self.delete_unreadable_manifest(&error)) {
                 break;
             }
