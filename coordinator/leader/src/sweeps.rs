@@ -230,7 +230,8 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
     // Only a run that began after a purge request completes it, although an earlier run may have deleted its manifests.
     let mut purges = state.forgotten().range(row.known..);
     let has_given_up = state.given_up_in(id) > 0 || purges.any(|(_, purge)| purge.vault == id);
-    if !has_given_up && row.strikes.is_empty() && !is_short && !has_many_packs(state, (id, row), now) {
+    let is_unfinished = row.failures > 0 || !row.strikes.is_empty() || awaits_new_list(state, id);
+    if !has_given_up && !is_unfinished && !is_short && !has_many_packs(state, (id, row), now) {
         return false;
     }
     let Some(ran) = row.ran else {
@@ -245,6 +246,17 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
         _ => DAY,
     };
     now.since(ran) >= pause
+}
+
+/// Whether a replica has not applied the newest pack list, and its copy jobs fail on lost data. Only a new list can replace a lost one.
+fn awaits_new_list(state: &State, id: VaultId) -> bool {
+    let is_loss =
+        |failure: &JobFailure| matches!(failure.failure.kind, failure::Kind::Missing | failure::Kind::Corrupt);
+    let mut stores = state.stores().get(&id).into_iter().flat_map(|row| row.stores.values());
+    stores.any(|store| {
+        let has_met_loss = store.failing.as_ref().is_some_and(|failing| is_loss(&failing.newest));
+        store.counts() && store.swept < state.counted_list(id) && has_met_loss
+    })
 }
 
 /// Whether there may be many small packs that no run has merged.

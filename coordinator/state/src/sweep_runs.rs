@@ -305,6 +305,11 @@ impl State {
                     self.enter_cycle(index, id, &next);
                 }
             }
+            // ◆ The list's packs are still there, so no purge is complete.
+            (SweepPart::Delete, None, None) if self.has_damage_tables() => {
+                let why = "its pack list or its record of moves is lost, so the next run deletes its packs";
+                self.change_sweep(id, |row| row.end(now, why, true));
+            }
             _ => return Err(Refusal::invalid("outcome", "is not what this part makes")),
         }
         Ok(())

@@ -148,7 +148,7 @@ pub struct SweepPartResult {
     pub counts: Counts,
     /// Set by [`SweepPart::Alone`] and [`SweepPart::List`].
     pub list: Option<PackListSummary>,
-    /// Set by [`SweepPart::Delete`].
+    /// Set by [`SweepPart::Delete`], unless the run's pack list or its moves are lost.
     pub freed: Option<FreedTotals>,
 }
 

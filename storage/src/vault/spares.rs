@@ -233,6 +233,14 @@ fn checksum(name: &str, body: &[u8]) -> [u8; 32] {
         .into()
 }
 
+/// Whether a store lists the key revision with this name or a newer one, as an original or as a spare.
+#[doc(hidden)]
+pub async fn lists_revision_since(store: &dyn Backend, name: &str) -> Result<bool> {
+    let (originals, spares) = try_join(listed(store, names::KEYS), listed(store, names::SPARES)).await?;
+    let mut revisions = originals.into_iter().chain(spares);
+    Ok(names::parse_key_revision(name).is_some_and(|ours| revisions.any(|other| other == ours || other.0 > ours.0)))
+}
+
 /// The revisions in `keys/` or in `spares/`, the newest last.
 async fn listed(store: &dyn Backend, folder: &str) -> Result<Vec<(u32, Writer)>> {
     let objects: Vec<ListedObject> = store

@@ -503,7 +503,11 @@ impl Part {
             ..
         } = self;
         match task.await.unwrap() {
-            Ok(done) => {
+            Ok(mut done) => {
+                // The agent does the same, because earlier log versions refuse a deletion without totals.
+                if cluster.due() == Due::Parts(vec![SweepPart::Delete]) && !cluster.log.read(State::has_damage_tables) {
+                    done.freed.get_or_insert_default();
+                }
                 let told = cluster.ends(lease, placed(&vault, Outcome::Swept(said(done))));
                 // A worker whose report is refused sends no more heartbeats, so its lease expires.
                 let is_held = |state: &State| state.leases().any(|job| job == lease.job);

@@ -626,3 +626,31 @@ fn a_replica_gets_new_points_although_all_pack_lists_are_lost() {
         assert!(cluster.restored_by(replica).await.contains(&point));
     }));
 }
+
+#[test]
+fn a_purge_waits_for_a_replica_that_cannot_read_the_newest_list() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let replica = cluster.adds_store(false).await;
+        let purged = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let packs = cluster.ground.stage.names(names::PACKS);
+        cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+        fill(&cluster, replica).await;
+        forget(&cluster, purged);
+        cluster.frees_space(STILL).await;
+        fill(&cluster, replica).await;
+        cluster.frees_space(STILL).await;
+        let newest = cluster.ground.stage.names(names::LISTS).pop().unwrap();
+        cluster.ground.stage.memory.replace(&newest, "damaged");
+        let progress = || {
+            let objects = cluster.ground.objects(replica);
+            let has_data = packs.iter().any(|name| objects.contains_key(name));
+            (has_data, cluster.log.read(|state| state.forgotten().len()))
+        };
+        assert!(cluster.copies_to(replica).await.is_err());
+        assert_eq!(progress(), (true, 1));
+        cluster.frees_space(STILL).await;
+        fill(&cluster, replica).await;
+        assert_eq!(progress(), (false, 0));
+    }));
+}

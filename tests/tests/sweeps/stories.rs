@@ -534,6 +534,29 @@ fn a_list_that_is_damaged_before_its_packs_go_stops_only_this_cycle() {
 }
 
 #[test]
+fn a_purge_is_not_complete_if_its_list_is_damaged_before_the_deletion() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        cluster.log.raises_version();
+        let purged = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let packs = cluster.ground.stage.packs();
+        cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+        forget(&cluster, purged);
+        cluster.frees_space(STILL).await;
+        run_until_deletion(&cluster, STILL).await;
+        damage_newest(&cluster, names::LISTS);
+        let progress = || {
+            let has_data = cluster.ground.stage.packs().keys().any(|pack| packs.contains_key(pack));
+            (has_data, cluster.log.read(|state| state.forgotten().len()))
+        };
+        cluster.ends_cycle().await;
+        assert_eq!(progress(), (true, 1));
+        cluster.frees_space(STILL).await;
+        assert_eq!(progress(), (false, 0));
+    }));
+}
+
+#[test]
 fn a_damaged_record_of_moves_stops_only_this_cycle() {
     run(Box::pin(async {
         let cluster = Cluster::new().await;

@@ -19,6 +19,7 @@ use tresor_storage::catalogue::CatalogueId;
 use tresor_storage::ids::PackId;
 use tresor_storage::manifest::ManifestDisk;
 use tresor_storage::vault::claim::ListedClaim;
+use tresor_storage::vault::spares::lists_revision_since;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -178,13 +179,12 @@ impl LeaseControl {
             return;
         };
         let name = &self.key_revision;
-        let answers = copies.each(|member| async move { is_there(member.backend.as_ref(), name).await });
-        let answers = answers.await;
-        // If no store has it, a spare has opened the vault, or the keys have changed again.
-        if answers.iter().any(|(_, has_keys)| *has_keys) {
-            for (store, _) in answers.iter().filter(|(_, has_keys)| !has_keys) {
-                copies.leave(*store, &BackendError::NotFound(name.clone()).into());
-            }
+        let answers = copies.each(|member| async move {
+            let store = member.backend.as_ref();
+            Ok(is_there(store, name).await? || lists_revision_since(store, name).await?)
+        });
+        for (store, _) in answers.await.into_iter().filter(|(_, has_keys)| !has_keys) {
+            copies.leave(store, &BackendError::NotFound(name.clone()).into());
         }
     }
 

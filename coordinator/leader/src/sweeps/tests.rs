@@ -6,7 +6,7 @@ use tresor_coordinator_state::UNDO_MS;
 use tresor_coordinator_state::command::{
     Completion, CondemnedBatch, Failure, FreedTotals, Outcome, PackListSummary, SweepPartResult,
 };
-use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::entry::{Actor, LOG_VERSION};
 use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::testing::{Acts, LIFE, MAIN, Story, item_id, serves};
 use tresor_coordinator_state::work::SweepJob;
@@ -190,6 +190,30 @@ fn a_purge_request_gets_a_run_although_its_manifests_are_deleted() {
     assert!(lead.begins().is_some());
     lead.whole_cycle();
     assert_eq!(lead.story.state.forgotten().len(), 0);
+}
+
+#[test]
+fn a_run_that_has_lost_its_list_is_repeated_after_an_hour() {
+    let mut lead = Lead::new();
+    for to in lead.story.state.marks().form + 1..=LOG_VERSION {
+        lead.story.does(Command::RaiseVersion { to });
+    }
+    let (vault, spec) = (MAIN, SweepSpec::default());
+    lead.story.does(Command::BeginSweep { vault, spec });
+    let without_totals = SweepPartResult {
+        counts: Counts::default(),
+        list: None,
+        freed: None,
+    };
+    for outcome in [swept(SweepPart::Alone, &[]), Outcome::Swept(without_totals)] {
+        while lead.parts().is_empty() {
+            assert_eq!(lead.look(), 1);
+        }
+        lead.story.ends_well(lead.parts()[0].0, lead.story.worker, outcome);
+    }
+    assert_eq!(lead.begins(), None);
+    lead.pass(HOUR);
+    assert!(lead.begins().is_some());
 }
 
 #[test]

@@ -94,7 +94,7 @@ pub struct SweepJobResult {
     pub counts: Counts,
     /// Set if the job made a pack list.
     pub list: Option<PackListReport>,
-    /// Set by the delete step.
+    /// Set by the delete step, unless the run's pack list or its moves are lost.
     pub freed: Option<DeletionTotals>,
 }
 

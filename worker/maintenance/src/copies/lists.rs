@@ -8,7 +8,7 @@ use tresor_storage::ErrorContext as _;
 use tresor_storage::backend::BackendError;
 use tresor_storage::copy::{CopyOutcome, Sources};
 use tresor_storage::ids::{ListId, PackId};
-use tresor_storage::sweep::{List, Moved, PackStatus, VaultListing, read_moved, read_names};
+use tresor_storage::sweep::{List, Moved, PackStatus, VaultListing, read_list, read_moved, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -17,7 +17,7 @@ use tresor_worker_lease::port::store::LeaseStoreState;
 use tresor_worker_lease::port::sweep::ItemShare;
 use tresor_worker_pipeline::backup::writer_of;
 use tresor_worker_pipeline::control::catalogue::read_newest;
-use tresor_worker_pipeline::control::lists::{KnownList, read_or_before};
+use tresor_worker_pipeline::control::lists::KnownList;
 use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::control::{ControlError, manifests};
 use tresor_worker_pipeline::error::WorkerError;
@@ -100,7 +100,7 @@ impl Copier<'_> {
     /// Copies the data moved out of a pack that no store has, for a store that may lack the newest list's moves. Returns whether nothing is lost.
     ///
     /// ◆ Any other store with this list has either the forwarding objects or the old packs. So if it has neither, no point needs the pack.
-    pub(super) async fn bring_moved(&self, old: PackId) -> Result<bool, WorkerError> {
+    pub(super) async fn bring_moved(&self, old: PackId, is_missing: bool) -> Result<bool, WorkerError> {
         let mut has_list = false;
         for other in &self.others {
             let from = self.there.in_store(Arc::clone(other));
@@ -118,11 +118,10 @@ impl Copier<'_> {
             }
         }
         let list = self.list.as_ref().map(|counted| &counted.list);
+        // A store that still has the pack has not applied the unusable list, so its points may need that pack.
+        let unusable = self.unusable_list.as_ref().filter(|_| is_missing);
         let is_released = list.is_some_and(|list| list.standing(old) == PackStatus::Gone)
-            || self
-                .unusable_list
-                .as_ref()
-                .is_some_and(|list| list.explains_absence(old));
+            || unusable.is_some_and(|list| list.explains_absence(old));
         Ok(has_list && is_released)
     }
 
@@ -188,8 +187,7 @@ impl Copier<'_> {
             return Ok(());
         }
         if self.engine.list.as_ref().is_some_and(|newest| newest.id != list.id) {
-            // The newest list is unreadable. The next one drops the same packs.
-            self.reached.swept = at;
+            // The newest list is unreadable, so only the next one can drop its packs.
             return Ok(());
         }
         // ◆ A takeover from this store uses the list that its newest catalogue names. The main store may have no catalogue with this list yet.
@@ -229,14 +227,14 @@ impl Copier<'_> {
         let Some(due) = due.filter(|_| is_in_sync && !self.is_main && !self.keeps) else {
             return Ok(());
         };
-        let is_read = self.list.as_ref().map(|counted| counted.list.id == due.id);
-        if is_read == Some(false) || is_read.is_some() && is_there(self.target(), &names::list(due.id)).await? {
+        let is_read = self.list.as_ref().is_some_and(|counted| counted.list.id == due.id);
+        if is_read && is_there(self.target(), &names::list(due.id)).await? {
             return Ok(());
         }
         // The new points count, whatever follows.
         self.report().await?;
-        if self.list.is_none() {
-            let list = read_or_before(&self.engine.vault, due.id).await?;
+        if !is_read {
+            let list = read_list(&self.engine.vault, due.id).await?;
             self.list = Some(CommittedPackList { list, at: due.counted });
         }
         self.take_list().await

@@ -499,7 +499,8 @@ impl<'a> Copier<'a> {
             CopyOutcome::Missing | CopyOutcome::Damaged => {
                 self.check_list_is_newest(pack).await?;
                 // ◆ Another store may have the newest list's moved data that this store lacks. Then nothing is lost.
-                if (self.engine.keeps || self.list.is_none()) && self.bring_moved(pack).await? {
+                let is_missing = matches!(copied, CopyOutcome::Missing);
+                if (self.engine.keeps || self.list.is_none()) && self.bring_moved(pack, is_missing).await? {
                     return Ok(false);
                 }
                 tracing::error!(%pack, "no store has this pack whole");

@@ -70,6 +70,7 @@ impl<'a> MainStoreTarget<'a> {
     }
 }
 
+/// ◆ The result has no totals if the step could not apply the run's own list. Totals would complete the purges of that list.
 pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJobResult, WorkerError> {
     let id = engine.list.map(|list| list.id);
     let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
@@ -78,7 +79,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         if is_there(engine.vault.backend.as_ref(), &names::list(id)).await? {
             delete_damaged_list(engine, id).await?;
         }
-        return Ok(nothing_freed());
+        return Ok(SweepJobResult::default());
     };
     if list.id != id {
         delete_damaged_list(engine, id).await?;
@@ -99,7 +100,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
                 "the redirects of a pack list are lost, so this run frees nothing"
             );
             delete_damaged_list(engine, list.id).await?;
-            return Ok(nothing_freed());
+            return Ok(SweepJobResult::default());
         }
         written => written?,
     };
@@ -124,7 +125,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         .map(|(_, span)| span)
         .collect();
     Ok(SweepJobResult {
-        freed: Some(DeletionTotals {
+        freed: (list.id == id).then_some(DeletionTotals {
             packs,
             bytes,
             points,
@@ -132,13 +133,6 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<SweepJ
         }),
         ..SweepJobResult::default()
     })
-}
-
-fn nothing_freed() -> SweepJobResult {
-    SweepJobResult {
-        freed: Some(DeletionTotals::default()),
-        ..SweepJobResult::default()
-    }
 }
 
 fn is_loss(error: &WorkerError) -> bool {

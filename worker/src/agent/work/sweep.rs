@@ -90,7 +90,11 @@ async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<AttemptSu
         progress: job.activity.count(),
         cancel: job.stop.token(),
     };
-    let swept = Box::pin(sweep::run_part(&engine, work, steering)).await?;
+    let mut swept = Box::pin(sweep::run_part(&engine, work, steering)).await?;
+    if work.step == SweepStep::Delete && job.integrity().is_none() {
+        // Earlier log versions refuse a deletion without totals.
+        swept.freed.get_or_insert_default();
+    }
     if let Some(routed) = routed {
         // Wait for the index updates, so that moved data is found sooner.
         routed.settle().await;

@@ -46,7 +46,7 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
     told.writes_spares = matches!(work, Work::Claim | Work::Keys(_) | Work::Verify(_) | Work::Store(_))
         && state.all_workers_reach(protocol_level::INTEGRITY);
     if let Some(id) = row.and_then(|row| row.newest_point)
-        && let Some(item) = item_of_witness(state, vault, id)
+        && let Some(item) = item_of_witness(state, job, id)
     {
         (told.newest_item, told.newest_point) = (item.0.to_vec().into(), id.0.to_vec().into());
     }
@@ -68,13 +68,17 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
 }
 
 /// The item of the vault's newest point, if the main store must have its manifest.
-fn item_of_witness(state: &State, vault: VaultId, id: PointId) -> Option<ItemId> {
+fn item_of_witness(state: &State, job: &Job, id: PointId) -> Option<ItemId> {
+    let vault = job.spec.vault;
     if let Some(point) = state.points().get(&id) {
         return state.restores(vault, state.main_store(vault), id).then_some(point.item);
     }
     // ◆ An operator may remove the point that a rollback has taken. Its manifest stays the witness until garbage collection can delete it.
     let run = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
-    let may_be_gone = state.stores_of(vault).len() > 1 || run.is_some_and(|run| run.has_counted || run.spec.is_urgent);
+    // Each run may evict such manifests from a full store.
+    let may_evict = matches!(job.spec.work, Work::Sweep(_)) || !state.evicted(vault).is_empty();
+    let may_delete = run.is_some_and(|run| run.has_counted || run.spec.is_urgent);
+    let may_be_gone = state.stores_of(vault).len() > 1 || may_evict || may_delete;
     state
         .given_up()
         .get(&id)
