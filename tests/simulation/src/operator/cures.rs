@@ -165,7 +165,7 @@ impl Operator<'_> {
                 self.claim_again(url.clone());
                 return self.settle();
             }
-            if !(self.forget_unreadable_point(&error) | self.delete_unreadable_manifest(&error)) {
+            if !(self.forget_unreadable_points(&error) | self.delete_unreadable_manifest(&error)) {
                 break;
             }
             self.world.run_for(RETRY_MS);
@@ -178,16 +178,23 @@ impl Operator<'_> {
     }
 
     /// Garbage collection stops at a point whose recipes it cannot read, and names that point. Returns whether the error is such a one.
-    fn forget_unreadable_point(&mut self, error: &str) -> bool {
+    ///
+    /// The manual's cure removes each damaged point of the vault.
+    fn forget_unreadable_points(&mut self, error: &str) -> bool {
         let is_named = |point: &v1::Point| error.contains(&format!("point {} needs", point.id));
-        let named = self.all_points().into_iter().find(is_named);
-        if let Some(point) = &named {
-            if !point.held.is_empty() {
-                self.release(point.id.parse().unwrap());
-            }
-            self.remove_point(point.id.parse().unwrap(), true);
+        let points = self.all_points();
+        if !points.iter().any(is_named) {
+            return false;
         }
-        named.is_some()
+        for point in points {
+            if is_named(&point) || point.harmed && point.vault == MAIN {
+                if !point.held.is_empty() {
+                    self.release(point.id.parse().unwrap());
+                }
+                self.remove_point(point.id.parse().unwrap(), true);
+            }
+        }
+        true
     }
 
     /// Garbage collection stops at a corrupt manifest that the cluster does not know. Its error asks a person to delete that object.
