@@ -37,8 +37,10 @@ const IN_FLIGHT: usize = 16;
 
 /// Whether a put locks this object. Catalogues change too often, so only the round locks them.
 /// Index segments and pack lists are locked, because a verify reports their loss, and readers find duplicates through the segments.
+/// The header is locked, because a repair writes it again between two rounds.
 pub fn is_locked_at_put(name: &str) -> bool {
     [
+        names::HEADER,
         names::PACKS,
         names::INDEX,
         names::MOVED,

@@ -17,7 +17,7 @@ use bytes::BytesMut;
 use super::compress::{Codec, Compressed, decompress};
 use super::header::{ObjectHeader, ObjectKind};
 use super::object::frame_kind;
-use crate::bounds::{FOOTER_PLAIN_MAX, FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_MAX};
+use crate::bounds::{FOOTER_PLAIN_MAX, FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_MAX, KEY_GENERATIONS_MAX};
 use crate::error::{FormatError, Result};
 use crate::keys::{Key, KeyError, Keyring};
 
@@ -233,12 +233,14 @@ impl std::fmt::Debug for ObjectSeal {
     }
 }
 
-/// Whether the key check passes with another generation's number. The object is damaged then, and no newer key would open it.
+/// Whether no vault can reach this generation, or the key check passes with another one's number. No newer key would open such an object.
 fn has_corrupt_generation(keyring: &Keyring, header: &ObjectHeader) -> bool {
-    keyring.generations.iter().any(|(generation, keys)| {
-        let generation = *generation;
-        ObjectHeader { generation, ..*header }.is_of_key(&keys.meta)
-    })
+    let is_out_of_reach = header.generation.0.saturating_sub(keyring.newest().0) as usize > KEY_GENERATIONS_MAX;
+    is_out_of_reach
+        || keyring.generations.iter().any(|(generation, keys)| {
+            let generation = *generation;
+            ObjectHeader { generation, ..*header }.is_of_key(&keys.meta)
+        })
 }
 
 impl ObjectSeal {
@@ -419,6 +421,9 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert!(is_damage(&damaged), "bit {bit}");
         }
+        let mut overwritten = intact;
+        overwritten[48..60].fill(0xa5);
+        assert!(is_damage(&overwritten));
         let mut newer = older.clone();
         newer.add_generation();
         assert!(!is_damage(&header_under(&newer)));

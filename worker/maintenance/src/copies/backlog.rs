@@ -197,8 +197,8 @@ impl Copier<'_> {
         let vault = &self.engine.vault;
         let manifest = match read_logged(vault, logged.item, logged.point, &logged.manifest).await {
             Ok(manifest) => manifest,
-            // Copying the manifest detects this loss, too.
-            Err(error) if error.is_lost() => return Ok(false),
+            // ◆ The next read may succeed, and would publish the point unchecked. Only a discarded point may lack its manifest.
+            Err(error) if error.is_lost() => return Ok(self.engine.port.counts(logged.point).await?),
             Err(error) => return Err(error.into()),
         };
         match self.needed(vault).by(&manifest).await {
