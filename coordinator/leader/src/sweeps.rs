@@ -22,6 +22,7 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::capabilities::{self, Capabilities};
+use super::copies::is_unanswered;
 use super::pass::DUE_MAX;
 use super::placement::reaches_store;
 use super::presence::Presence;
@@ -255,7 +256,7 @@ fn awaits_new_list(state: &State, id: VaultId) -> bool {
     let mut stores = state.stores().get(&id).into_iter().flat_map(|row| row.stores.values());
     stores.any(|store| {
         let has_met_loss = store.failing.as_ref().is_some_and(|failing| is_loss(&failing.newest));
-        store.counts() && store.swept < state.counted_list(id) && has_met_loss
+        store.counts() && store.swept < state.counted_list(id) && has_met_loss && !is_unanswered(state, store)
     })
 }
 

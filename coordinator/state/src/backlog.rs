@@ -26,7 +26,7 @@ use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
 use super::observations::OBSERVATIONS_FORM;
-use super::stores::{PackName, ReplicaState, Store};
+use super::stores::{PackName, ReplicaState, Store, Stores};
 
 /// The objects that one process uploaded for a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -300,14 +300,31 @@ impl State {
         work: &Work,
         placed: Option<&ObjectPlacement>,
     ) -> Result<Vec<u16>, Refusal> {
-        let row = self.stores.get(&vault);
-        let Some(row) = row.filter(|row| !row.is_alone() && work.writes_packs()) else {
+        let Some(row) = self.stores.get(&vault).filter(|_| work.writes_packs()) else {
             return Ok(Vec::new());
         };
+        if !row.is_alone() {
+            return self.check_placed_in(row, (vault, session), work, placed);
+        }
+        // ◆ The session may have written only to a store that was removed since.
+        if self.has_damage_tables() {
+            self.check_placed_in(row, (vault, session), work, placed)?;
+        }
+        // A single store has no backlog.
+        Ok(Vec::new())
+    }
+
+    fn check_placed_in(
+        &self,
+        row: &Stores,
+        (vault, session): (VaultId, SessionId),
+        work: &Work,
+        placed: Option<&ObjectPlacement>,
+    ) -> Result<Vec<u16>, Refusal> {
         let Some(placed) = placed else {
             // The session opened when the vault had one store.
             return match () {
-                () if session.0 >= row.since => {
+                () if session.0 >= row.since && !row.is_alone() => {
                     Err(Refusal::invalid("placed", "must say in which stores the objects are"))
                 }
                 // ◆ The session wrote to the only store of that time.

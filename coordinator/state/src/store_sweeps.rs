@@ -114,8 +114,10 @@ impl State {
     pub(super) fn note_cleaned(&mut self, id: VaultId) {
         let Some(row) = self.stores.get(&id) else { return };
         let (list, gone) = row.cleaned;
+        // ◆ A store may have skipped that list, and a newer one may hold its packs back. That one's deletion decides then.
+        let is_outdated = self.has_damage_tables() && list != self.counted_list(id);
         let mut staying = row.stores.values().filter(|store| store.stays());
-        if gone > 0 && staying.all(|store| store.swept >= list) {
+        if gone > 0 && !is_outdated && staying.all(|store| store.swept >= list) {
             self.drop_forgotten(id, gone);
         }
     }

@@ -20,8 +20,8 @@ pub use opening::{
     Change, Draft, IgnoredRevision, OpenedKeys, RevisionObject, Stamp, first_revision, managed_secrets,
     names_slot_kind, open_revisions, standby_secrets,
 };
-pub(crate) use revision::check_format;
 pub use revision::{ObjectHash, Revision};
+pub(crate) use revision::{check_format, named_header};
 pub use slot::{Grant, KeySlotInfo, KeySlotKind, NewKeySlot, SLOT_NAME_MAX};
 pub use unlock::{ManagedSecret, PASSPHRASE_MAX, PASSPHRASE_MIN, PassphraseCost, StretchedPassphrase, Unlock};
 

@@ -139,6 +139,11 @@ impl Revision {
     }
 }
 
+/// The hash of the vault header that a stored revision names, if the revision's checksum is right.
+pub(crate) fn named_header(vault: VaultId, name: &str, bytes: &Bytes) -> Option<ObjectHash> {
+    Some(*Decoded::read(vault, name, bytes).ok()?.revision.header_hash())
+}
+
 impl Decoded {
     /// Decodes an object and runs the checks that need no key. A revision of another vault or under a wrong name gives [`FormatError::Mismatch`].
     pub(super) fn read(vault: VaultId, name: &str, bytes: &Bytes) -> Result<Self, FormatError> {

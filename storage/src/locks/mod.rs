@@ -15,13 +15,16 @@ mod proof;
 mod round;
 
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use tresor_vocabulary::ids::{VaultId, hex, random_bytes};
 use tresor_vocabulary::lock::LockPolicy;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::backend::{BackendError, History, Lock, Version, Versions};
-use crate::bounds::PACK_MAX;
+use crate::bounds::{KEY_REVISION_MAX, PACK_MAX};
+use crate::keys::named_header;
 use crate::pack::PackShape;
+use crate::vault::header::header_hash;
 use crate::vault::names;
 use crate::verify::small;
 
@@ -59,11 +62,33 @@ async fn read_intact(store: &dyn Versions, vault: VaultId, version: &Version) ->
         return Ok(None);
     }
     let bytes = store.read_version(version, 0..version.length).await?;
-    let is_intact = match names::parse_pack(&version.name) {
+    let name = version.name.as_str();
+    let is_intact = match names::parse_pack(name) {
         Some(pack) => PackShape::check(vault, pack, &bytes).is_ok(),
-        None => small::check(vault, &version.name, &bytes).is_ok(),
+        None if small::check(vault, name, &bytes).is_err() => false,
+        None if name == names::HEADER => !is_contradicted_by_keys(store, vault, &bytes).await?,
+        None if names::parse_key_revision(name).is_some() => named_header(vault, name, &bytes).is_some(),
+        None => true,
     };
     Ok(is_intact.then_some(bytes))
+}
+
+/// Whether the key revisions name only other headers. ◆ A header has no checksum, and a flipped bit may leave it readable.
+async fn is_contradicted_by_keys(store: &dyn Versions, vault: VaultId, header: &[u8]) -> Result<bool, BackendError> {
+    let (mut histories, mut names_another) = (History::list(store, names::KEYS), false);
+    while let Some(history) = histories.try_next().await? {
+        let is_revision = |version: &&Version| {
+            names::parse_key_revision(&version.name).is_some() && version.length <= KEY_REVISION_MAX as u64
+        };
+        for version in Vec::from_iter(history.versions().filter(is_revision)) {
+            let bytes = store.read_version(version, 0..version.length).await?;
+            match named_header(vault, &version.name, &bytes) {
+                Some(named) if named == header_hash(header) => return Ok(false),
+                named => names_another |= named.is_some(),
+            }
+        }
+    }
+    Ok(names_another)
 }
 
 /// The oldest intact version, or else the oldest. Anybody can forge a checksum, but nobody can add an older version.

@@ -237,6 +237,12 @@ impl Round {
         {
             return Ok(0);
         }
+        // ◆ A repair adds a version, which needs the longer lock that a point has given the original.
+        let original_lock = match &versions[..] {
+            [original, _, ..] => store.lock_of(original).await.ok().flatten(),
+            _ => None,
+        };
+        let lock = original_lock.map_or(lock, |original| lock.with(original));
         for version in &versions[if holds(Rule::LockVersion) {
             0
         } else {

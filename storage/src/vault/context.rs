@@ -280,9 +280,9 @@ impl Vault {
         let read = |backend: Arc<dyn Backend>| async move {
             read_footer(backend.as_ref(), &self.keyring, self.id, pack, length).await
         };
+        // No restore needs a footer. If no store can repair it, a report would call the whole pack lost, until a verify narrows that again.
         match &self.copies {
-            Some(copies) => copies.sound((pack, None), 0, read).await,
-            // No restore needs a footer, and nothing could repair it. A report would call the whole pack lost.
+            Some(copies) => copies.sound_if_repairable(pack, read).await,
             None => read(Arc::clone(&self.backend)).await,
         }
     }

@@ -311,6 +311,36 @@ impl Locked {
         }
     }
 
+    /// The versions of an object get a longer lock, as for a point, and a repair then writes the object again.
+    pub fn repairs_object_locked_for(&self, name: &str, days: i64) {
+        let mut contents = self.bucket.contents();
+        let until = contents.now.plus_seconds(days * 86_400);
+        let versions = contents.versions.values_mut();
+        for (_, _, lock) in versions.filter(|(version, ..)| version.name == name) {
+            *lock = lock.map(|lock| Lock { until, ..lock });
+        }
+        contents.add(name, Some(self.mirrored[name].clone()), None);
+    }
+
+    /// A bit flips in the byte at `offset` of an object, and a repair then writes the object again.
+    pub fn repairs_flipped_bit(&self, name: &str, offset: usize) {
+        let mut contents = self.bucket.contents();
+        let mut damaged = self.mirrored[name].to_vec();
+        damaged[offset] ^= 1;
+        let versions = contents.versions.values_mut();
+        for (_, bytes, _) in versions.filter(|(version, ..)| version.name == name) {
+            *bytes = damaged.clone().into();
+        }
+        contents.add(name, Some(self.mirrored[name].clone()), None);
+    }
+
+    /// The locks of an object's versions.
+    pub fn locks_of(&self, name: &str) -> Vec<Option<Lock>> {
+        let contents = self.bucket.contents();
+        let versions = contents.versions.values().filter(|(version, ..)| version.name == name);
+        versions.map(|(_, _, lock)| *lock).collect()
+    }
+
     /// The workers lose the permission to extend locks.
     pub fn denies_extensions(&self) {
         self.bucket.contents().denies_extensions = true;

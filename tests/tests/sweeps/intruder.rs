@@ -2,7 +2,7 @@
 
 use tresor_coordinator::lead::capabilities::Capabilities;
 use tresor_coordinator::state::locks::LockTask;
-use tresor_storage::vault::names::{PACKS, POINTS};
+use tresor_storage::vault::names::{HEADER, KEYS, PACKS, POINTS};
 use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::sweeps::{Cluster, How, Locked, PERIOD_DAYS, STILL};
 use tresor_vocabulary::ids::PointId;
@@ -218,6 +218,33 @@ fn a_repair_undoes_foreign_changes() {
         store.suffers(POINTS, false);
         store.runs(LockTask::Repair).await.unwrap();
         assert_eq!((store.report.repaired, store.report.foreign), (8, 0));
+    }));
+}
+
+#[test]
+fn a_repaired_object_gets_the_longer_lock_of_its_original() {
+    run(Box::pin(async {
+        let mut store = locked().await;
+        store.repairs_object_locked_for(HEADER, 1000);
+        let original = store.locks_of(HEADER)[1];
+        assert!(original.is_some());
+        store.waits(2).await;
+        assert_eq!(store.locks_of(HEADER), [original; 2]);
+    }));
+}
+
+#[test]
+fn a_repaired_header_and_key_revision_raise_no_alarm() {
+    run(Box::pin(async {
+        let mut store = locked().await;
+        let objects = store.cluster.ground.objects(0);
+        // These flips leave both objects readable.
+        let year = objects[HEADER].windows(2).position(|bytes| bytes == b"20").unwrap();
+        store.repairs_flipped_bit(HEADER, year);
+        let (revision, bytes) = objects.iter().find(|(name, _)| name.starts_with(KEYS)).unwrap();
+        store.repairs_flipped_bit(revision, bytes.len() - 1);
+        store.runs(LockTask::Repair).await.unwrap();
+        assert_eq!((store.report.repaired, store.report.foreign), (0, 0));
     }));
 }
 

@@ -654,3 +654,65 @@ fn a_purge_waits_for_a_replica_that_cannot_read_the_newest_list() {
         assert_eq!(progress(), (false, 0));
     }));
 }
+
+#[test]
+fn a_purge_reaches_a_replica_that_was_unreachable_during_two_runs() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let replica = cluster.adds_store(false).await;
+        let purged = cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        let packs = cluster.ground.stage.names(names::PACKS);
+        cluster.backs_up(cluster.protects(), &disk(2), How::default()).await;
+        fill(&cluster, replica).await;
+        forget(&cluster, purged);
+        cluster.frees_space(STILL).await;
+        fill(&cluster, replica).await;
+        cluster.ground.is_away(replica, true);
+        cluster.frees_space(STILL).await;
+        cluster.frees_space(STILL).await;
+        assert_eq!(cluster.log.read(|state| state.forgotten().len()), 1);
+        cluster.ground.is_away(replica, false);
+        fill(&cluster, replica).await;
+        let objects = cluster.ground.objects(replica);
+        assert!(!packs.iter().any(|name| objects.contains_key(name)));
+        assert_eq!(cluster.log.read(|state| state.forgotten().len()), 0);
+    }));
+}
+
+#[test]
+fn the_packs_of_a_former_owner_go_although_its_claim_is_lost() {
+    run(Box::pin(async {
+        let former = Cluster::new().await;
+        let point = former.backs_up(former.protects(), &disk(1), How::default()).await;
+        let claims = former.ground.stage.names(names::CLUSTER);
+        let cluster = former.loses_vault().await;
+        cluster.ground.loses_object(FIRST_STORE, &claims[0]).await;
+        forget(&cluster, point);
+        cluster.frees_space(STILL).await;
+        cluster.frees_space(STILL).await;
+        assert_eq!(cluster.ground.stage.names(names::PACKS), Vec::<String>::new());
+    }));
+}
+
+#[test]
+fn no_point_counts_that_only_a_removed_store_has() {
+    run(Box::pin(async {
+        for begins_with_one_store in [false, true] {
+            let cluster = Cluster::new().await;
+            cluster.log.raises_version();
+            let (item, disk) = (cluster.protects(), disk(1));
+            let early = match begins_with_one_store {
+                true => Some(cluster.nearly_backs_up(item, &disk, How::default()).await),
+                false => None,
+            };
+            let follower = cluster.adds_store(true).await;
+            fill(&cluster, follower).await;
+            let backup = match early {
+                Some(backup) => backup,
+                None => cluster.nearly_backs_up(item, &disk, How::default()).await,
+            };
+            cluster.takes_out(FIRST_STORE).unwrap();
+            assert!(backup.goes_on().await.is_err());
+        }
+    }));
+}

@@ -93,7 +93,7 @@ impl LeaseControl {
         let lost = async { Ok(self.lost_witness().await) };
         let ((), (), (), lost) = try_join4(catalogues, lists, self.check_claim(), lost).await?;
         self.check_stores().await?;
-        Box::pin(self.leave_stores_without_keys()).await;
+        Box::pin(self.leave_stores_without_keys()).await?;
         if let Some(object) = lost {
             self.distrusts_index.store(true, Ordering::Relaxed);
             // ◆ This attempt's point will be the next witness, so the log must know first.
@@ -173,19 +173,25 @@ impl LeaseControl {
     }
 
     /// ◆ After a change of keys that has missed a store, that store could not open what this attempt encrypts. A copy job brings keys and data.
-    async fn leave_stores_without_keys(&self) {
+    async fn leave_stores_without_keys(&self) -> Result<(), ControlError> {
         // Every revision has the first generation.
         let Some(copies) = self.vault.copies().filter(|_| self.vault.keyring.generations.len() > 1) else {
-            return;
+            return Ok(());
         };
         let name = &self.key_revision;
         let answers = copies.each(|member| async move {
             let store = member.backend.as_ref();
             Ok(is_there(store, name).await? || lists_revision_since(store, name).await?)
         });
-        for (store, _) in answers.await.into_iter().filter(|(_, has_keys)| !has_keys) {
+        let lacking = Vec::from_iter(answers.await.into_iter().filter(|(_, has_keys)| !has_keys));
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        for (store, _) in lacking {
             copies.leave(store, &BackendError::NotFound(name.clone()).into());
         }
+        // If too few stores remain, the attempt must fail before it freezes a guest.
+        self.check_claim().await
     }
 
     /// Builds the report on a point whose manifest is written.

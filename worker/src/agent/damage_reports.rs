@@ -30,6 +30,7 @@ pub(super) async fn send_of(job: &Job, lease: &LeaseVault, vault: &Vault) {
         *damage = damage.with(&of_harm(&harm));
     }
     for (store, damage) in by_store {
+        tracing::debug!(store, met = ?damage, known = ?lease.damage, "reporting damage in a store");
         if let Err(error) = report(job, lease, store, &damage).await {
             // The next verify that reads this store finds it, too.
             tracing::warn!(store, %error, "could not report damage in a store");

@@ -484,6 +484,27 @@ impl Copies {
         self.nearest(&names::pack(pack), bytes, reading).await
     }
 
+    /// As [`Self::sound`] for a part that is no frame. Records the corrupt copies only if another store has that part intact.
+    pub(crate) async fn sound_if_repairable<T, R>(
+        &self,
+        pack: PackId,
+        read: impl Fn(Arc<dyn Backend>) -> R + Sync,
+    ) -> Result<T>
+    where
+        R: Future<Output = Result<T>> + Send,
+    {
+        let (met, frame) = (&DamageReports::default(), None);
+        let reading = |member: Member| {
+            let (store, read) = (member.number, &read);
+            met.read(PackDamage { store, pack, frame }, move || {
+                read(Arc::clone(&member.backend))
+            })
+        };
+        let part = self.nearest(&names::pack(pack), 0, reading).await?;
+        self.damage.add_all(met);
+        Ok(part)
+    }
+
     /// Puts a pack or an index segment into all stores to which the attempt still writes.
     async fn put(&self, name: &str, buffers: &[Bytes], object: ReplicatedObject) -> Result<(), BackendError> {
         let putting = |member: Member| async move {

@@ -130,10 +130,11 @@ async fn make(
     engine: &SweepEngine,
     work: &SweepWork,
     before: Option<&PreviousList>,
-    found: ListInputs,
+    mut found: ListInputs,
     mut papers: StepResultWriter<'_>,
     moved: Vec<Moved>,
 ) -> Result<PackListReport, WorkerError> {
+    names::replace_lost_claims(engine, before, &mut found.names).await?;
     let locked = super::locked::packs(engine, work).await?;
     let (planned, bytes_moved) = in_place(|| plan(engine, work, before, &found, &locked))?;
     let (mut list, numbers) = planned.checked(&engine.vault).await?;

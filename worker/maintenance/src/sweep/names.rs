@@ -1,12 +1,12 @@
 //! Step 1: lists the vault's packs and manifests. Manifests that the log does not know are adopted as points.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::ids::{ListId, PackId};
 use tresor_storage::index::rebuild::PackList;
 use tresor_storage::sweep::{KEPT_MAX, StepResult, StepResultWriter, VaultListing, read_names, read_papers};
-use tresor_storage::vault::claim::list_claims;
+use tresor_storage::vault::claim::{ListedClaim, list_claims};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -47,7 +47,14 @@ pub(super) async fn read(
     work: &SweepWork,
     before: Option<&PreviousList>,
 ) -> Result<Option<VaultListing>, WorkerError> {
-    let names = read_names(&engine.vault).await?;
+    let mut names = read_names(&engine.vault).await?;
+    // ◆ A replica deletes only what the newest list names. So while a store is silent, released packs stay in the list, or a purge would miss them.
+    let copies = engine.vault.copies();
+    let has_silent_store = copies.is_some_and(|copies| copies.listed().len() < copies.members().len());
+    if let Some(before) = before.filter(|_| has_silent_store) {
+        let released = before.list.gone().map(|pack| (pack, 0));
+        names.packs = released.chain(names.packs.iter()).collect();
+    }
     if !work.dry && holds(Rule::Found) {
         let adopted = take_in(engine, before, &names).await?;
         if adopted > 0 && holds(Rule::Taken) {
@@ -59,6 +66,40 @@ pub(super) async fn read(
         }
     }
     Ok(Some(names))
+}
+
+/// Adds a claim of the lowest rank for each former owner whose own claim is lost. Otherwise its packs would stay for ever.
+///
+/// ◆ A later owner claims a store before it puts a pack there. So the claims are listed after the main store has shown the pack.
+pub(super) async fn replace_lost_claims(
+    engine: &SweepEngine,
+    before: Option<&PreviousList>,
+    listing: &mut VaultListing,
+) -> Result<(), WorkerError> {
+    let mut unknown = BTreeMap::new();
+    for (pack, _) in listing.packs.iter() {
+        let cluster = pack.writer.cluster;
+        let is_known = cluster == engine.claim.cluster
+            || listing.claims.iter().any(|claim| claim.cluster == cluster)
+            || before.is_some_and(|before| before.list.id.cluster == cluster || before.list.former.contains(&cluster));
+        if !is_known {
+            unknown.entry(cluster).or_insert(pack);
+        }
+    }
+    let main = Vault::in_main(&engine.vault);
+    let main = main.backend.as_ref();
+    for (cluster, pack) in unknown {
+        if is_there(main, &names::pack(pack)).await?
+            && list_claims(main)
+                .await?
+                .listed
+                .iter()
+                .all(|claim| claim.cluster != cluster)
+        {
+            listing.claims.push(ListedClaim { number: 0, cluster });
+        }
+    }
+    Ok(())
 }
 
 /// Writes the parts of the listing that later jobs need. Move jobs read only the redirects, so these come first, even if there are none.

@@ -74,11 +74,15 @@ fn item_of_witness(state: &State, job: &Job, id: PointId) -> Option<ItemId> {
         return state.restores(vault, state.main_store(vault), id).then_some(point.item);
     }
     // ◆ An operator may remove the point that a rollback has taken. Its manifest stays the witness until garbage collection can delete it.
-    let run = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
+    let row = state.sweeps().get(&vault);
+    let run = row.and_then(|row| row.cycle.as_ref());
     // Each run may evict such manifests from a full store.
     let may_evict = matches!(job.spec.work, Work::Sweep(_)) || !state.evicted(vault).is_empty();
     let may_delete = run.is_some_and(|run| run.has_counted || run.spec.is_urgent);
-    let may_be_gone = state.stores_of(vault).len() > 1 || may_evict || may_delete;
+    // A run that has failed in its deletion has not reported all manifests that are gone.
+    let has_failed_deleting =
+        row.is_some_and(|row| row.failures > 0 && row.ended.as_ref().is_some_and(|ended| ended.begin == row.known));
+    let may_be_gone = state.stores_of(vault).len() > 1 || may_evict || may_delete || has_failed_deleting;
     state
         .given_up()
         .get(&id)
