@@ -3,6 +3,7 @@
 //! A key change adds a backlog row ([`BacklogRow`]) without packs and points. ◆ A store's level says nothing about keys: a resynced store gets its level
 //! from the log, and may still open with revoked keys. So each row stays until all stores have these keys, including drained ones.
 
+use tresor_coordinator_base::reply::Refusal;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::State;
@@ -23,6 +24,25 @@ impl State {
         }
         let row = self.bare_row(vault, there);
         self.enter_owed(vault, self.clock.applied, row);
+    }
+
+    /// ◆ Refuses a change of keys that only a removed store has got. The revoked key would still open the others.
+    pub(super) fn check_keys_placed(
+        &self,
+        (vault, session): (VaultId, SessionId),
+        placed: Option<&ObjectPlacement>,
+    ) -> Result<(), Refusal> {
+        let is_removed = |number: &u16| !self.store(vault, *number).is_ok_and(|(_, store)| store.stays());
+        let is_lost = match placed {
+            Some(placed) => !placed.whole_in.is_empty() && placed.whole_in.iter().all(is_removed),
+            None => self.is_of_former_main(vault, session),
+        };
+        match is_lost && self.has_damage_tables() && self.stores.contains(&vault) {
+            true => Err(Refusal::held(
+                "the store that has the new keys was removed or replaced meanwhile",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Records that a copy job gave a store the keys that the job knew when it opened the vault.

@@ -31,6 +31,15 @@ impl State {
         lacks_from.is_some_and(|entry| entry <= self.counted_list(id))
     }
 
+    /// Whether a replica that takes data has not yet deleted by the newest pack list.
+    #[doc(hidden)]
+    pub fn has_lagging_replica(&self, id: VaultId) -> bool {
+        self.stores.get(&id).is_some_and(|row| {
+            row.taking()
+                .any(|(number, store)| number != row.main && store.swept < self.counted_list(id))
+        })
+    }
+
     /// Whether a session opened under a former main store. Its reports describe that store.
     pub fn is_of_former_main(&self, id: VaultId, session: SessionId) -> bool {
         self.stores.get(&id).is_some_and(|row| session.0 < row.main_since)

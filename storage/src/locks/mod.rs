@@ -22,7 +22,7 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use crate::backend::{BackendError, History, Lock, Version, Versions};
 use crate::bounds::{KEY_REVISION_MAX, PACK_MAX};
-use crate::keys::named_header;
+use crate::keys::{ObjectHash, named_header};
 use crate::pack::PackShape;
 use crate::vault::header::header_hash;
 use crate::vault::names;
@@ -37,6 +37,8 @@ const PROBE: &str = "probe/lock-";
 
 /// Concurrent requests. A petabyte needs 50 extensions a second.
 const IN_FLIGHT: usize = 16;
+/// So many versions of key revisions are asked for the header's hash. One intact version suffices.
+const REVISIONS_READ: usize = 8;
 
 /// Whether a put locks this object. Catalogues change too often, so only the round locks them.
 /// Index segments and pack lists are locked, because a verify reports their loss, and readers find duplicates through the segments.
@@ -66,29 +68,32 @@ async fn read_intact(store: &dyn Versions, vault: VaultId, version: &Version) ->
     let is_intact = match names::parse_pack(name) {
         Some(pack) => PackShape::check(vault, pack, &bytes).is_ok(),
         None if small::check(vault, name, &bytes).is_err() => false,
-        None if name == names::HEADER => !is_contradicted_by_keys(store, vault, &bytes).await?,
         None if names::parse_key_revision(name).is_some() => named_header(vault, name, &bytes).is_some(),
         None => true,
     };
     Ok(is_intact.then_some(bytes))
 }
 
-/// Whether the key revisions name only other headers. ◆ A header has no checksum, and a flipped bit may leave it readable.
-async fn is_contradicted_by_keys(store: &dyn Versions, vault: VaultId, header: &[u8]) -> Result<bool, BackendError> {
-    let (mut histories, mut names_another) = (History::list(store, names::KEYS), false);
+/// The hashes of the headers that the oldest key revisions name. An intruder can add any number of later ones.
+async fn named_headers(store: &dyn Versions, vault: VaultId) -> Result<Vec<ObjectHash>, BackendError> {
+    let is_revision = |version: &&Version| {
+        names::parse_key_revision(&version.name).is_some() && version.length <= KEY_REVISION_MAX as u64
+    };
+    let (mut histories, mut oldest) = (History::list(store, names::KEYS), Vec::new());
     while let Some(history) = histories.try_next().await? {
-        let is_revision = |version: &&Version| {
-            names::parse_key_revision(&version.name).is_some() && version.length <= KEY_REVISION_MAX as u64
-        };
-        for version in Vec::from_iter(history.versions().filter(is_revision)) {
-            let bytes = store.read_version(version, 0..version.length).await?;
-            match named_header(vault, &version.name, &bytes) {
-                Some(named) if named == header_hash(header) => return Ok(false),
-                named => names_another |= named.is_some(),
-            }
+        oldest.extend(history.versions().filter(is_revision).cloned());
+        oldest.sort_by_key(|version| version.created);
+        oldest.truncate(REVISIONS_READ);
+    }
+    let mut named = Vec::new();
+    for version in &oldest {
+        match store.read_version(version, 0..version.length).await {
+            Ok(bytes) => named.extend(named_header(vault, &version.name, &bytes)),
+            Err(error @ BackendError::Unavailable(..)) => return Err(error),
+            Err(_) => {}
         }
     }
-    Ok(names_another)
+    Ok(named)
 }
 
 /// The oldest intact version, or else the oldest. Anybody can forge a checksum, but nobody can add an older version.
@@ -99,8 +104,14 @@ async fn original<'a>(
 ) -> Result<Option<&'a Version>, BackendError> {
     let versions = Vec::from_iter(history.versions());
     if versions.len() > 1 {
+        // ◆ A header has no checksum, and a flipped bit may leave it readable. Only the key revisions have its hash.
+        let hashes = match history.name == names::HEADER {
+            true => named_headers(store, vault).await?,
+            false => Vec::new(),
+        };
+        let is_named = |bytes: Bytes| hashes.is_empty() || hashes.contains(&header_hash(&bytes));
         for version in &versions {
-            if read_intact(store, vault, version).await?.is_some() {
+            if read_intact(store, vault, version).await?.is_some_and(is_named) {
                 return Ok(Some(version));
             }
         }

@@ -237,12 +237,6 @@ impl Round {
         {
             return Ok(0);
         }
-        // ◆ A repair adds a version, which needs the longer lock that a point has given the original.
-        let original_lock = match &versions[..] {
-            [original, _, ..] => store.lock_of(original).await.ok().flatten(),
-            _ => None,
-        };
-        let lock = original_lock.map_or(lock, |original| lock.with(original));
         for version in &versions[if holds(Rule::LockVersion) {
             0
         } else {
@@ -251,10 +245,28 @@ impl Round {
         {
             if count == 0 || read_intact(store, self.vault, version).await?.is_some() {
                 extend(store, version, lock).await?;
+                if count > 0 {
+                    self.pass_on_longer_lock(versions[0], version, lock).await;
+                }
                 count += 1;
             }
         }
         Ok(count)
+    }
+
+    /// Gives a repaired object the lock that a point has given its original. ◆ The bucket policy may refuse that, which must not fail the round.
+    async fn pass_on_longer_lock(&self, original: &Version, repaired: &Version, of_round: Lock) {
+        let store = &*self.store;
+        if let Ok(Some(lock)) = store.lock_of(original).await
+            && lock.until > of_round.until
+            && let Err(error) = extend(store, repaired, lock).await
+        {
+            tracing::warn!(
+                object = repaired.name,
+                %error,
+                "a repaired object has a shorter lock than its original; repeat `tresor point lock` for the locked points"
+            );
+        }
     }
 
     /// Extends and purges the objects of these shares. Without any share, it only purges, but in all of them.

@@ -565,6 +565,10 @@ impl Port {
 
 #[async_trait]
 impl SweepPort for Port {
+    fn has_lagging_replica(&self) -> bool {
+        self.cluster.log.read(|state| state.has_lagging_replica(self.vault.id))
+    }
+
     fn move_sizes(&self) -> tresor_worker::sweep::MoveSizes {
         self.cluster.move_sizes()
     }

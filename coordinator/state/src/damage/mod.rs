@@ -360,7 +360,8 @@ impl TableChange<'_> {
             };
             entry.ranges = ranges.without(&self.table.ranges(is_known));
             entry.objects = objects - &self.table.objects(is_known);
-            if !entry.ranges.is_empty() || !entry.objects.is_empty() {
+            // A presumed object waits for the daily verify. That verify may ask for those of points, which would presume it again.
+            if !entry.ranges.is_empty() || evidence == Evidence::Elsewhere && !entry.objects.is_empty() {
                 self.to_reread.insert(store);
             }
         }

@@ -82,6 +82,7 @@ impl JobKind for KeysJob {
         let revision = state.vault_keys.get(&done.vault).map(|keys| keys.listing.revision);
         // A check may find the revision of a job that died before it reached the other stores.
         if self.revision != CHECK || listing.is_some_and(|now| ![Some(0), Some(now.revision)].contains(&revision)) {
+            state.check_keys_placed((done.vault, done.session), done.placed)?;
             state.owe_keys(done.vault, done.placed);
         }
         state.note_slots(done.vault, done.session, listing);

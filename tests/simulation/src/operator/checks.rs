@@ -50,18 +50,7 @@ impl Operator<'_> {
         let mut moved = Vec::new();
         for item in ITEMS.into_iter().filter(|_| self.story.has_second_vault) {
             let other = self.other_vault(item);
-            match ask!(
-                self,
-                get_item,
-                GetItemRequest {
-                    name: item.into(),
-                    vault: other.into()
-                }
-            ) {
-                Ok(there) => moved.extend(there.protected.then_some((item, other))),
-                Err(status) if status.code() == tonic::Code::NotFound => {}
-                Err(_) => return None,
-            }
+            moved.extend(self.protected_item(item, other).ok()?.map(|_| (item, other)));
         }
         Some(moved)
     }
@@ -92,14 +81,21 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// The protected item. Its vault may have another one of this name, with the points that an earlier move has left.
+    /// The protected item in the vault that the oracle knows.
     pub(super) fn item(&mut self, name: &str) -> Option<v1::Item> {
-        let vault = self.oracle.homes[name].into();
-        let listed = ask!(self, list_items, ListItemsRequest { page_size: 100, vault }).ok()?;
-        listed
-            .items
-            .into_iter()
-            .find(|item| item.protected && item.spec.as_ref().is_some_and(|spec| spec.name == name))
+        self.protected_item(name, self.oracle.homes[name]).ok()?
+    }
+
+    /// A vault may have further items of this name, with the points that moves have left.
+    fn protected_item(&mut self, name: &str, vault: &str) -> Result<Option<v1::Item>, Box<tonic::Status>> {
+        let vault = vault.into();
+        let items = match ask!(self, list_items, ListItemsRequest { page_size: 100, vault }) {
+            Ok(listed) => listed.items,
+            Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
+            Err(status) => return Err(status),
+        };
+        let is_meant = |item: &v1::Item| item.protected && item.spec.as_ref().is_some_and(|spec| spec.name == name);
+        Ok(items.into_iter().find(is_meant))
     }
 
     /// Has the oracle restore the newest point of each item that is called safe. `only` narrows that to one point.

@@ -65,7 +65,10 @@ impl Operator<'_> {
             self.settle()?;
             unmet.clear();
             for item in ITEMS {
-                let name = self.item(item).map(|item| item.id).unwrap_or_default();
+                let Some(name) = self.item(item).map(|item| item.id) else {
+                    unmet.push(format!("{item} is not protected in vault {}", self.oracle.homes[item]));
+                    continue;
+                };
                 let explained = ask!(
                     self,
                     explain,
@@ -215,13 +218,14 @@ impl Operator<'_> {
     fn follow_cure(&mut self, item: &str, condition: &v1::Condition) -> Result<(), Failure> {
         let vault = self.vault().unwrap_or_default();
         match condition.reason() {
-            Some(Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::BackupFailed) => {
-                self.back_up(item);
-            }
-            Some(Reason::StoreLost) if vault.stores.len() < 2 && self.has_lost_claim(&vault.url) => {
+            // The hint of a failed backup names this cure, too.
+            Some(Reason::StoreLost | Reason::BackupFailed) if vault.stores.len() < 2 && self.has_lost_claim(&vault.url) => {
                 self.claim_again(vault.url);
                 self.settle()?;
                 self.verify(Level::All)?;
+            }
+            Some(Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::BackupFailed) => {
+                self.back_up(item);
             }
             Some(Reason::StoreSuspected | Reason::ReplicaFaulty | Reason::StoreLost) => self.verify(Level::All)?,
             Some(Reason::VerifyOverdue) => self.verify(Level::Names)?,

@@ -570,6 +570,11 @@ impl<'a> Copier<'a> {
         let damage = Arc::clone(&self.engine.store.damage);
         packs.extend(by_pack(&damage).map(|(pack, _)| pack));
         for pack in packs {
+            // ◆ Lists also omit lost packs that points need. Only a verify can end the record of such a pack.
+            let list = self.list.as_ref().map(|counted| &counted.list);
+            if self.is_explained(pack) && list.is_some_and(|list| list.standing(pack) != PackStatus::Gone) {
+                continue;
+            }
             // ◆ A pack that a list has dropped is never written again.
             let is_whole = self.is_explained(pack)
                 || match mend(&self.sources(), self.target(), pack).await? {

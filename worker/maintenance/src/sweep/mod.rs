@@ -78,6 +78,12 @@ pub trait SweepPort: Send + Sync + 'static {
     /// Marks a store as needing a resync with the others.
     async fn doubt(&self, store: u16, why: &str) -> Result<(), ControlError>;
 
+    /// Whether a replica had not yet deleted by the newest pack list when the job began.
+    #[doc(hidden)]
+    fn has_lagging_replica(&self) -> bool {
+        false
+    }
+
     /// Simulations use smaller sizes.
     #[doc(hidden)]
     fn move_sizes(&self) -> MoveSizes {

@@ -48,10 +48,8 @@ pub(super) async fn read(
     before: Option<&PreviousList>,
 ) -> Result<Option<VaultListing>, WorkerError> {
     let mut names = read_names(&engine.vault).await?;
-    // ◆ A replica deletes only what the newest list names. So while a store is silent, released packs stay in the list, or a purge would miss them.
-    let copies = engine.vault.copies();
-    let has_silent_store = copies.is_some_and(|copies| copies.listed().len() < copies.members().len());
-    if let Some(before) = before.filter(|_| has_silent_store) {
+    // ◆ A replica deletes only what the newest list names, and may not have answered the listing. A purge would then miss its packs.
+    if let Some(before) = before.filter(|_| engine.port.has_lagging_replica()) {
         let released = before.list.gone().map(|pack| (pack, 0));
         names.packs = released.chain(names.packs.iter()).collect();
     }

@@ -123,6 +123,7 @@ async fn engine(job: &Job, vault: &JobVault, asks_index: bool) -> Result<(SweepE
         vault: Arc::clone(&vault.vault),
         claim,
         session: job.lease.session,
+        has_lagging_replica: job.integrity().is_some_and(|told| told.replica_lags),
     };
     let engine = SweepEngine {
         vault: Arc::clone(&vault.vault),
@@ -180,6 +181,7 @@ struct LeasePort {
     vault: Arc<Vault>,
     claim: ListedClaim,
     session: SessionId,
+    has_lagging_replica: bool,
 }
 
 impl LeasePort {
@@ -200,6 +202,10 @@ pub(super) fn told(error: JobError) -> ControlError {
 
 #[async_trait]
 impl SweepPort for LeasePort {
+    fn has_lagging_replica(&self) -> bool {
+        self.has_lagging_replica
+    }
+
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
         let AttemptClient { coordinator, lease, .. } = &self.asking;
         let points = self

@@ -59,6 +59,7 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
             store,
             task: StoreTask::Empty,
         }) => told.reads_survivor = !state.store_integrity(vault, *store).is_read_waived && holds(Rule::Survivor),
+        Work::Sweep(_) => told.replica_lags = state.has_lagging_replica(vault),
         Work::Catalogue => told
             .retired_stores
             .extend(row.into_iter().flat_map(|row| row.retired.keys().cloned())),
