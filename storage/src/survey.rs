@@ -52,18 +52,26 @@ pub async fn archived(backend: &dyn Backend, is_suspected: bool) -> Result<BTree
         .doing(|| format!("list {}", names::PACKS))?;
     let packs = packs.sorted();
     let listed = || Box::new(packs.iter().map(|(pack, length)| (pack, u64::from(length)))) as ListedPacks<'_>;
-    Ok(archived_among(backend, &listed, is_suspected).await)
+    Ok(archived_among(backend, &listed, is_suspected).await.archived)
 }
 
 /// Packs with their lengths, in order.
 pub(crate) type ListedPacks<'a> = Box<dyn Iterator<Item = (PackId, u64)> + Send + 'a>;
+
+/// What reading the first bytes of some packs has shown.
+#[derive(Default)]
+pub(crate) struct ProbedPacks {
+    pub(crate) archived: BTreeSet<PackId>,
+    /// The packs whose headers lie in a bad sector.
+    pub(crate) unreadable: BTreeSet<PackId>,
+}
 
 /// As [`archived`], for a caller that has listed the packs.
 pub(crate) async fn archived_among<'a>(
     backend: &dyn Backend,
     listed: &(dyn Fn() -> ListedPacks<'a> + Sync),
     is_suspected: bool,
-) -> BTreeSet<PackId> {
+) -> ProbedPacks {
     /// S3 archives no smaller objects by default, bytes.
     const LARGE: u64 = 128 << 10;
     // Sessions count up within each cluster that has held the vault.
@@ -74,21 +82,26 @@ pub(crate) async fn archived_among<'a>(
             oldest.push(pack);
         }
     }
-    if !is_suspected && probe(backend, &mut oldest.into_iter()).await.is_empty() {
-        return BTreeSet::new();
+    if !is_suspected {
+        let samples = probe(backend, &mut oldest.into_iter()).await;
+        if samples.archived.is_empty() {
+            return samples;
+        }
     }
     probe(backend, &mut listed().map(|(pack, _)| pack)).await
 }
 
-/// Returns the archived packs. Leaves other errors to the verify job, which distinguishes them from damage.
-async fn probe(backend: &dyn Backend, packs: &mut (dyn Iterator<Item = PackId> + Send)) -> BTreeSet<PackId> {
-    let probes = stream::iter(packs).map(|pack| async move {
-        let read = backend.read_range(&names::pack(pack), 0..1).await;
-        read.is_err_and(|error| error.is_archived()).then_some(pack)
-    });
-    probes
-        .buffer_unordered(PROBES)
-        .filter_map(future::ready)
-        .collect()
-        .await
+/// Leaves other errors to the verify job, which distinguishes them from damage.
+async fn probe(backend: &dyn Backend, packs: &mut (dyn Iterator<Item = PackId> + Send)) -> ProbedPacks {
+    let probes =
+        stream::iter(packs).map(|pack| async move { (pack, backend.read_range(&names::pack(pack), 0..1).await) });
+    let (mut answers, mut probed) = (probes.buffer_unordered(PROBES), ProbedPacks::default());
+    while let Some((pack, read)) = answers.next().await {
+        match read {
+            Err(error) if error.is_archived() => _ = probed.archived.insert(pack),
+            Err(BackendError::Unreadable(..)) => _ = probed.unreadable.insert(pack),
+            _ => {}
+        }
+    }
+    probed
 }

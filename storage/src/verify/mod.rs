@@ -46,7 +46,7 @@ use crate::backend::uncached;
 use crate::error::Result;
 use crate::ids::PackId;
 use crate::keys::KeyError;
-use crate::survey::archived_among;
+use crate::survey::{ProbedPacks, archived_among};
 use crate::vault::names as object_names;
 
 pub use finding::{DamageSite, FINDINGS_MAX, Finding, FindingKind};
@@ -317,10 +317,13 @@ fn examined_packs(scan: &Scan<'_>, level: Level) -> BTreeSet<PackId> {
         .collect()
 }
 
-async fn archived_packs(target: &Target, names: &names::Names) -> BTreeSet<PackId> {
+async fn probed_packs(target: &Target, names: &names::Names) -> ProbedPacks {
     match target.archive_probe {
         Some(is_suspected) => archived_among(target.backend.as_ref(), &|| Box::new(names.packs()), is_suspected).await,
-        None => target.archived.clone(),
+        None => ProbedPacks {
+            archived: target.archived.clone(),
+            ..ProbedPacks::default()
+        },
     }
 }
 
@@ -346,7 +349,11 @@ async fn list(scan: &mut Scan<'_>, level: Level, options: &Options) -> Result<()
                 scan.read_segments().await?;
                 scan.judge_names().await?;
                 scan.find_good_packs().await?;
-                for pack in &archived_packs(scan.target, &scan.names).await {
+                let probed = probed_packs(scan.target, &scan.names).await;
+                for pack in probed.unreadable {
+                    scan.corrupt(DamageSite::Pack(pack), "the store's disk cannot read its header");
+                }
+                for pack in &probed.archived {
                     scan.missing(
                         DamageSite::Pack(*pack),
                         "it is archived, and has to be restored before anybody can read it",

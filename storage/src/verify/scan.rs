@@ -140,6 +140,10 @@ impl<'a> Scan<'a> {
         self.add(Fault::new(spot, FindingKind::Missing, what.to_owned()));
     }
 
+    pub(super) fn corrupt(&mut self, spot: DamageSite, what: &str) {
+        self.add(Fault::new(spot, FindingKind::Corrupt, what.to_owned()));
+    }
+
     pub(super) async fn list(&mut self, folders: &[&str]) -> Result<()> {
         let (backend, progress) = (self.backend(), self.progress);
         let mut note = |listed| {

@@ -219,7 +219,9 @@ impl Operator<'_> {
         let vault = self.vault().unwrap_or_default();
         match condition.reason() {
             // The hint of a failed backup names this cure, too.
-            Some(Reason::StoreLost | Reason::BackupFailed) if vault.stores.len() < 2 && self.has_lost_claim(&vault.url) => {
+            Some(Reason::StoreLost | Reason::BackupFailed)
+                if vault.stores.len() < 2 && self.has_lost_claim(&vault.url) =>
+            {
                 self.claim_again(vault.url);
                 self.settle()?;
                 self.verify(Level::All)?;

@@ -568,7 +568,13 @@ impl<'a> Copier<'a> {
     /// Replaces damaged packs in this store with intact copies: those that a verify found, and `packs`.
     async fn mend(&mut self, mut packs: BTreeSet<PackId>) -> Result<(), WorkerError> {
         let damage = Arc::clone(&self.engine.store.damage);
-        packs.extend(by_pack(&damage).map(|(pack, _)| pack));
+        // No repair can complete a pack with lost frames. Each try would report all of it as lost, and each verify would narrow that again.
+        let incomplete: BTreeSet<PackId> = by_pack(&self.engine.damage).map(|(pack, _)| pack).collect();
+        packs.extend(
+            by_pack(&damage)
+                .map(|(pack, _)| pack)
+                .filter(|pack| !incomplete.contains(pack)),
+        );
         for pack in packs {
             // ◆ Lists also omit lost packs that points need. Only a verify can end the record of such a pack.
             let list = self.list.as_ref().map(|counted| &counted.list);
