@@ -208,3 +208,26 @@ fn whatever_a_store_restores_another_one_restores_when_it_is_out() {
     }
     assert!(taken_out > 0 || !seeds_are_fixed(), "no store was ever taken out");
 }
+
+#[test]
+fn no_point_counts_that_only_a_removed_store_has() {
+    run(Box::pin(async {
+        for begins_with_one_store in [false, true] {
+            let cluster = Cluster::new().await;
+            cluster.log.raises_version();
+            let (item, disk) = (cluster.protects(), disk(1));
+            let early = match begins_with_one_store {
+                true => Some(cluster.nearly_backs_up(item, &disk, How::default()).await),
+                false => None,
+            };
+            let follower = cluster.adds_store(true).await;
+            fill(&cluster, follower).await;
+            let backup = match early {
+                Some(backup) => backup,
+                None => cluster.nearly_backs_up(item, &disk, How::default()).await,
+            };
+            cluster.takes_out(FIRST_STORE).unwrap();
+            assert!(backup.goes_on().await.is_err());
+        }
+    }));
+}

@@ -202,6 +202,7 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<CopyJobResult,
     copier.read_list().await?;
     copier.look_for_damaged().await?;
     if let Err(error) = Box::pin(copier.fill()).await {
+        Box::pin(copier.report_losses()).await;
         // A full store deletes first, and the next attempt fills it.
         let is_full = error.kind() == Kind::Full && engine.store.standing == LeaseStoreState::Counts;
         return Err(match is_full && Box::pin(copier.make_room()).await? {
@@ -345,6 +346,24 @@ impl<'a> Copier<'a> {
         self.check_claim().await?;
         let said = self.said().await?;
         Ok(self.engine.port.report(&said).await?)
+    }
+
+    /// ◆ Reports what a failed attempt has found lost, without any progress. Backups would rely on those packs until the next attempt ends.
+    async fn report_losses(&self) {
+        if self.lost.is_empty() {
+            return;
+        }
+        let losses = CopyJobResult {
+            reached: self.engine.from,
+            is_compared: false,
+            last: None,
+            harmed: Vec::new(),
+            lost: self.lost.clone(),
+            mended: Damage::default(),
+        };
+        if let Err(error) = self.engine.port.report(&losses).await {
+            tracing::warn!(%error, "could not report lost packs");
+        }
     }
 
     async fn check_claim(&self) -> Result<(), ControlError> {

@@ -4,8 +4,7 @@ use super::*;
 use crate::work::KeysJob;
 
 impl Bench {
-    /// A command changes the keys of the vault. Its worker says which stores have them, if it knows several.
-    fn changes_keys(&mut self, worker: WorkerId, whole_in: Option<&[u16]>) {
+    fn starts_key_change(&mut self, worker: WorkerId) -> Leased {
         let work = Work::Keys(KeysJob {
             revision: String::from("keys/00000002"),
             what: String::from("remove key slot people"),
@@ -15,7 +14,12 @@ impl Bench {
             work,
             ..backup_of(ITEM)
         });
-        let leased = self.lease(job, worker);
+        self.lease(job, worker)
+    }
+
+    /// A command changes the keys of the vault. Its worker says which stores have them, if it knows several.
+    fn changes_keys(&mut self, worker: WorkerId, whole_in: Option<&[u16]>) {
+        let leased = self.starts_key_change(worker);
         let done = Outcome::Done { counts: counts(0) };
         let outcome = match whole_in {
             None => done,
@@ -120,6 +124,22 @@ fn a_store_stays_as_long_as_it_alone_has_the_newest_keys() {
     bench.refuses(PERSON, remove(FIRST_STORE, false));
     bench.copies(SECOND_STORE, worker, copied(bench.index));
     bench.does(remove(FIRST_STORE, false));
+}
+
+#[test]
+fn a_change_of_keys_that_only_a_removed_store_has_is_refused() {
+    let (mut bench, worker) = Bench::with_two_stores();
+    for to in bench.state.marks().form + 1..=crate::entry::LOG_VERSION {
+        bench.by(Actor::Cluster, Command::RaiseVersion { to });
+    }
+    let leased = bench.starts_key_change(worker);
+    bench.does(remove(FIRST_STORE, false));
+    let done_in = |stores: &[u16]| put_in(stores, Outcome::Done { counts: counts(0) });
+    bench.refuses(
+        Actor::Worker(worker),
+        Bench::completion(leased, done_in(&[FIRST_STORE])),
+    );
+    bench.completes(leased, done_in(&BOTH));
 }
 
 #[test]
