@@ -46,8 +46,8 @@ enum Verb {
 #[derive(Args)]
 struct Play {
     seed: u64,
-    /// Plays only these steps.
-    #[arg(long, value_delimiter = ',', num_args = 0..)]
+    /// Plays only these steps, once each and in the story's order.
+    #[arg(long, value_delimiter = ',', num_args = 0..=1)]
     steps: Option<Vec<usize>>,
     /// Ends after the last step, without the cures and the garbage collection.
     #[arg(long)]
@@ -59,7 +59,7 @@ struct Play {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let disabled = std::env::var("TEST_WITHOUT_RULE").unwrap_or_default();
+    let disabled = disabled_rules();
     let is_rule = |name: &&str| Rule::ALL.iter().any(|rule| format!("{rule:?}") == *name);
     if let Some(unknown) = disabled.split_terminator(',').find(|name| !is_rule(name)) {
         eprintln!("there is no rule {unknown}; vocabulary/src/rule.rs lists them");
@@ -76,6 +76,17 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Verb::Play(options) => {
+            let count = Story::of(options.seed).steps.len();
+            if let Some(unknown) = options.steps.iter().flatten().find(|step| **step >= count) {
+                eprintln!(
+                    "there is no step {unknown}; the steps have the numbers 0 to {}",
+                    count - 1
+                );
+                return ExitCode::from(2);
+            }
+            if !disabled.is_empty() {
+                println!("# disabled rules: {disabled}");
+            }
             log::start();
             let temporary = tempfile::tempdir().unwrap();
             let folder = temporary.path().canonicalize().unwrap();
@@ -86,6 +97,10 @@ fn main() -> ExitCode {
         }
         Verb::Replay { seed } => replay(seed),
     }
+}
+
+fn disabled_rules() -> String {
+    std::env::var("TEST_WITHOUT_RULE").unwrap_or_default()
 }
 
 fn play(options: &Play, folder: &Path) -> ExitCode {
@@ -144,9 +159,12 @@ fn replay(seed: u64) -> ExitCode {
             fails
         });
         let arguments = play_arguments(seed, &steps, has_ending).join(" ");
-        played
-            .stdout
-            .extend(format!("# play it with: make simulate ARGS='{arguments}'\n").bytes());
+        let without = match disabled_rules() {
+            rules if rules.is_empty() => rules,
+            rules => format!(" WITHOUT={rules}"),
+        };
+        let command = format!("# play it with: make simulate ARGS='{arguments}'{without}\n");
+        played.stdout.extend(command.bytes());
     }
     print!("{}", String::from_utf8_lossy(&played.stdout));
     eprint!("{}", String::from_utf8_lossy(&played.stderr));

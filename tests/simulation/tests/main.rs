@@ -24,7 +24,7 @@ mod real_system {
         ("LastCopy", "326661 --steps 7,8,9,10,12", "KeptPointRestores"),
         (
             "Backlog",
-            "1653176 --steps 0,1,2,3,4,5,6,7,10,11,13,14,15,16,17",
+            "1653176 --steps 0,1,2,3,4,5,6,7,8,10,13,14,15,16,17,19",
             "ReplicaRestores",
         ),
         (
@@ -35,9 +35,10 @@ mod real_system {
     ];
 
     /// Seeds that have each found a fault. A later change may alter their course, so the mends have tests of their own where that is practical.
-    const MENDED: [u64; 32] = [
+    const MENDED: [u64; 33] = [
         50, 10096, 10121, 10160, 10187, 10204, 10235, 10282, 10522, 10570, 10712, 10816, 10892, 10970, 11150, 11349,
         11530, 20483, 30165, 30964, 31102, 31272, 31749, 32099, 33073, 34383, 34525, 34592, 35197, 35312, 35752, 40240,
+        41381,
     ];
 
     #[derive(Clone, Copy)]
@@ -173,6 +174,12 @@ mod real_system {
         for seed in MENDED {
             Build::Optimised.assert_passes(&seed.to_string());
         }
+    }
+
+    #[test]
+    fn an_unknown_step_is_refused() {
+        let (has_passed, text) = Build::Debug.play("4 --steps 0,60", "");
+        assert!(!has_passed && text.contains("there is no step 60"), "{text}");
     }
 
     #[test]

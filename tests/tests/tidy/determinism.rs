@@ -14,11 +14,12 @@ const FOLDERS: [&str; 5] = ["coordinator", "proto", "storage", "vocabulary", "wo
 const CLOCK: &str = "take the time as an argument, or from `Clock` or `tresor_worker_host::clock`";
 const RANDOM: &str = "use `tresor_vocabulary::ids::random_bytes`";
 const THREAD: &str = "use `tresor_runtime::spawn_blocking` or `tresor_worker_host::blocking`";
-const BANS: [(&str, &str); 11] = [
+const BANS: [(&str, &str); 12] = [
     ("Timestamp::now", CLOCK),
     ("Zoned::now", CLOCK),
     ("SystemTime::now", CLOCK),
     ("UnixTime::now", CLOCK),
+    ("UNIX_EPOCH.elapsed", CLOCK),
     ("clock_gettime", CLOCK),
     ("getrandom::", RANDOM),
     ("rand::", RANDOM),
@@ -30,8 +31,16 @@ const BANS: [(&str, &str); 11] = [
 
 /// The banned calls in a file's product code, each with its replacement.
 fn banned_calls(source: &str) -> Vec<String> {
-    let lines = source.lines().take_while(|line| *line != "#[cfg(test)]");
-    let code = Vec::from_iter(lines.map(|line| line.split("//").next().unwrap_or_default())).join("\n");
+    let mut lines = source.lines().map(|line| line.split("//").next().unwrap_or_default());
+    let mut code = String::new();
+    while let Some(line) = lines.next() {
+        if line == "#[cfg(test)]" {
+            // rustfmt ends an item on a line without indentation.
+            lines.find(|line| !line.starts_with(' ') && line.ends_with([';', '}']));
+        } else {
+            code.extend([line, "\n"]);
+        }
+    }
     let found = BANS.iter().filter(|(call, _)| code.contains(call));
     found.map(|(call, instead)| format!("{call}: {instead}")).collect()
 }
@@ -58,6 +67,9 @@ fn new_code_has_no_clock_randomness_or_threads_of_its_own() {
 #[test]
 fn only_calls_in_product_code_are_banned() {
     assert_eq!(banned_calls("let now = jiff::Timestamp::now();").len(), 1);
+    let after_tests =
+        "#[cfg(test)]\nmod tests;\n#[cfg(test)]\nmod more {\n    rand::random();\n}\nstd::thread::spawn(run);";
+    assert_eq!(banned_calls(after_tests).len(), 1);
     assert_eq!(
         banned_calls("// Timestamp::now\n#[cfg(test)]\nstd::thread::spawn(run);").len(),
         0

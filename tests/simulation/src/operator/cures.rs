@@ -284,7 +284,9 @@ impl Operator<'_> {
 
     /// Shows which points the cluster has when a promise is broken.
     pub(super) fn print_points(&mut self) {
-        for point in self.all_points() {
+        let points = self.all_points();
+        trace::remark("the cluster has these points");
+        for point in points {
             let v1::Point {
                 id,
                 item_name,

@@ -328,7 +328,10 @@ impl Oracle {
     pub(crate) fn check_listing(&self) -> Result<(), Failure> {
         let is_dropped = |id: &PointId| !self.points[id].is_listed && !self.points[id].is_excused();
         match self.promised().into_iter().find(is_dropped) {
-            Some(id) => Err(Promise::KeptPointIsListed.broken(format!("the cluster has dropped point {id}"))),
+            Some(id) => {
+                let Point { item, time, .. } = &self.points[&id];
+                Err(Promise::KeptPointIsListed.broken(format!("the cluster has dropped point {id} of {item}, {time}")))
+            }
             None => Ok(()),
         }
     }

@@ -79,6 +79,9 @@ impl Services {
                 "comes from the vault that you take over; leave it out",
             ));
         }
+        if origin == VaultOrigin::TakeOver {
+            self.await_log_version_of_new_cluster().await;
+        }
         let wrapped = secret.map(|secret| self.wrapped_key(vault, &secret)).transpose()?;
         let spec = VaultSpec {
             vault,
@@ -96,6 +99,26 @@ impl Services {
             .change(caller, Kind::AddVault, &key, |_| Ok(Command::AddVault(spec)))
             .await?;
         self.job_of(made, "claim")
+    }
+
+    /// ◆ Only a log with damage tables records the points that a takeover misses.
+    ///
+    /// A worker that registers before all coordinators have reported their versions raises the log with its next heartbeat.
+    async fn await_log_version_of_new_cluster(&self) {
+        const POLL_MS: u64 = 200;
+        let is_pending = |state: &State| {
+            !state.has_damage_tables()
+                && state.vaults().is_empty()
+                && state.members().len() > 1
+                && !state.workers().is_empty()
+        };
+        let wait_ms = self.known().timing().beat_ms * 3 / 2;
+        for _ in 0..wait_ms / POLL_MS {
+            if !self.handle.read(is_pending) {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(POLL_MS)).await;
+        }
     }
 
     /// Wraps a vault's key for storage in the log.
