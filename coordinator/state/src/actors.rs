@@ -6,6 +6,7 @@ use tresor_coordinator_base::reply::Refusal;
 use super::State;
 use super::command::Command;
 use super::entry::{Actor, Entry};
+use super::extensions::Extension;
 use super::rows::TokenUse;
 
 impl State {
@@ -26,6 +27,8 @@ impl State {
                     Command::DropGivenUp { .. } | Command::LosePoints { .. } => true,
                     Command::DoubtStore { .. } | Command::NoteCopied { .. } | Command::NoteDeleted { .. } => true,
                     Command::LeaveOut { .. } | Command::Divide { .. } | Command::NoteStore { .. } => true,
+                    // This extension goes only with an adoption.
+                    Command::Extended(_, Extension::FoundBy(_)) => true,
                     _ => false,
                 };
                 if !its_own {

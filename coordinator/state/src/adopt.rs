@@ -103,6 +103,11 @@ impl State {
         }
         if adopted > 0 {
             self.account_for_adopted(vault);
+            self.restore_former_protections(vault);
+            // ◆ No round has locked the objects of these points.
+            if self.has_damage_tables() {
+                self.demand_whole_round(vault, self.main_store(vault));
+            }
             self.catalogue_falls_behind(vault);
             self.doubt_others(vault, "points were found that the cluster did not know");
             if holds(Rule::Taken) {

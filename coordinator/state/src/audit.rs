@@ -14,6 +14,7 @@ use tresor_vocabulary::values::AuditAction;
 use super::command::{Command, ItemSpec, StoreChange, StoreFinding, SweepKind, Work};
 use super::differences::{differences, of_item, of_limit, of_policy};
 use super::entry::{Actor, Entry};
+use super::extensions::Extension;
 use super::limits::LimitSubject;
 use super::rows::AuditRecord;
 use super::{AUDIT_MAX, State, is_outside};
@@ -58,6 +59,7 @@ impl AuditDescription {
             // A scheduled drill gets one entry, which has its result.
             Command::Enqueue(job) if matches!(job.work, Work::Drill(_)) => false,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
+            Command::Extended(_, Extension::FoundBy(_)) => false,
             // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } | Command::Extended(..) => true,
             // Changes to a vault's stores are audited even if the cluster made them.

@@ -468,7 +468,10 @@ impl State {
         // ◆ No copy job repairs data that is intact nowhere. A verify's findings may be the status's only sign of that loss.
         let keeps_findings =
             self.clock.form >= OBSERVATIONS_FORM && (!copied.lost.is_empty() || self.has_lost_data(vault));
-        self.clear_fault(vault, Some(number));
+        // ◆ A failed attempt reports its losses without a check of the claim. That must not lift the fence of another cluster's claim.
+        if copied.lost.is_empty() || !self.has_damage_tables() {
+            self.clear_fault(vault, Some(number));
+        }
         if takes {
             self.record_damage(
                 vault,

@@ -572,6 +572,7 @@ impl Command {
                 to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM | DAMAGE_FORM),
             } => *to,
             Self::Observe(Observation::ProtocolLevel(..) | Observation::Unaccounted(..))
+            | Self::Extended(_, crate::extensions::Extension::FoundBy(_))
             | Self::NoteStore {
                 finding: StoreFinding::Corrupt(_) | StoreFinding::RolledBack(_),
                 ..

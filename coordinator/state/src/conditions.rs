@@ -221,6 +221,8 @@ impl State {
             }
             StoreFinding::RolledBack(object) => {
                 self.note_rollback(id);
+                // ◆ The locks have returned to their earlier dates, too.
+                self.demand_whole_round(id, number);
                 return self.suspect_store(
                     id,
                     number,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::check_count;
 use tresor_vocabulary::exclusion::{DiskPattern, PATTERNS_MAX};
-use tresor_vocabulary::ids::PolicyId;
+use tresor_vocabulary::ids::{PolicyId, SessionId};
 
 use crate::State;
 use crate::access::Scope;
@@ -17,7 +17,7 @@ use crate::differences::{differences, pairs};
 use crate::entry::Entry;
 use crate::rules::RuleOptions;
 
-/// Each variant replaces one setting of the command's object. New variants come last.
+/// Each variant replaces one setting of the command's object, or adds a condition to the command. New variants come last.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Extension {
     /// A policy's backup copies.
@@ -27,6 +27,8 @@ pub enum Extension {
     Rule(RuleOptions),
     /// The tenant that adds a channel.
     ChannelOwner(Scope),
+    /// The session whose job has found the points to adopt. They are in the store that was main when it began.
+    FoundBy(SessionId),
 }
 
 impl Command {
@@ -106,6 +108,16 @@ impl State {
                 self.channel_owners.insert(spec.name.clone(), tenant.clone());
                 Ok(reply)
             }
+            Extension::FoundBy(session) => {
+                let (Command::AdoptPoints { vault, .. } | Command::AdoptTagged { vault, .. }) = plain.command else {
+                    return Err(misplaced());
+                };
+                // ◆ The log would assume that the current main store has these points.
+                if self.is_of_former_main(vault, *session) {
+                    return Err(Refusal::fenced("the vault has another main store since the job began"));
+                }
+                self.decide(index, plain)
+            }
         }
     }
 
@@ -141,6 +153,7 @@ impl State {
                     .concat()
             }
             Extension::ChannelOwner(_) => String::from("; for a tenant"),
+            Extension::FoundBy(_) => String::new(),
         }
     }
 

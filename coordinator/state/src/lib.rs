@@ -75,6 +75,7 @@ mod ephemeral;
 #[doc(hidden)]
 pub mod extensions;
 mod extract;
+mod former_protections;
 pub mod groups;
 mod guarded;
 mod hosts;
@@ -321,6 +322,9 @@ pub struct State {
     integrity: Table<VaultId, Tagged<integrity::Integrity>>,
     unaccounted: Table<VaultId, Tagged<accounting::Unaccounted>>,
     protocol_levels: Table<WorkerId, Tagged<protocol_levels::WorkerProtocol>>,
+    /// Rows of removed vaults, which wait for a takeover.
+    former_points: Table<(VaultId, PointId), Tagged<former_protections::FormerProtections>>,
+    former_vaults: Table<VaultId, Tagged<former_protections::FormerProtections>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -330,7 +334,7 @@ pub struct State {
 }
 
 /// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 76;
+const TABLES: u8 = 78;
 
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
@@ -349,7 +353,8 @@ macro_rules! with_tables {
             (60, ephemeral) (61, site_evidence) (62, divisions) (63, batches)
             (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
             (69, exclusions) (70, rule_options) (71, channel_owners)
-            (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels))
+            (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels)
+            (76, former_points) (77, former_vaults))
     };
 }
 

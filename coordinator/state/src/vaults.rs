@@ -217,6 +217,7 @@ impl State {
                 )));
             }
             upkeep.into_iter().for_each(|job| self.abort(job));
+            self.keep_former_protections(id);
             self.sites.remove(&id);
             self.site_evidence.remove(&id);
             self.drop_cycle(id);

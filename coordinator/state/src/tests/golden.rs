@@ -19,7 +19,7 @@ use tresor_vocabulary::ids::hex;
 
 const WHAT_TO_DO: &str =
     "bytes in existing logs and rows would mean something else: this change needs a new form, see tests/golden.rs";
-const TABLES: u8 = 76;
+const TABLES: u8 = 78;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))

@@ -14,6 +14,7 @@ mod dates;
 mod detached;
 mod divisions;
 mod entries;
+mod former_protections;
 mod golden;
 mod guarded;
 mod hosts;
@@ -347,6 +348,12 @@ impl Bench {
         match self.ask(actor, command) {
             Reply::Refused(refusal) => refusal,
             taken => panic!("{asked} was taken: {taken:?}"),
+        }
+    }
+
+    fn raise_version(&mut self, version: u16) {
+        for to in self.state.clock.form + 1..=version {
+            self.by(Actor::Cluster, Command::RaiseVersion { to });
         }
     }
 

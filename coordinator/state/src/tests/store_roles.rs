@@ -1,7 +1,10 @@
 //! Which store of a vault is the main one: after a store went away, by a fail-over, and after a loss of the log.
 
-use super::stores::{BOTH, SECOND_STORE, copied, doubt, put_in, set, store_spec};
+use super::stores::{BOTH, SECOND_STORE, copied, doubt, job_in, pack_of, put_in, set, store_spec};
 use super::*;
+use crate::conditions::{Fault, StoreFinding};
+use crate::damage::DAMAGE_FORM;
+use crate::extensions::Extension;
 use crate::stores::ReplicaState;
 
 fn turn(to: &[u16], waits: bool) -> Command {
@@ -171,4 +174,50 @@ fn stores_of_a_vault_that_was_taken_over_may_have_points_that_nobody_knows() {
     bench.refuses(Actor::Cluster, count.clone());
     bench.compares(SECOND_STORE, worker);
     bench.by(Actor::Cluster, count);
+}
+
+#[test]
+fn points_that_a_job_has_found_in_the_former_main_store_are_not_adopted() {
+    let (mut bench, worker) = Bench::with_two_stores();
+    bench.raise_version(DAMAGE_FORM);
+    let adopt_under = |session: SessionId| {
+        let points = vec![AdoptedPoint {
+            point: point_id(2),
+            item: ITEM,
+            item_name: String::from("web"),
+            time: Time(START),
+            keep_until: None,
+            manifest: [8; 32],
+            consistency: Consistency::Crash,
+            hidden: None,
+        }];
+        Command::AdoptPoints { vault: VAULT, points }.extended(Some(Extension::FoundBy(session)))
+    };
+    let earlier = SessionId(bench.index);
+    bench.does(turn(&[SECOND_STORE], false));
+    assert_eq!(bench.stores().main, SECOND_STORE);
+    let refusal = bench.refuses(Actor::Worker(worker), adopt_under(earlier));
+    assert!(matches!(refusal, Refusal::Fenced { .. }), "{refusal}");
+    let later = adopt_under(SessionId(bench.index));
+    assert_eq!(bench.by(Actor::Worker(worker), later), Reply::Changed(1));
+}
+
+#[test]
+fn a_report_of_lost_packs_leaves_the_fence_of_another_clusters_claim() {
+    let (mut bench, worker) = Bench::with_two_stores();
+    bench.raise_version(DAMAGE_FORM);
+    let job = bench.queue(job_in(SECOND_STORE, StoreTask::Copy));
+    let leased = bench.lease(job, worker);
+    let taken_over = Command::NoteStore {
+        vault: VAULT,
+        store: SECOND_STORE,
+        finding: StoreFinding::Access(Some((Fault::TakenOver, String::from("another cluster has it")))),
+    };
+    bench.by(Actor::Worker(worker), taken_over);
+    let losses = CopyProgress {
+        lost: pack_of(SessionId(1)),
+        ..copied(0)
+    };
+    bench.ends_copy(leased, losses);
+    assert!(bench.state.check_not_fenced(VAULT).is_err());
 }

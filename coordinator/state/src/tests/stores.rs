@@ -59,7 +59,7 @@ pub(super) fn put_in(whole_in: &[u16], outcome: Outcome) -> Outcome {
 }
 
 /// The pack that a session puts in these tests.
-fn pack_of(session: SessionId) -> Damage {
+pub(super) fn pack_of(session: SessionId) -> Damage {
     let at = FrameAt {
         cluster: claim(1).cluster,
         session: session.0,
@@ -124,7 +124,7 @@ impl Bench {
     }
 
     /// It has read the keys of all stores that answer.
-    fn ends_copy(&mut self, leased: Leased, copied: CopyProgress) {
+    pub(super) fn ends_copy(&mut self, leased: Leased, copied: CopyProgress) {
         let stores = self.state.stores().get(&VAULT).unwrap().stores.iter();
         let read: Vec<u16> = stores
             .filter(|(_, store)| store.away.is_none())

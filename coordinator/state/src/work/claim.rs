@@ -77,6 +77,7 @@ impl JobKind for ClaimJob {
             _ => return Err(Completed::mismatch()),
         };
         state.set_claim(vault, claim)?;
+        state.restore_former_protections(vault);
         if let Some(damage) = damage {
             state.record_damage(vault, crate::damage::Event::Lost(damage));
         }

@@ -10,6 +10,7 @@ use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
 use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
+use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::locks::LockResult;
 use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::signal::Sample;
@@ -383,7 +384,7 @@ impl AgentService {
         let points = report_parsing::adopted(request.points)?;
         let handle = &self.services.handle;
         handle.barrier().await?;
-        let (vault, finds) = handle.read(|state| {
+        let (vault, finds, found_by) = handle.read(|state| {
             let (row, attempt) = own_attempt(state, worker, lease.0, lease.1)?;
             let vault = state.vaults().get(&row.spec.vault);
             let has_other_main = state.is_of_former_main(row.spec.vault, attempt.session);
@@ -416,13 +417,15 @@ impl AgentService {
             };
             // ◆ These points are in the former main store. The log would assume that the current one has them, and allow removing their only copy.
             // The next attempt copies them to the current main store first.
-            if has_other_main && !points.is_empty() && matches!(finds, AdoptionScope::Points | AdoptionScope::Store(_))
-            {
+            let needs_same_main = matches!(finds, AdoptionScope::Points | AdoptionScope::Store(_));
+            if has_other_main && !points.is_empty() && needs_same_main {
                 return Err(fenced(String::from(
                     "the vault has another main store since the job began",
                 )));
             }
-            Ok((row.spec.vault, finds))
+            // The main store may change before the entries apply, so the log checks it again.
+            let found_by = (needs_same_main && state.has_damage_tables()).then_some(attempt.session);
+            Ok((row.spec.vault, finds, found_by))
         })?;
         match finds {
             AdoptionScope::All | AdoptionScope::Points | AdoptionScope::Store(_) => {}
@@ -464,6 +467,7 @@ impl AgentService {
                 },
                 false => Command::AdoptPoints { vault, points },
             };
+            let command = command.extended(found_by.map(Extension::FoundBy));
             let applied = handle.change(Actor::Worker(worker), Some(key), command).await?;
             if let Reply::Changed(count) = applied.reply {
                 adopted += count;

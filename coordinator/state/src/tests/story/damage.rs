@@ -1,6 +1,7 @@
-//! Damage tables, scrubs, missing points and protocol levels, which came in log version 17.
+//! Damage tables, scrubs, missing points, former protections and protocol levels, which came in log version 17.
 
 use super::*;
+use crate::access::AccessChange;
 use crate::accounting::{MissingPoint, Unaccounted};
 use crate::damage::{DAMAGE_FORM, Reading};
 use crate::integrity::Risk;
@@ -61,5 +62,26 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
             }),
         )),
     );
+    remove_with_unwritten_hold(&mut bench, worker);
     (bench.log.take().unwrap(), bench)
+}
+
+fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {
+    let (vault, point) = (VaultId([118; 16]), PointId([118; 16]));
+    bench.vault(vault, "removed", worker);
+    let points = vec![AdoptedPoint {
+        point,
+        item: item_id(118),
+        item_name: String::from("archive"),
+        time: bench.now,
+        keep_until: None,
+        manifest: [8; 32],
+        consistency: Consistency::Crash,
+        hidden: None,
+    }];
+    bench.does(Command::AdoptPoints { vault, points });
+    let reason = String::from("lawsuit");
+    bench.does(Command::Hold { point, reason });
+    bench.does(Command::Access(AccessChange::Quota(vault, Some(1 << 30))));
+    bench.does(Command::RemoveVault { vault });
 }
