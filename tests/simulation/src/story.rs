@@ -30,6 +30,8 @@ pub(crate) struct Step {
 pub(crate) enum Action {
     /// The guests write, and the clocks jump to the next scheduled backups.
     Night,
+    /// Seven nights. All but the last wait for their jobs.
+    Week,
     /// The guests write, and the clocks jump by some hours.
     Hours,
     /// All faults end, except damage.
@@ -69,6 +71,8 @@ pub(crate) enum DamageKind {
     BadSector,
     Truncation,
     Loss,
+    /// An older object's bytes take its place, as after a misdirected write.
+    Stale,
     /// Takes a snapshot of a store, or returns the store to its snapshot.
     Rollback,
 }
@@ -228,7 +232,30 @@ impl Story {
             add_reactions(&mut story.steps, &actions, &mut random);
             add_removals(&mut story.steps, &mut random);
         }
+        if random.one_in(4) {
+            add_stale_objects(&mut story.steps, &mut random);
+        }
+        if random.one_in(12) {
+            add_weeks(&mut story.steps, &mut random);
+        }
         story
+    }
+}
+
+fn add_stale_objects(steps: &mut [Step], random: &mut Random) {
+    for step in steps {
+        if matches!(step.action, Action::Damage(kind) if kind != DamageKind::Rollback) && random.one_in(2) {
+            step.action = Action::Damage(DamageKind::Stale);
+        }
+    }
+}
+
+/// Makes a story last for months, so that scrubs, locks and certificates reach their periods.
+fn add_weeks(steps: &mut [Step], random: &mut Random) {
+    for step in steps {
+        if step.action == Action::Night && random.one_in(2) {
+            step.action = Action::Week;
+        }
     }
 }
 

@@ -114,6 +114,13 @@ impl Operator<'_> {
                 object.bytes.truncate(offset);
                 (format!("is truncated to {offset} bytes"), Some(object))
             }
+            DamageKind::Stale => {
+                let Some((older, bytes)) = buckets.older_object(url, name) else {
+                    return;
+                };
+                object.bytes = bytes;
+                (format!("has the bytes of {older}"), Some(object))
+            }
             DamageKind::Loss | DamageKind::Rollback => (String::from("is lost"), None),
         };
         trace::remark(&format!("{url}: {name} {what}"));

@@ -104,9 +104,13 @@ impl Operator<'_> {
     fn take(&mut self, step: Step) -> Result<(), Failure> {
         let random = &mut Random::seeded(step.seed);
         match step.action {
-            Action::Night => {
-                self.let_guests_write(random);
-                self.jump_to_next_night();
+            Action::Night => self.begin_night(random),
+            Action::Week => {
+                for _ in 0..6 {
+                    self.begin_night(random);
+                    self.settle()?;
+                }
+                self.begin_night(random);
             }
             Action::Hours => {
                 self.let_guests_write(random);
@@ -160,6 +164,11 @@ impl Operator<'_> {
     fn jump(&mut self, ms: u64) {
         self.world.jump(ms, self.cluster.coordinators);
         self.calm_since_ms = now_ms();
+    }
+
+    fn begin_night(&mut self, random: &mut Random) {
+        self.let_guests_write(random);
+        self.jump_to_next_night();
     }
 
     fn jump_to_next_night(&mut self) {

@@ -218,6 +218,16 @@ impl Buckets {
         }
     }
 
+    /// The object of the same kind that has changed last before this one, with its bytes.
+    pub(crate) fn older_object(&self, url: &str, name: &str) -> Option<(String, Bytes)> {
+        let (folder, _) = name.split_once('/')?;
+        let is_older = |other: &str| other.starts_with(folder) && self.changed[other] < self.changed[name];
+        let objects = self.by_url[url].contents.objects.iter();
+        let older = objects.filter(|(other, _)| is_older(other));
+        let (other, object) = older.max_by_key(|(other, _)| self.changed[*other])?;
+        Some((other.clone(), object.bytes.clone()))
+    }
+
     pub(super) fn put(&mut self, url: &str, name: &str, bytes: Bytes, lock: Option<LockPolicy>) {
         if let Some((_, point)) = names::parse_point(name) {
             self.manifests_ms.entry(point).or_insert_with(now_ms);
