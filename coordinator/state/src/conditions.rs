@@ -221,8 +221,7 @@ impl State {
             }
             StoreFinding::RolledBack(object) => {
                 self.note_rollback(id);
-                // ◆ The locks have returned to their earlier dates, too.
-                self.demand_whole_round(id, number);
+                self.doubt_locks(id, number);
                 return self.suspect_store(
                     id,
                     number,

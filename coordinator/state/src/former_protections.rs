@@ -15,20 +15,31 @@ use crate::{BATCH_MAX, State};
 /// Keeps a vault's row small, even if all its items are suspect.
 const VAULT_RECORDS_MAX: usize = 1000;
 
-/// The protections of one point, or those of a whole vault.
+/// The protections of a whole vault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct FormerProtections {
-    /// The reason for the point's hold.
-    held: Option<String>,
+pub(crate) struct FormerVault {
+    /// The number of this cluster's last claim.
+    claim: u64,
     records: Vec<Carried>,
 }
 
-impl FormerProtections {
+/// The protections of one point.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FormerPoint {
+    /// The reason for the point's hold.
+    held: Option<String>,
+    was_visible: bool,
+    records: Vec<Carried>,
+}
+
+impl FormerPoint {
     /// Adds what an earlier removal has kept, because the takeover since may have failed.
     fn merged_with(mut self, earlier: Option<Tagged<Self>>) -> Tagged<Self> {
         let Tagged(earlier) = earlier.unwrap_or_default();
         self.held = stronger_hold(self.held, earlier.held);
+        self.was_visible |= earlier.was_visible;
         self.records.retain(|record| !earlier.records.contains(record));
         self.records.splice(..0, earlier.records);
         Tagged(self)
@@ -69,7 +80,7 @@ impl State {
         }
     }
 
-    fn protections_of_point(&self, point: PointId) -> Option<FormerProtections> {
+    fn protections_of_point(&self, point: PointId) -> Option<FormerPoint> {
         let row = self.points.get(&point)?;
         let mut records = Vec::new();
         if let Some(until) = row.keep_until.filter(|until| *until > self.clock.now) {
@@ -83,16 +94,16 @@ impl State {
         // The failover's run goes with the vault, so no commit would release its hold.
         let held = row.held.as_deref().filter(|reason| Hold::of(reason) != Hold::Failover);
         let held = held.map(String::from);
-        (held.is_some() || !records.is_empty()).then_some(FormerProtections { held, records })
+        (held.is_some() || !records.is_empty()).then_some(FormerPoint {
+            held,
+            was_visible: row.hidden.is_none(),
+            records,
+        })
     }
 
-    /// Nobody can undo a store lock that comes back after the next owner has ended it. So a current catalogue decides alone about these.
+    /// A vault that is still claiming has not got its former row back, so that row stays.
     fn keep_vault_protections(&mut self, vault: VaultId) {
-        let has_fault =
-            |(store, _): &(u16, &str)| self.condition(vault, *store).is_some_and(|known| known.fault.is_some());
-        if !self.has_unwritten_protection(vault) && !self.stores_of(vault).iter().any(has_fault) {
-            return;
-        }
+        let Some(claim) = self.ready_claim(vault) else { return };
         let mut records = self.carried(vault, &[]);
         records.retain(|record| {
             matches!(
@@ -102,11 +113,15 @@ impl State {
         });
         records.truncate(VAULT_RECORDS_MAX);
         if !records.is_empty() {
-            let (former, earlier) = (
-                FormerProtections { held: None, records },
-                self.former_vaults.remove(&vault),
-            );
-            self.former_vaults.insert(vault, former.merged_with(earlier));
+            self.former_vaults.insert(vault, Tagged(FormerVault { claim, records }));
+        }
+    }
+
+    /// The number of the claim that counts.
+    fn ready_claim(&self, vault: VaultId) -> Option<u64> {
+        match self.vaults.get(&vault)?.state {
+            VaultState::Ready(claim) => Some(claim.n),
+            _ => None,
         }
     }
 
@@ -114,22 +129,22 @@ impl State {
     ///
     /// ◆ Runs in the entry in which a claim begins to count, and in each later one that adopts points. Nothing is purged before that.
     pub(crate) fn restore_former_protections(&mut self, vault: VaultId) {
-        if !matches!(
-            self.vaults.get(&vault).map(|row| &row.state),
-            Some(VaultState::Ready(_))
-        ) {
-            return;
-        }
+        let Some(claim) = self.ready_claim(vault) else { return };
         let rows = (vault, PointId([0; 16]))..=(vault, PointId([u8::MAX; 16]));
         let points = self.former_points.range(rows).map(|((_, point), _)| *point);
         for point in Vec::from_iter(points.filter(|point| self.point_in(vault, *point).is_some())) {
             let Tagged(former) = self.former_points.remove(&(vault, point)).unwrap_or_default();
             self.change_point(point, |row| {
                 row.held = stronger_hold(row.held.take().map(String::from), former.held).map(Into::into);
+                // An older catalogue may list it as removed, and a keep-until date does not stop a purge.
+                row.hidden = row.hidden.filter(|_| !former.was_visible);
             });
             self.restore_records(vault, &former.records);
         }
-        if let Some(Tagged(former)) = self.former_vaults.remove(&vault) {
+        // A higher claim shows another owner in between. It may have ended a store lock, and nobody can undo one that comes back.
+        if let Some(Tagged(former)) = self.former_vaults.remove(&vault)
+            && claim <= former.claim.saturating_add(1)
+        {
             self.restore_records(vault, &former.records);
         }
     }

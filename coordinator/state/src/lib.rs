@@ -323,8 +323,8 @@ pub struct State {
     unaccounted: Table<VaultId, Tagged<accounting::Unaccounted>>,
     protocol_levels: Table<WorkerId, Tagged<protocol_levels::WorkerProtocol>>,
     /// Rows of removed vaults, which wait for a takeover.
-    former_points: Table<(VaultId, PointId), Tagged<former_protections::FormerProtections>>,
-    former_vaults: Table<VaultId, Tagged<former_protections::FormerProtections>>,
+    former_points: Table<(VaultId, PointId), Tagged<former_protections::FormerPoint>>,
+    former_vaults: Table<VaultId, Tagged<former_protections::FormerVault>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.

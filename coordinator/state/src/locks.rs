@@ -295,6 +295,16 @@ impl State {
         }
     }
 
+    /// ◆ A rollback returns the locks to their earlier dates. Like inherited ones, point locks then count only once a round has seen them.
+    pub(super) fn doubt_locks(&mut self, vault: VaultId, store: u16) {
+        self.demand_whole_round(vault, store);
+        let known = self.locks_of(vault).find(|(number, ..)| *number == store);
+        if let Some(url) = known.map(|(_, url, _)| url.to_owned()) {
+            self.change_locks(vault, url, |row| row.last.header_until = Time::default());
+            self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        }
+    }
+
     /// Notes that a store leaves its vault. If it was the only locked one, its lock stays pending until a user decides.
     pub(super) fn note_leaving_store(&mut self, vault: VaultId, url: &str) {
         if !self.tracks_protections() {

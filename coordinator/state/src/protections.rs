@@ -60,6 +60,7 @@ pub struct VaultProtections {
     /// By the store's URL.
     pub failed_proofs: BTreeMap<String, FailedProof>,
     /// Whether point locks came with a catalogue. A seed may have brought that into another bucket with the same URL.
+    /// A rollback sets this, too.
     pub has_inherited_point_locks: bool,
 }
 

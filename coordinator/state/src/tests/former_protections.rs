@@ -4,7 +4,6 @@ use tresor_proto::stored_texts::Hold;
 
 use super::*;
 use crate::access::AccessChange;
-use crate::conditions::{Fault, StoreFinding};
 use crate::damage::DAMAGE_FORM;
 use crate::protections::Carried;
 
@@ -83,24 +82,18 @@ fn a_takeover_restores_the_protections_that_no_catalogue_has() {
 }
 
 #[test]
-fn a_takeover_restores_the_protections_whose_catalogue_was_lost_with_the_claim() {
+fn a_takeover_restores_the_protections_whose_catalogue_was_lost_unnoticed() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
     write_catalogue(&mut bench, worker);
-    let lost = Command::NoteStore {
-        vault: VAULT,
-        store: 0,
-        finding: StoreFinding::Access(Some((Fault::Lost, String::from("the claim is gone")))),
-    };
-    bench.by(Actor::Worker(worker), lost);
     remove_and_take_over(&mut bench, worker);
     assert_eq!(has_protections(&bench), [true; 3]);
 }
 
 #[test]
-fn a_current_catalogue_decides_alone_only_about_the_whole_vault() {
+fn after_another_owner_only_the_points_get_their_protections_back() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
-    write_catalogue(&mut bench, worker);
-    remove_and_take_over(&mut bench, worker);
+    let leased = remove_and_adopt(&mut bench, worker);
+    bench.completes(leased, Outcome::Claimed(claim(3)));
     assert_eq!(has_protections(&bench), [true, true, false]);
 }
 
@@ -135,4 +128,15 @@ fn a_failed_takeover_loses_no_former_protection() {
     bench.fails(leased, failure::Kind::Retry);
     remove_and_take_over(&mut bench, worker);
     assert_eq!(has_protections(&bench), [true; 3]);
+}
+
+#[test]
+fn a_protected_point_is_shown_although_an_older_catalogue_lists_it_as_removed() {
+    let (mut bench, worker) = protected(DAMAGE_FORM);
+    let leased = remove_and_adopt(&mut bench, worker);
+    for point in [2, 3].map(point_id) {
+        bench.state.change_point(point, |row| row.hidden = Some(Time(START)));
+    }
+    bench.completes(leased, Outcome::Claimed(claim(2)));
+    assert_eq!([2, 3].map(|number| bench.is_visible(point_id(number))), [true, false]);
 }

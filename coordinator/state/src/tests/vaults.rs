@@ -330,7 +330,7 @@ fn an_unknown_point_and_a_rollback_withdraw_the_promise_of_a_locked_store() {
         store: 0,
         finding: StoreFinding::RolledBack("lists/1".into()),
     };
-    for report in [adoption, rollback] {
+    for (report, takes_point_lock) in [(adoption, false), (rollback, true)] {
         let (mut bench, worker) = Bench::with_points(1);
         bench.raise_version(DAMAGE_FORM);
         let mut locks = StoreLocks {
@@ -345,6 +345,12 @@ fn an_unknown_point_and_a_rollback_withdraw_the_promise_of_a_locked_store() {
             until: bench.now.plus(30 * DAY),
         }));
         let url = bench.state.store_url(VAULT, 0).unwrap().to_owned();
+        if takes_point_lock {
+            locks.last.header_until = bench.now.plus(365 * DAY);
+            bench
+                .state
+                .lock_point(point_id(1), url.clone(), locks.last.header_until);
+        }
         bench.state.locks.insert(VAULT, [(url, locks)].into());
         assert_eq!(bench.state.immutable_until(VAULT, point_id(1)).count(), 1);
         bench.by(Actor::Worker(worker), report);

@@ -28,6 +28,7 @@ impl Operator<'_> {
         }
         self.oracle.check_points().inspect_err(|_| self.print_points())?;
         if let Err(dropped) = self.oracle.check_listing()
+            && !self.awaits_resync
             && !self.admits_missing_points()
         {
             self.print_points();

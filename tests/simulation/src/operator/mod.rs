@@ -45,6 +45,8 @@ pub(crate) struct Operator<'a> {
     tended_store: String,
     has_host_faults: bool,
     has_store_troubles: bool,
+    /// A new cluster has claimed a store that had lost manifests. Only the resync of a replica can bring those points back.
+    awaits_resync: bool,
     /// No job ran at the last look, and nothing has happened since.
     is_idle: bool,
     /// No fault and no jump of the clocks has disturbed a job since this time.
@@ -86,6 +88,7 @@ pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) ->
         tended_store: String::new(),
         has_host_faults: false,
         has_store_troubles: false,
+        awaits_resync: false,
         is_idle: true,
         calm_since_ms: 0,
         cluster_backup: None,
@@ -194,6 +197,7 @@ impl Operator<'_> {
             idle_polls = if jobs.running == 0 { idle_polls + 1 } else { 0 };
         }
         self.is_idle = idle_polls == IDLE_POLLS;
+        self.awaits_resync &= !self.is_idle || self.has_faults();
         self.check()?;
         if self.is_idle && !self.has_faults() {
             self.oracle.racing_since_ms = None;

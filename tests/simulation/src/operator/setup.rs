@@ -164,6 +164,7 @@ impl Operator<'_> {
         if self.has_store_troubles || is_catalogue_late {
             self.oracle.excuse_uncatalogued(&vault.url);
         }
+        self.awaits_resync = vault.stores.len() > 1 && self.has_lost_manifests(&vault.url);
         let catalogued_ms = if is_catalogue_late { 0 } else { self.calm_since_ms };
         self.oracle.forget_damage_known_since(catalogued_ms);
         self.calm_since_ms = now_ms();
@@ -201,6 +202,14 @@ impl Operator<'_> {
                 urls.push(store.url);
             }
         }
+    }
+
+    fn has_lost_manifests(&self, url: &str) -> bool {
+        let mut buckets = self.world.stores.lock();
+        let damaged = &buckets.bucket(url).contents.damage;
+        damaged
+            .keys()
+            .any(|name| name.starts_with(tresor_storage::vault::names::POINTS))
     }
 
     fn can_be_taken_over(&self, vault: &v1::Vault) -> bool {
