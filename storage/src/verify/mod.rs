@@ -137,6 +137,9 @@ pub struct Report {
     /// The watched packs whose damage `marks` has completely. Each was read, or garbage collection has deleted it and no recipe needs it.
     #[doc(hidden)]
     pub examined: BTreeSet<PackId>,
+    /// The examined packs that the store does not have.
+    #[doc(hidden)]
+    pub absent: BTreeSet<PackId>,
     /// Packs in which recipes expect pieces that only duplicates have.
     #[doc(hidden)]
     pub replaced: BTreeSet<PackId>,
@@ -528,6 +531,8 @@ async fn finish(
     };
     let has_keys = scan.target.vault.is_some();
     let mut examined = examined_packs(&scan, level);
+    let mut absent = examined.clone();
+    absent.retain(|pack| scan.names.pack_length(*pack).is_none());
     let mut notes = scan.notes;
     if scan.packs_let_go > 0 {
         notes.push(format!(
@@ -571,6 +576,7 @@ async fn finish(
         marks,
         findings,
         examined,
+        absent,
         replaced: scan.replaced,
     })
 }

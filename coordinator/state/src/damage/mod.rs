@@ -32,6 +32,7 @@ pub const DAMAGE_FORM: u16 = 17;
 pub struct Reading {
     pub examined: Damage,
     pub examined_objects: BTreeSet<String>,
+    pub absent: Damage,
     pub missing: Damage,
     pub missing_objects: BTreeSet<String>,
     pub corrupt_objects: BTreeSet<String>,
@@ -295,8 +296,27 @@ impl TableChange<'_> {
             .unwrap_or_else(|| legacy::reading_of_verify(self.before, verified));
         if let Some(store) = store {
             self.end_by_read(store, verified.began, &reading.examined, &reading.examined_objects);
+            self.keep_absent(store, &reading.absent);
         }
         self.add_findings(store, verified.found, &reading);
+    }
+
+    /// A store that has deleted a pack cannot repair another store's copy, so its entry stays as long as that damage does.
+    ///
+    /// Otherwise the repair would report the pack lost, which asks for this verify again and restarts garbage collection, for ever.
+    fn keep_absent(&mut self, store: u16, absent: &Damage) {
+        let is_read_elsewhere =
+            |entry: &DamageEntry| entry.store != store && entry.evidence == Evidence::Read && entry.is_damage();
+        let awaited = table::whole_packs(&self.table.ranges(is_read_elsewhere)).intersection(absent);
+        let recorded = self.before.ranges(|entry| entry.store == store && entry.is_damage());
+        self.table.add(DamageEntry {
+            store,
+            cause: Cause::Missing,
+            evidence: Evidence::Presumed,
+            index: self.index,
+            ranges: recorded.intersection(&awaited),
+            objects: BTreeSet::new(),
+        });
     }
 
     fn end_by_read(&mut self, store: u16, began: SessionId, ranges: &Damage, objects: &BTreeSet<String>) {

@@ -162,6 +162,7 @@ impl<'a> Inspection<'a> {
         let mut reading = StoreReading {
             examined: self.examined(&report).to_bytes().into(),
             examined_objects,
+            absent: of_packs(report.absent.iter().copied()).to_bytes().into(),
             scrubbed: told.scrub.is_some(),
             ..reading_of(&report)
         };

@@ -112,6 +112,7 @@ pub(super) fn reading(message: &v1::StoreReading) -> Answer<Reading> {
     Ok(Reading {
         examined: damage(&message.examined)?,
         examined_objects: valid_names(&message.examined_objects).take(OBJECTS_MAX + 1).collect(),
+        absent: damage(&message.absent)?,
         missing: damage(&message.missing)?,
         missing_objects: damaged_names(&message.missing_objects),
         corrupt_objects: damaged_names(&message.corrupt_objects),

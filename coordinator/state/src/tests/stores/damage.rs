@@ -220,3 +220,32 @@ fn a_point_that_was_made_during_a_verify_needs_another_one_if_that_finds_new_dam
         );
     }
 }
+
+#[test]
+fn a_store_that_has_deleted_a_pack_is_no_source_for_its_repair() {
+    let (mut bench, worker) = pair();
+    let finds_absent = |bench: &mut Bench, store: u16| {
+        let leased = begins_verify(bench, worker, store);
+        let packs = damage(&[1])
+            .spans()
+            .iter()
+            .map(|span| Span::of_packs(span.first, span.last))
+            .collect::<Damage>();
+        let reading = Reading {
+            examined: packs.clone(),
+            absent: packs,
+            ..Reading::default()
+        };
+        bench.completes(leased, Outcome::Inspected(found(&[], true), Box::new(Tagged(reading))));
+    };
+    for store in BOTH {
+        meets(&mut bench, store, &[1]);
+    }
+    finds_absent(&mut bench, FIRST_STORE);
+    assert_eq!(health(&bench).lost, damage(&[1]));
+    assert!(bench.store(SECOND_STORE).damage.is_empty(), "no repair is due");
+    for store in [SECOND_STORE, FIRST_STORE] {
+        finds_absent(&mut bench, store);
+    }
+    assert!(bench.state.damage_table(VAULT).entries().is_empty());
+}
