@@ -270,15 +270,19 @@ impl State {
         }
     }
 
-    /// Whether the first verify after a store's resync finds only objects that were known to be damaged there.
+    /// Whether the first verify after a store's resync finds only objects that were known to be damaged there before it.
     ///
     /// Another resync would leave them, too, and ask for this verify again. The store stays faulty, and its next verify may have it resynced.
     fn has_resync_left(&self, id: VaultId, number: u16, reading: &Reading) -> bool {
-        let is_first = self.store(id, number).is_ok_and(|(_, store)| {
-            let mut verifies = store.looks.iter();
-            verifies.all(|look| look.verified.job.0 < store.stands_since())
-        });
-        let (_, known) = self.damage_table(id).to_read(number);
+        let Ok((_, store)) = self.store(id, number) else {
+            return false;
+        };
+        let resynced = store.stands_since();
+        let is_first = store.looks.iter().all(|look| look.verified.job.0 < resynced);
+        // While no other store is in sync, a verify is recorded for the vault. Only the entries show that it came after the resync.
+        let known = self
+            .damage_table(id)
+            .objects(|entry| entry.store == number && entry.index < resynced);
         let objects = &reading.missing_objects | &reading.corrupt_objects;
         is_first && !objects.is_empty() && objects.is_subset(&known)
     }

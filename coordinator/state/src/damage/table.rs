@@ -126,7 +126,7 @@ impl DamageTable {
             .collect()
     }
 
-    pub(super) fn objects(&self, is_meant: impl Fn(&DamageEntry) -> bool) -> BTreeSet<String> {
+    pub(crate) fn objects(&self, is_meant: impl Fn(&DamageEntry) -> bool) -> BTreeSet<String> {
         self.entries
             .iter()
             .filter(|entry| is_meant(entry))

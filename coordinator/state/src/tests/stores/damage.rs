@@ -249,3 +249,25 @@ fn a_store_that_has_deleted_a_pack_is_no_source_for_its_repair() {
     }
     assert!(bench.state.damage_table(VAULT).entries().is_empty());
 }
+
+#[test]
+fn a_store_that_lacks_an_object_is_resynced_once_as_soon_as_another_store_is_in_sync() {
+    let (mut bench, worker) = pair();
+    let misses_manifest = |bench: &mut Bench| {
+        let leased = begins_verify(bench, worker, FIRST_STORE);
+        let reading = Reading {
+            missing_objects: ["points/1".into()].into(),
+            ..Reading::default()
+        };
+        let mut outcome = found(&[], true);
+        outcome.findings = 1;
+        bench.completes(leased, Outcome::Inspected(outcome, Box::new(Tagged(reading))));
+        bench.store(FIRST_STORE).is_in_doubt()
+    };
+    bench.does(doubt(SECOND_STORE));
+    assert!(!misses_manifest(&mut bench), "no other store is in sync");
+    bench.compares(SECOND_STORE, worker);
+    assert!(misses_manifest(&mut bench));
+    bench.compares(FIRST_STORE, worker);
+    assert!(!misses_manifest(&mut bench), "another resync would not bring it either");
+}
