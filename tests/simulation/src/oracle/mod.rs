@@ -197,6 +197,19 @@ impl Oracle {
         let originals = self.points_of(item);
         self.homes.insert(item, target);
         let copies = self.points_of(item);
+        // A point that is removed during the move takes its copy with it.
+        for copy in &copies {
+            let time = &self.points[copy].time;
+            let twins = Vec::from_iter(
+                originals
+                    .iter()
+                    .map(|id| &self.points[id])
+                    .filter(|point| point.time == *time),
+            );
+            if !twins.is_empty() && twins.iter().all(|point| point.is_removed) && !self.points[copy].is_listed {
+                self.note_removal(*copy);
+            }
+        }
         for id in originals {
             let original = &self.points[&id];
             let is_copy = |copy: &&PointId| self.points[copy].is_listed && self.points[copy].time == original.time;
