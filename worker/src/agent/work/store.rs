@@ -11,8 +11,9 @@ use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::batches::Divider;
 use tresor_storage::copy::{LocationOverlap, find_place_of_full};
 
+use tresor_storage::ids::PackId;
 use tresor_storage::vault::create::has_objects;
-use tresor_storage::vault::{Vault, names};
+use tresor_storage::vault::names;
 use tresor_storage::verify::{Finding, Options, Scope};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
@@ -194,25 +195,14 @@ async fn copy(
 /// ◆ A copy job learns only from the main store what earlier runs moved, and deletes accordingly. A rolled-back main store lacks that record.
 async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
     let main = vault.vault.copies().map(|copies| copies.main());
-    let known = main.and_then(|main| {
-        let mut stores = job.lease.vault.stores.iter();
-        let store = stores.find(|store| store.number == main.number && store.standing == LeaseStoreState::Counts)?;
-        Some((main, store.last?))
-    });
-    let Some((main, pack)) = known.filter(|_| holds(Rule::Newest)) else {
+    let mut stores = job.lease.vault.stores.iter();
+    let Some(main) = stores.find(|store| main.is_some_and(|main| main.number == store.number)) else {
         return Ok(());
     };
     // An unreachable main store causes no deletion either, because the record of moves cannot be read.
-    if is_there(main.backend.as_ref(), &names::pack(pack))
-        .await
-        .unwrap_or(true)
-    {
+    let Some(pack) = missing_newest_pack(vault, main).await? else {
         return Ok(());
-    }
-    let there = Vault::in_main(&vault.vault);
-    if was_let_go(&vault.vault, &there, vault.lists.newest, pack).await? {
-        return Ok(());
-    }
+    };
     let store = main.number;
     let error = ControlError::SetBack { store, pack };
     let (why, nowhere) = (error.to_string(), Damage::default());
@@ -225,6 +215,26 @@ async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
         Err(JobError::Refused { .. }) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// The newest pack that the log knows in a store that is in sync, if a rollback has taken it.
+async fn missing_newest_pack(vault: &JobVault, store: &VaultStore) -> Result<Option<PackId>, JobError> {
+    let member = vault.vault.copies().and_then(|copies| copies.member(store.number));
+    let known = store
+        .last
+        .filter(|_| store.standing == LeaseStoreState::Counts && holds(Rule::Newest));
+    let Some((member, pack)) = member.zip(known) else {
+        return Ok(None);
+    };
+    if is_there(member.backend.as_ref(), &names::pack(pack))
+        .await
+        .unwrap_or(true)
+    {
+        return Ok(None);
+    }
+    let there = vault.vault.in_store(Arc::clone(&member.backend));
+    let is_deleted = was_let_go(&vault.vault, &there, vault.lists.newest, pack).await?;
+    Ok((!is_deleted).then_some(pack))
 }
 
 /// Whether the store has neither a header nor packs.
@@ -281,6 +291,10 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
     } else if let Some(reading) = &mut inspected.reading {
         // These findings do not count against this store. The report still names their points as damaged.
         reading.harmless += lost.len() as u64;
+        // The rollback that took these points may date from when no other store was in sync. Otherwise the next backup would fail on it.
+        if !lost.is_empty() && missing_newest_pack(&vault, store).await?.is_some() {
+            ask_for_resync(job, store).await?;
+        }
     }
     Ok(inspected.done(vault.meter().requests(), level.is_some()))
 }
