@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::accounting::{MISSING_MAX, MissingPoint, Unaccounted};
 use tresor_coordinator_state::command::{Command, Work};
-use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::observations::Observation;
 use tresor_coordinator_state::protections::Carried;
 use tresor_coordinator_state::tagged::Tagged;
-use tresor_coordinator_state::texts::cleaned;
+use tresor_coordinator_state::texts::{BATCH_MAX, cleaned};
 use tresor_coordinator_view::catalogue;
 use tresor_proto::stored_texts::Hold;
 use tresor_proto::v1;
@@ -50,6 +50,13 @@ impl AgentService {
             let command = Command::Observe(Observation::Unaccounted(vault, Tagged(found)));
             handle.change(Actor::Cluster, None, command).await?;
         }
+        let dates = former.map(|former| handle.read(|state| corrected_dates(state, vault, &former)));
+        for points in dates.unwrap_or_default().chunks(BATCH_MAX) {
+            let points = points.to_vec();
+            handle
+                .change(Actor::Cluster, None, Command::DatePoints { points })
+                .await?;
+        }
         for point in undeleted {
             // The audit trail omits the cluster's automatic actions, but not those of a coordinator.
             handle
@@ -58,6 +65,22 @@ impl AgentService {
         }
         Ok(())
     }
+}
+
+/// The former owner's dates for the points whose manifests claim to be newer than the catalogue that lists them.
+///
+/// ◆ Their worker's clock was ahead. Such a point would count as the newest, and retention would remove later ones instead.
+fn corrected_dates(state: &State, vault: VaultId, former: &State) -> Vec<(PointId, Time)> {
+    if former.marks().clock_is_doubted() {
+        return Vec::new();
+    }
+    let is_ahead = |point: &PointId| {
+        let row = state.points().get(point).filter(|row| row.time > former.now());
+        let item = row.and_then(|row| state.items().get(&row.item));
+        item.is_some_and(|item| item.spec.vault == vault)
+    };
+    let ahead = former.points().iter().filter(|(point, _)| is_ahead(point));
+    ahead.map(|(point, row)| (*point, row.time)).collect()
 }
 
 fn is_claiming(state: &State, worker: WorkerId, vault: VaultId) -> bool {
