@@ -172,6 +172,31 @@ impl State {
         }
     }
 
+    /// The former owner's dates for the items whose manifests contradict its catalogue.
+    ///
+    /// ◆ Adopted points have the dates of their workers' clocks. If one clock was wrong, retention would remove the later points first.
+    /// All listed points of such an item change together, so that it does not mix two clocks. Other items keep their dates, because
+    /// the former owner's clock may have stood still.
+    pub fn dates_by_catalogue(&self, vault: VaultId, former: &State) -> Vec<(PointId, Time)> {
+        if former.marks().clock_is_doubted() {
+            return Vec::new();
+        }
+        let mut dates = Vec::new();
+        for item in self.items_of(vault) {
+            let points = Vec::from_iter(self.points_of(item));
+            let listed = points.iter().filter_map(|id| Some((*id, former.points.get(id)?.time)));
+            let listed = Vec::from_iter(listed);
+            let is_ahead = |id: &PointId| self.points.get(id).is_some_and(|row| row.time > former.now());
+            let is_newest_first = listed.is_sorted_by(|(_, first), (_, second)| first >= second);
+            // No catalogue lists short points. They would keep their dates, and lose their place among the corrected ones.
+            let is_left_out = |id: &PointId| self.tag(*id).lineage.is_short && !former.points.contains(id);
+            if (!is_newest_first || listed.iter().any(|(id, _)| is_ahead(id))) && !points.iter().any(is_left_out) {
+                dates.extend(listed);
+            }
+        }
+        dates
+    }
+
     /// Sets the dates of points, clamped to now.
     pub(super) fn date_points(&mut self, points: &[(PointId, Time)]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;

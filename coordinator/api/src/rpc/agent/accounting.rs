@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::accounting::{MISSING_MAX, MissingPoint, Unaccounted};
 use tresor_coordinator_state::command::{Command, Work};
-use tresor_coordinator_state::entry::{Actor, Time};
+use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::observations::Observation;
 use tresor_coordinator_state::protections::Carried;
 use tresor_coordinator_state::tagged::Tagged;
@@ -50,7 +50,7 @@ impl AgentService {
             let command = Command::Observe(Observation::Unaccounted(vault, Tagged(found)));
             handle.change(Actor::Cluster, None, command).await?;
         }
-        let dates = former.map(|former| handle.read(|state| corrected_dates(state, vault, &former)));
+        let dates = former.map(|former| handle.read(|state| state.dates_by_catalogue(vault, &former)));
         for points in dates.unwrap_or_default().chunks(BATCH_MAX) {
             let points = points.to_vec();
             handle
@@ -65,22 +65,6 @@ impl AgentService {
         }
         Ok(())
     }
-}
-
-/// The former owner's dates for the points whose manifests claim to be newer than the catalogue that lists them.
-///
-/// ◆ Their worker's clock was ahead. Such a point would count as the newest, and retention would remove later ones instead.
-fn corrected_dates(state: &State, vault: VaultId, former: &State) -> Vec<(PointId, Time)> {
-    if former.marks().clock_is_doubted() {
-        return Vec::new();
-    }
-    let is_ahead = |point: &PointId| {
-        let row = state.points().get(point).filter(|row| row.time > former.now());
-        let item = row.and_then(|row| state.items().get(&row.item));
-        item.is_some_and(|item| item.spec.vault == vault)
-    };
-    let ahead = former.points().iter().filter(|(point, _)| is_ahead(point));
-    ahead.map(|(point, row)| (*point, row.time)).collect()
 }
 
 fn is_claiming(state: &State, worker: WorkerId, vault: VaultId) -> bool {
