@@ -85,6 +85,9 @@ impl State {
             pins,
             writes: !job.spec.work.items().is_empty(),
         };
+        if job.spec.work == Work::Claim {
+            self.note_claim_attempt(row.vault);
+        }
         for point in &row.pins {
             self.views.note_pin(Comes, *point);
         }

@@ -186,10 +186,13 @@ impl State {
 
     /// ◆ A point lock covers the vault's header, too. So the header's lock shows whether a store has the locks that a catalogue has brought.
     fn may_have_point_lock(&self, vault: VaultId, url: &str, until: Time) -> bool {
-        let is_inherited = self.protections(vault).is_some_and(|row| row.has_inherited_point_locks);
         let header = || Some(self.locks.get(&vault)?.get(url)?.last.header_until);
         // Stores keep whole seconds.
-        !is_inherited || header().is_some_and(|header| header.0 / 1000 >= until.0 / 1000)
+        !self.doubts_point_locks(vault) || header().is_some_and(|header| header.0 / 1000 >= until.0 / 1000)
+    }
+
+    pub(super) fn doubts_point_locks(&self, vault: VaultId) -> bool {
+        self.protections(vault).is_some_and(|row| row.has_inherited_point_locks)
     }
 
     /// The points of a vault whose own lock still lasts, or that an open job is about to lock.
@@ -296,12 +299,42 @@ impl State {
     }
 
     /// ◆ A rollback returns the locks to their earlier dates. Like inherited ones, point locks then count only once a round has seen them.
+    ///
+    /// A store that needs a resync may have been rolled back, too.
     pub(super) fn doubt_locks(&mut self, vault: VaultId, store: u16) {
         self.demand_whole_round(vault, store);
         let known = self.locks_of(vault).find(|(number, ..)| *number == store);
         if let Some(url) = known.map(|(_, url, _)| url.to_owned()) {
             self.change_locks(vault, url, |row| row.last.header_until = Time::default());
             self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        }
+    }
+
+    /// Notes that a job has locked the vault's header along with a point.
+    ///
+    /// ◆ The header then no longer shows whether the store has the point locks that no round has seen. So these lose their promise.
+    pub(super) fn note_header_lock(&mut self, vault: VaultId, url: &str, until: Time) {
+        if self.has_damage_tables() {
+            self.disown_point_locks(vault, url, |state, until| !state.may_have_point_lock(vault, url, until));
+        } else if !self.doubts_point_locks(vault) {
+            return;
+        }
+        self.change_locks(vault, url.to_owned(), |row| {
+            row.last.header_until = row.last.header_until.max(until);
+        });
+    }
+
+    /// The chosen point locks of a store still refuse a removal, but promise nothing in any store.
+    fn disown_point_locks(&mut self, vault: VaultId, url: &str, is_chosen: impl Fn(&Self, Time) -> bool) {
+        for point in self.locked_points(vault) {
+            let until = self.point_locks.get(&point).and_then(|locks| locks.get(url).copied());
+            if let Some(until) = until.filter(|until| is_chosen(self, *until)) {
+                self.point_locks.change(&point, |locks| {
+                    locks.remove(url);
+                    let known = locks.entry(String::new()).or_default();
+                    *known = until.max(*known);
+                });
+            }
         }
     }
 
@@ -319,15 +352,8 @@ impl State {
             self.publish_protections(vault);
         }
         self.protections.change(&vault, |row| _ = row.failed_proofs.remove(url));
-        // ◆ Another bucket may get this URL. So its point locks still refuse a removal, but promise nothing in any store.
-        for point in self.locked_points(vault) {
-            self.point_locks.change(&point, |locks| {
-                if let Some(until) = locks.remove(url) {
-                    let known = locks.entry(String::new()).or_default();
-                    *known = until.max(*known);
-                }
-            });
-        }
+        // ◆ Another bucket may get this URL.
+        self.disown_point_locks(vault, url, |_, _| true);
     }
 
     pub(super) fn check_not_locked(&self, point: PointId) -> Result<(), Refusal> {

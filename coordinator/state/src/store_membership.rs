@@ -534,6 +534,9 @@ impl State {
             store.last = None;
         });
         self.stop_turning(id, number);
+        if self.has_damage_tables() {
+            self.doubt_locks(id, number);
+        }
         // If the store was rolled back, deleted manifests have reappeared.
         self.show_again(id, number);
         self.forget_left_out_of(id, number);

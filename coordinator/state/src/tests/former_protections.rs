@@ -126,7 +126,9 @@ fn a_failed_takeover_loses_no_former_protection() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
     let leased = remove_and_adopt(&mut bench, worker);
     bench.fails(leased, failure::Kind::Retry);
-    remove_and_take_over(&mut bench, worker);
+    // The failed attempt has left claim 2 behind.
+    let leased = remove_and_adopt(&mut bench, worker);
+    bench.completes(leased, Outcome::Claimed(claim(3)));
     assert_eq!(has_protections(&bench), [true; 3]);
 }
 

@@ -22,6 +22,7 @@ mod items;
 mod jobs;
 mod leases;
 mod limits;
+mod lock_promises;
 mod logs;
 mod machines;
 mod memory;

@@ -10,7 +10,7 @@ fn hold(point: PointId) -> Command {
     }
 }
 
-fn adopted(number: u64, item: ItemId) -> AdoptedPoint {
+pub(super) fn adopted(number: u64, item: ItemId) -> AdoptedPoint {
     AdoptedPoint {
         point: point_id(number),
         item,

@@ -1,9 +1,6 @@
 //! Vaults: entered, claimed, forgotten in pieces.
 
 use super::*;
-use crate::conditions::StoreFinding;
-use crate::damage::DAMAGE_FORM;
-use crate::locks::{Extension, StoreLocks};
 use crate::rows::VaultState;
 use crate::work::KeysJob;
 
@@ -307,55 +304,4 @@ fn a_vault_that_was_moved_is_found_where_it_is_now_and_claimed_above_its_own_cla
     bench.completes(leased, Outcome::Claimed(claim(2)));
     let state = bench.state.vaults().get(&VAULT).unwrap().state;
     assert_eq!(state, VaultState::Ready(claim(2)));
-}
-
-#[test]
-fn an_unknown_point_and_a_rollback_withdraw_the_promise_of_a_locked_store() {
-    let unknown = AdoptedPoint {
-        point: point_id(2),
-        item: ITEM,
-        item_name: String::from("web"),
-        time: Time(START),
-        keep_until: None,
-        manifest: [8; 32],
-        consistency: Consistency::Crash,
-        hidden: None,
-    };
-    let adoption = Command::AdoptPoints {
-        vault: VAULT,
-        points: vec![unknown],
-    };
-    let rollback = Command::NoteStore {
-        vault: VAULT,
-        store: 0,
-        finding: StoreFinding::RolledBack("lists/1".into()),
-    };
-    for (report, takes_point_lock) in [(adoption, false), (rollback, true)] {
-        let (mut bench, worker) = Bench::with_points(1);
-        bench.raise_version(DAMAGE_FORM);
-        let mut locks = StoreLocks {
-            policy: Some(tresor_vocabulary::lock::LockPolicy {
-                period: 30 * 86_400,
-                is_governance: false,
-            }),
-            ..StoreLocks::default()
-        };
-        locks.shares.fill(Some(Extension {
-            at: bench.now,
-            until: bench.now.plus(30 * DAY),
-        }));
-        let url = bench.state.store_url(VAULT, 0).unwrap().to_owned();
-        if takes_point_lock {
-            locks.last.header_until = bench.now.plus(365 * DAY);
-            bench
-                .state
-                .lock_point(point_id(1), url.clone(), locks.last.header_until);
-        }
-        bench.state.locks.insert(VAULT, [(url, locks)].into());
-        assert_eq!(bench.state.immutable_until(VAULT, point_id(1)).count(), 1);
-        bench.by(Actor::Worker(worker), report);
-        for point in [1, 2].map(point_id) {
-            assert_eq!(bench.state.immutable_until(VAULT, point).count(), 0);
-        }
-    }
 }

@@ -159,14 +159,7 @@ impl JobKind for LocksJob {
         };
         let url = state.store_url(done.vault, self.store)?.to_owned();
         if let LockTask::Lock(point, until) = self.task {
-            if state
-                .protections(done.vault)
-                .is_some_and(|row| row.has_inherited_point_locks)
-            {
-                state.change_locks(done.vault, url.clone(), |row| {
-                    row.last.header_until = row.last.header_until.max(until);
-                });
-            }
+            state.note_header_lock(done.vault, &url, until);
             state.lock_point(point, url, until);
             state.publish_protections(done.vault);
         } else if self.profile().point.is_none() {
@@ -176,8 +169,13 @@ impl JobKind for LocksJob {
                 || state.precedes_eviction(done.vault, done.session)
                 || result.foreign == 1 && result.first_foreign.starts_with("keys/") && has_key_job(state, done);
             let pending = state.pending_lock(done.vault, &url);
+            let has_doubts = state.has_damage_tables() && state.doubts_point_locks(done.vault);
             state.change_locks(done.vault, url, |row| {
                 let before = std::mem::replace(&mut row.last, result.clone());
+                // The job may have read the header before a rollback.
+                if has_doubts && done.session.0 < row.since.0 {
+                    row.last.header_until = row.last.header_until.min(before.header_until);
+                }
                 if is_overtaken || result.foreign == 0 && (is_behind || !result.is_keyed) {
                     (row.last.foreign, row.last.first_foreign) = (before.foreign, before.first_foreign);
                 }

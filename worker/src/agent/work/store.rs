@@ -292,7 +292,8 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<A
         // These findings do not count against this store. The report still names their points as damaged.
         reading.harmless += lost.len() as u64;
         // The rollback that took these points may date from when no other store was in sync. Otherwise the next backup would fail on it.
-        if !lost.is_empty() && missing_newest_pack(&vault, store).await?.is_some() {
+        // An error of this check must not discard the verify's findings.
+        if !lost.is_empty() && matches!(missing_newest_pack(&vault, store).await, Ok(Some(_))) {
             ask_for_resync(job, store).await?;
         }
     }

@@ -1,0 +1,113 @@
+//! When the cluster stops calling a point immutable.
+
+use tresor_vocabulary::lock::LockPolicy;
+
+use super::points::adopted;
+use super::*;
+use crate::conditions::StoreFinding;
+use crate::damage::DAMAGE_FORM;
+use crate::locks::{Extension, LockResult, LockTask, StoreLocks};
+use crate::work::LocksJob;
+
+const NEXT_YEAR: Time = Time(START + 365 * DAY);
+
+/// Two points in a store that is locked for 30 days.
+fn locked() -> (Bench, WorkerId) {
+    let (mut bench, worker) = Bench::with_points(2);
+    bench.raise_version(DAMAGE_FORM);
+    let mut locks = StoreLocks {
+        policy: Some(LockPolicy {
+            period: 30 * 86_400,
+            is_governance: false,
+        }),
+        ..StoreLocks::default()
+    };
+    locks.shares.fill(Some(Extension {
+        at: bench.now,
+        until: bench.now.plus(30 * DAY),
+    }));
+    let url = bench.state.store_url(VAULT, 0).unwrap().to_owned();
+    bench.state.locks.insert(VAULT, [(url, locks)].into());
+    (bench, worker)
+}
+
+fn start(bench: &mut Bench, worker: WorkerId, task: LockTask) -> Leased {
+    let job = bench.queue(JobSpec {
+        work: Work::Locks(LocksJob { store: 0, task }),
+        ..catalogue()
+    });
+    bench.lease(job, worker)
+}
+
+fn report_header(bench: &mut Bench, leased: Leased, header_until: Time) {
+    let result = LockResult {
+        header_until,
+        ..LockResult::default()
+    };
+    bench.completes(leased, Outcome::Locks(counts(0), result));
+}
+
+fn lock_point(bench: &mut Bench, worker: WorkerId, number: u64) {
+    let leased = start(bench, worker, LockTask::Lock(point_id(number), NEXT_YEAR));
+    report_header(bench, leased, NEXT_YEAR);
+    assert_eq!(promise(bench, number), Some(NEXT_YEAR));
+}
+
+fn roll_back(bench: &mut Bench, worker: WorkerId) {
+    let rollback = Command::NoteStore {
+        vault: VAULT,
+        store: 0,
+        finding: StoreFinding::RolledBack("lists/1".into()),
+    };
+    bench.by(Actor::Worker(worker), rollback);
+}
+
+fn promise(bench: &Bench, number: u64) -> Option<Time> {
+    let mut dates = bench.state.immutable_until(VAULT, point_id(number));
+    dates.next().map(|(_, until)| until)
+}
+
+#[test]
+fn an_unknown_point_withdraws_the_promise_of_a_locked_store() {
+    let (mut bench, worker) = locked();
+    assert!(promise(&bench, 1).is_some());
+    let adoption = Command::AdoptPoints {
+        vault: VAULT,
+        points: vec![adopted(3, ITEM)],
+    };
+    bench.by(Actor::Worker(worker), adoption);
+    assert_eq!([1, 3].map(|number| promise(&bench, number)), [None; 2]);
+}
+
+#[test]
+fn after_a_rollback_a_point_lock_counts_once_a_new_round_has_seen_it() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    let earlier = start(&mut bench, worker, LockTask::Round(0));
+    roll_back(&mut bench, worker);
+    report_header(&mut bench, earlier, NEXT_YEAR);
+    assert_eq!([1, 2].map(|number| promise(&bench, number)), [None; 2]);
+    let later = start(&mut bench, worker, LockTask::Round(0));
+    report_header(&mut bench, later, NEXT_YEAR);
+    assert_eq!(promise(&bench, 1), Some(NEXT_YEAR));
+}
+
+#[test]
+fn the_lock_of_another_point_does_not_confirm_a_doubted_one() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    roll_back(&mut bench, worker);
+    lock_point(&mut bench, worker, 2);
+    assert_eq!(promise(&bench, 1), None);
+    assert!(bench.state.check_not_locked(point_id(1)).is_err());
+    lock_point(&mut bench, worker, 1);
+    assert_eq!(promise(&bench, 2), Some(NEXT_YEAR));
+}
+
+#[test]
+fn a_store_that_needs_a_resync_promises_no_point_lock() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    bench.state.doubt(VAULT, 0, "it lacks a pack");
+    assert_eq!(promise(&bench, 1), None);
+}
