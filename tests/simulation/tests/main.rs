@@ -35,10 +35,10 @@ mod real_system {
     ];
 
     /// Seeds that have each found a fault. A later change may alter their course, so the mends have tests of their own where that is practical.
-    const MENDED: [u64; 39] = [
+    const MENDED: [u64; 42] = [
         50, 10096, 10121, 10160, 10187, 10204, 10235, 10282, 10522, 10570, 10712, 10816, 10892, 10970, 11150, 11349,
         11530, 20483, 30165, 30964, 31102, 31272, 31749, 32099, 33073, 34383, 34525, 34592, 35197, 35312, 35752, 36601,
-        40240, 41381, 50210, 61017, 62183, 63426, 64099,
+        40240, 41381, 50210, 61017, 62183, 63426, 64099, 65041, 65063, 65067,
     ];
 
     #[derive(Clone, Copy)]

@@ -179,6 +179,7 @@ impl Operator<'_> {
             }
             None => {
                 self.cluster = Cluster::found(&mut self.world, folder, self.story.coordinators);
+                self.oracle.taken_over = Some(vault.url.clone());
                 for (name, key_file) in key_files {
                     let url = if name == MAIN {
                         &vault.url

@@ -43,6 +43,8 @@ pub(crate) struct Oracle {
     pub(crate) racing_since_ms: Option<u64>,
     /// Since when a store leaves with `--skip-read`. The damage that no job had met by then may cost points.
     pub(crate) read_waived_ms: Option<u64>,
+    /// The store through which a new cluster has taken the main vault over.
+    pub(crate) taken_over: Option<String>,
     stores: Stores,
     /// How many points of each item the retention keeps.
     kept: usize,
@@ -107,6 +109,7 @@ impl Oracle {
             held: BTreeSet::new(),
             racing_since_ms: None,
             read_waived_ms: None,
+            taken_over: None,
             stores: stores.clone(),
             kept,
             points: BTreeMap::new(),
@@ -167,9 +170,9 @@ impl Oracle {
         // A copy may have no known original. Garbage collection adopts those of failed attempts, and rounds their times.
         let age_ms = wall().as_millisecond() - shown.time.parse::<Timestamp>().unwrap().as_millisecond();
         let shown_ms = now_ms().saturating_add_signed(-age_ms);
-        let is_copy = shown_ms + CLOCK_ERROR_MS < made_ms;
-        let own_ms = if is_copy { shown_ms } else { made_ms };
-        let is_backup = shown.vault == self.homes[&*shown.item_name] && !is_branch && !is_copy;
+        let is_copy = shown_ms + CLOCK_ERROR_MS < made_ms || shown.vault != self.homes[&*shown.item_name];
+        let own_ms = if is_copy { shown_ms.min(made_ms) } else { made_ms };
+        let is_backup = !is_branch && !is_copy;
         let contents_ms = match originals[..] {
             [] => is_backup.then_some(made_ms),
             [original] => original.contents_ms,
@@ -363,15 +366,38 @@ impl Oracle {
     pub(crate) fn check_publications(&mut self) -> Result<(), Failure> {
         let publications = std::mem::take(&mut self.stores.lock().publications);
         for publication in publications {
-            let (id, url) = (publication.point, publication.url);
+            let (id, url, mut contents) = (publication.point, publication.url, publication.contents);
+            if self.taken_over.as_ref() == Some(&url) {
+                self.add_damaged_objects(&mut contents);
+            }
             if self.vaults[MAIN].urls.len() > 1
                 && self.points.get(&id).is_some_and(|point| point.is_listed)
-                && let Some(why) = self.restore_alone(id, publication.contents)?
+                && let Some(why) = self.restore_alone(id, contents)?
             {
                 return Err(Promise::ReplicaRestores.broken(format!("{url} has got point {id} too early: {why}")));
             }
         }
         Ok(())
+    }
+
+    /// Adds the objects that a store lacks, because injected faults have damaged all their copies.
+    ///
+    /// A take-over adopts a damaged point by giving its manifest to the main store. No job copies a damaged object.
+    fn add_damaged_objects(&self, contents: &mut Contents) {
+        let stores = Vec::from_iter(self.vaults[MAIN].urls.iter().map(|url| self.contents(url)));
+        let is_intact =
+            |store: &Contents, name: &str| store.objects.contains_key(name) && !store.damage.contains_key(name);
+        for store in &stores {
+            for (name, damage) in &store.damage {
+                if let Some(object) = store.objects.get(name)
+                    && !contents.objects.contains_key(name)
+                    && !stores.iter().any(|other| is_intact(other, name))
+                {
+                    contents.objects.insert(name.clone(), object.clone());
+                    contents.damage.insert(name.clone(), damage.clone());
+                }
+            }
+        }
     }
 
     /// Promise 4, for a store that is said to have a point.
