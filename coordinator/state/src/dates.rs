@@ -191,6 +191,13 @@ impl State {
             // No catalogue lists short points. They would keep their dates, and lose their place among the corrected ones.
             let is_left_out = |id: &PointId| self.tag(*id).lineage.is_short && !former.points.contains(id);
             if (!is_newest_first || listed.iter().any(|(id, _)| is_ahead(id))) && !points.iter().any(is_left_out) {
+                // The points that follow the catalogue must stay the newest, even if their worker's clock was behind.
+                let mut latest = listed.iter().map(|(_, time)| *time).max().unwrap_or_default();
+                let unlisted = points.iter().take_while(|id| !former.points.contains(id)).count();
+                for id in points[..unlisted].iter().rev() {
+                    latest = latest.plus(1).max(self.points.get(id).map_or(latest, |row| row.time));
+                    dates.push((*id, latest));
+                }
                 dates.extend(listed);
             }
         }

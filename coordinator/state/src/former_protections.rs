@@ -19,7 +19,7 @@ const VAULT_RECORDS_MAX: usize = 1000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct FormerVault {
-    /// The highest claim that this cluster may have written.
+    /// The highest claim that this cluster may have left in the vault.
     claim: u64,
     records: Vec<Carried>,
 }
@@ -117,8 +117,8 @@ impl State {
         }
     }
 
-    /// Each attempt of a takeover writes the next claim, and an interrupted one leaves its claim behind.
-    pub(crate) fn note_claim_attempt(&mut self, vault: VaultId) {
+    /// Each attempt of a takeover writes the next claim. A failed one withdraws it, but a lost one leaves it behind.
+    pub(crate) fn note_abandoned_claim(&mut self, vault: VaultId) {
         self.former_vaults
             .change(&vault, |Tagged(row)| row.claim = row.claim.saturating_add(1));
     }
@@ -149,7 +149,7 @@ impl State {
         }
         // A higher claim shows another owner in between. It may have ended a store lock, and nobody can undo one that comes back.
         if let Some(Tagged(former)) = self.former_vaults.remove(&vault)
-            && claim <= former.claim
+            && claim <= former.claim.saturating_add(1)
         {
             self.restore_records(vault, &former.records);
         }

@@ -20,7 +20,8 @@ use super::stores::Stores;
 
 use super::work::{AttemptEnding, Completed};
 use super::{ATTEMPTS_KEPT, DETACHED_MAX, State};
-use crate::work::{GroupBackupJob, StoreJob};
+use crate::locks::LockTask;
+use crate::work::{GroupBackupJob, LocksJob, StoreJob};
 
 impl State {
     pub(super) fn lease(&mut self, index: u64, id: JobId, worker: WorkerId, life: [u8; 16]) -> Result<Reply, Refusal> {
@@ -85,8 +86,13 @@ impl State {
             pins,
             writes: !job.spec.work.items().is_empty(),
         };
-        if job.spec.work == Work::Claim {
-            self.note_claim_attempt(row.vault);
+        if let Work::Locks(LocksJob {
+            store,
+            task: LockTask::Lock(_, until),
+        }) = job.spec.work
+        {
+            // The attempt may lock the header, and then fail.
+            self.disown_doubted_locks(row.vault, store, until);
         }
         for point in &row.pins {
             self.views.note_pin(Comes, *point);
@@ -236,6 +242,9 @@ impl State {
         }
         if let (Work::Store(StoreJob { store, task }), Some(failure)) = (&work, failure) {
             self.note_store_failed((vault, *store, *task), id, failure);
+        }
+        if work == Work::Claim && failure.is_none_or(|failure| failure.kind == failure::Kind::Lost) {
+            self.note_abandoned_claim(vault);
         }
         let failed = failure.cloned();
         self.change_job(id, |job| {

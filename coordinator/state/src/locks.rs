@@ -311,17 +311,22 @@ impl State {
     }
 
     /// Notes that a job has locked the vault's header along with a point.
-    ///
-    /// ◆ The header then no longer shows whether the store has the point locks that no round has seen. So these lose their promise.
     pub(super) fn note_header_lock(&mut self, vault: VaultId, url: &str, until: Time) {
-        if self.has_damage_tables() {
-            self.disown_point_locks(vault, url, |state, until| !state.may_have_point_lock(vault, url, until));
-        } else if !self.doubts_point_locks(vault) {
-            return;
+        if self.has_damage_tables() || self.doubts_point_locks(vault) {
+            self.change_locks(vault, url.to_owned(), |row| {
+                row.last.header_until = row.last.header_until.max(until);
+            });
         }
-        self.change_locks(vault, url.to_owned(), |row| {
-            row.last.header_until = row.last.header_until.max(until);
-        });
+    }
+
+    /// ◆ A new lock on the header would confirm the shorter point locks that no round has seen. So these lose their promise.
+    pub(super) fn disown_doubted_locks(&mut self, vault: VaultId, store: u16, header_until: Time) {
+        let url = self.store_url(vault, store).map(str::to_owned);
+        if let Some(url) = url.ok().filter(|_| self.has_damage_tables()) {
+            self.disown_point_locks(vault, &url, |state, until| {
+                until.0 / 1000 <= header_until.0 / 1000 && !state.may_have_point_lock(vault, &url, until)
+            });
+        }
     }
 
     /// The chosen point locks of a store still refuse a removal, but promise nothing in any store.

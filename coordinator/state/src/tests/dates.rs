@@ -160,9 +160,9 @@ fn no_point_gets_a_date_after_now() {
 }
 
 /// An item's points after a takeover, the newest first, and how many got the catalogue's date. Dates are in hours.
-fn order_after_takeover(catalogue: [i64; 3], manifests: [i64; 3]) -> (Vec<PointId>, usize) {
-    let dated = |hours: [i64; 3], now: i64| {
-        let (mut bench, _) = Bench::with_points(3);
+fn order_after_takeover(catalogue: &[i64], manifests: [i64; 3]) -> (Vec<PointId>, usize) {
+    let dated = |hours: &[i64], now: i64| {
+        let (mut bench, _) = Bench::with_points(hours.len() as u64);
         bench.pass(now * HOUR);
         let dates = (1..).zip(hours);
         let points = dates.map(|(number, hour)| (point_id(number), Time(START + hour * HOUR)));
@@ -170,7 +170,7 @@ fn order_after_takeover(catalogue: [i64; 3], manifests: [i64; 3]) -> (Vec<PointI
         bench.by(Actor::Cluster, Command::DatePoints { points });
         bench
     };
-    let (former, mut bench) = (dated(catalogue, 14), dated(manifests, 20));
+    let (former, mut bench) = (dated(catalogue, 14), dated(&manifests, 20));
     let points = bench.state.dates_by_catalogue(VAULT, &former.state);
     let corrected = points.len();
     bench.by(Actor::Cluster, Command::DatePoints { points });
@@ -182,8 +182,13 @@ fn a_takeover_keeps_the_order_of_the_catalogue_although_a_workers_clock_was_wron
     let newest_first = [3, 2, 1].map(point_id).to_vec();
     // One manifest is ahead, one is behind, or all are ahead.
     for manifests in [[13, 11, 12], [10, 11, 9], [13, 14, 15]] {
-        assert_eq!(order_after_takeover([10, 11, 12], manifests), (newest_first.clone(), 3));
+        assert_eq!(
+            order_after_takeover(&[10, 11, 12], manifests),
+            (newest_first.clone(), 3)
+        );
     }
+    // The newest point follows the catalogue, and its manifest is behind.
+    assert_eq!(order_after_takeover(&[10, 11], [8, 7, 9]), (newest_first.clone(), 3));
     // The former owner's clock has stood still.
-    assert_eq!(order_after_takeover([1, 1, 1], [10, 11, 12]), (newest_first, 0));
+    assert_eq!(order_after_takeover(&[1, 1, 1], [10, 11, 12]), (newest_first, 0));
 }

@@ -93,6 +93,9 @@ fn a_takeover_restores_the_protections_whose_catalogue_was_lost_unnoticed() {
 fn after_another_owner_only_the_points_get_their_protections_back() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
     let leased = remove_and_adopt(&mut bench, worker);
+    // A failed attempt withdraws its claim.
+    bench.fails(leased, failure::Kind::Retry);
+    let leased = remove_and_adopt(&mut bench, worker);
     bench.completes(leased, Outcome::Claimed(claim(3)));
     assert_eq!(has_protections(&bench), [true, true, false]);
 }
@@ -125,8 +128,8 @@ fn a_persons_hold_outlasts_an_automatic_one_and_the_catalogues_reason_counts() {
 fn a_failed_takeover_loses_no_former_protection() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
     let leased = remove_and_adopt(&mut bench, worker);
-    bench.fails(leased, failure::Kind::Retry);
-    // The failed attempt has left claim 2 behind.
+    bench.fails(leased, failure::Kind::Lost);
+    // The lost attempt has left claim 2 behind.
     let leased = remove_and_adopt(&mut bench, worker);
     bench.completes(leased, Outcome::Claimed(claim(3)));
     assert_eq!(has_protections(&bench), [true; 3]);

@@ -111,3 +111,25 @@ fn a_store_that_needs_a_resync_promises_no_point_lock() {
     bench.state.doubt(VAULT, 0, "it lacks a pack");
     assert_eq!(promise(&bench, 1), None);
 }
+
+#[test]
+fn a_failed_lock_of_another_point_does_not_confirm_a_doubted_one() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    roll_back(&mut bench, worker);
+    let leased = start(&mut bench, worker, LockTask::Lock(point_id(2), NEXT_YEAR));
+    bench.fails(leased, failure::Kind::Retry);
+    let round = start(&mut bench, worker, LockTask::Round(0));
+    report_header(&mut bench, round, NEXT_YEAR);
+    assert_eq!(promise(&bench, 1), None);
+}
+
+#[test]
+fn a_round_that_has_read_the_header_before_a_point_lock_does_not_withdraw_it() {
+    let (mut bench, worker) = locked();
+    roll_back(&mut bench, worker);
+    let round = start(&mut bench, worker, LockTask::Round(0));
+    lock_point(&mut bench, worker, 1);
+    report_header(&mut bench, round, Time(START + 30 * DAY));
+    assert_eq!(promise(&bench, 1), Some(NEXT_YEAR));
+}

@@ -33,6 +33,19 @@ fn has_key_job(state: &State, done: &Completed<'_>) -> bool {
         .any(|job| job.spec.vault == done.vault && matches!(job.spec.work, Work::Keys(_)))
 }
 
+/// Whether a job that locks a point in this store has ended during this attempt.
+fn has_locked_point(state: &State, done: &Completed<'_>, store: u16) -> bool {
+    let mut jobs = state
+        .ended_since(done.started)
+        .filter_map(|(_, job)| state.jobs.get(&job));
+    jobs.any(|job| match &job.spec.work {
+        Work::Locks(work) => {
+            job.spec.vault == done.vault && work.store == store && matches!(work.task, LockTask::Lock(..))
+        }
+        _ => false,
+    })
+}
+
 impl JobKind for LocksJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
@@ -159,6 +172,7 @@ impl JobKind for LocksJob {
         };
         let url = state.store_url(done.vault, self.store)?.to_owned();
         if let LockTask::Lock(point, until) = self.task {
+            state.disown_doubted_locks(done.vault, self.store, until);
             state.note_header_lock(done.vault, &url, until);
             state.lock_point(point, url, until);
             state.publish_protections(done.vault);
@@ -170,9 +184,13 @@ impl JobKind for LocksJob {
                 || result.foreign == 1 && result.first_foreign.starts_with("keys/") && has_key_job(state, done);
             let pending = state.pending_lock(done.vault, &url);
             let has_doubts = state.has_damage_tables() && state.doubts_point_locks(done.vault);
+            let has_raced = state.has_damage_tables() && has_locked_point(state, done, self.store);
             state.change_locks(done.vault, url, |row| {
                 let before = std::mem::replace(&mut row.last, result.clone());
-                // The job may have read the header before a rollback.
+                // The job may have read the header before a point lock, or before a rollback.
+                if has_raced {
+                    row.last.header_until = row.last.header_until.max(before.header_until);
+                }
                 if has_doubts && done.session.0 < row.since.0 {
                     row.last.header_until = row.last.header_until.min(before.header_until);
                 }
