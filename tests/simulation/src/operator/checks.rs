@@ -23,8 +23,13 @@ impl Operator<'_> {
             return Ok(false);
         };
         self.oracle.note_listing(&listed.points);
+        let is_undone = std::mem::take(&mut self.has_just_recovered);
         for (item, target) in moved {
-            self.oracle.note_move(item, target)?;
+            let copied = self.oracle.note_move(item, target);
+            // A recovery undoes the moves that followed the cluster backup. It copies nothing, and held points stay where they are.
+            if !is_undone {
+                copied?;
+            }
         }
         self.oracle.check_points().inspect_err(|_| self.print_points())?;
         if let Err(dropped) = self.oracle.check_listing()

@@ -47,6 +47,8 @@ pub(crate) struct Operator<'a> {
     has_store_troubles: bool,
     /// A new cluster has claimed a store that had lost manifests. Only the resync of a replica can bring those points back.
     awaits_resync: bool,
+    /// The cluster was restored from its backup since the last check.
+    has_just_recovered: bool,
     /// No job ran at the last look, and nothing has happened since.
     is_idle: bool,
     /// No fault and no jump of the clocks has disturbed a job since this time.
@@ -89,6 +91,7 @@ pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) ->
         has_host_faults: false,
         has_store_troubles: false,
         awaits_resync: false,
+        has_just_recovered: false,
         is_idle: true,
         calm_since_ms: 0,
         cluster_backup: None,

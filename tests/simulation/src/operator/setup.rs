@@ -174,6 +174,7 @@ impl Operator<'_> {
             Some(backup) => {
                 trace::command("cluster restore cluster.backup --cluster-key cluster.key --address c1:7420 --yes");
                 self.cluster = self.cluster.recover(&mut self.world, folder, &backup);
+                self.has_just_recovered = true;
                 self.world.run_for(30_000);
                 self.confirm_clock();
             }

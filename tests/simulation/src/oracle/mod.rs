@@ -213,21 +213,23 @@ impl Oracle {
                 self.note_removal(*copy);
             }
         }
+        let mut left_out = None;
         for id in originals {
             let original = &self.points[&id];
             let is_copy = |copy: &&PointId| self.points[copy].is_listed && self.points[copy].time == original.time;
             match copies.iter().rfind(is_copy) {
                 Some(copy) if self.held.contains(&id) => _ = self.held.insert(*copy),
-                None if self.held.contains(&id) && !original.is_excused() => {
-                    return Err(Promise::KeptPointIsListed.broken(format!("the move has left out point {id}")));
-                }
+                None if self.held.contains(&id) && !original.is_excused() => left_out = Some(id),
                 _ => {}
             }
             if !self.held.contains(&id) {
                 self.note_removal(id);
             }
         }
-        Ok(())
+        match left_out {
+            Some(id) => Err(Promise::KeptPointIsListed.broken(format!("the move has left out point {id}"))),
+            None => Ok(()),
+        }
     }
 
     /// The points that the story itself has a right to: those under a hold, and each item's newest ones.
