@@ -534,7 +534,7 @@ impl State {
             store.last = None;
         });
         self.stop_turning(id, number);
-        if self.has_damage_tables() {
+        if self.has_damage_tables() && holds(Rule::LockResync) {
             self.doubt_locks(id, number);
         }
         // If the store was rolled back, deleted manifests have reappeared.
