@@ -116,10 +116,11 @@ impl RawFile {
         else {
             return false;
         };
-        if !is_aligned(offset, buffer) {
+        // A fast disk may fill a piece during a non-blocking read, and that piece stays cached. So long reads are worth a copy.
+        if !is_aligned(offset, buffer) && buffer.len() <= PIECE {
             return false;
         }
-        let is_read = direct.read_exact_at(buffer, offset).is_ok();
+        let is_read = read_direct(direct, offset, buffer).is_ok();
         if !is_read {
             // If the disk is faulty, the buffered read that follows reports the error.
             self.reads_directly.store(false, Ordering::Relaxed);
