@@ -185,6 +185,7 @@ impl Operator<'_> {
     /// Runs the world until no job runs, and has the oracle check the result.
     fn settle(&mut self) -> Result<(), Failure> {
         let (end_ms, mut idle_polls) = (now_ms() + SETTLE_MS_MAX, 0);
+        let mut has_queued_jobs = false;
         while idle_polls < IDLE_POLLS && now_ms() < end_ms {
             self.world.run_for(POLL_MS);
             let Ok(jobs) = ask!(
@@ -198,16 +199,34 @@ impl Operator<'_> {
                 break;
             };
             idle_polls = if jobs.running == 0 { idle_polls + 1 } else { 0 };
+            has_queued_jobs = jobs.queued > 0;
         }
         self.is_idle = idle_polls == IDLE_POLLS;
         self.awaits_resync &= !self.is_idle || self.has_faults();
         self.check()?;
         if self.is_idle && !self.has_faults() {
             self.oracle.racing_since_ms = None;
-            self.oracle.note_calm(self.calm_since_ms);
+            // A job reports only the frame that it has read. The verify that follows finds the other frames of that sector.
+            if !(has_queued_jobs && self.oracle.has_newly_met_damage(self.calm_since_ms) && self.has_delayed_verify()) {
+                self.oracle.note_calm(self.calm_since_ms);
+            }
             self.check_items_with_known_damage()?;
         }
         Ok(())
+    }
+
+    /// Whether a verify waits for its next attempt.
+    fn has_delayed_verify(&mut self) -> bool {
+        let queued = ask!(
+            self,
+            list_jobs,
+            ListJobsRequest {
+                page_size: 100,
+                state: JobState::Queued.word().into()
+            }
+        );
+        let is_delayed = |job: &v1::Job| job.kind == JobKind::Verify.word() && !job.attempts.is_empty();
+        queued.is_ok_and(|queued| queued.jobs.iter().any(is_delayed))
     }
 
     fn vault(&mut self) -> Option<v1::Vault> {

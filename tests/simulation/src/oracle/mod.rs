@@ -453,6 +453,14 @@ impl Oracle {
         self.note_known(|damage| damage.met_ms.is_some_and(|met_ms| met_ms >= since_ms));
     }
 
+    /// Whether [`Self::note_calm`] would count further damage as known.
+    pub(crate) fn has_newly_met_damage(&self, since_ms: u64) -> bool {
+        let is_new =
+            |damage: &Damage| damage.known_ms.is_none() && damage.met_ms.is_some_and(|met_ms| met_ms >= since_ms);
+        let mut stores = self.vaults[MAIN].urls.iter().map(|url| self.contents(url));
+        stores.any(|store| store.damage.values().any(is_new))
+    }
+
     /// Nothing names a point that is newer than a store's catalogue. So a new cluster cannot miss it if that store denies it.
     pub(crate) fn excuse_uncatalogued(&mut self, url: &str) {
         let named_until_ms = self
