@@ -12,6 +12,7 @@ use tresor_storage::backend::Backend;
 use tresor_storage::copy::{CopyOutcome, MissingObjects, NeededPacks, Sources, compare, mend_object};
 use tresor_storage::ids::{PackId, Writer};
 use tresor_storage::index::rebuild::PackList;
+use tresor_storage::manifest::Manifest;
 use tresor_storage::sweep::{Moved, PackStatus, read_moved};
 use tresor_storage::vault::claim::check_standing;
 use tresor_storage::vault::{Vault, names};
@@ -34,6 +35,8 @@ use crate::sweep::{ManifestProbe, read_found};
 
 /// Maximum rounds of verify and repair.
 const ROUNDS: usize = 3;
+/// How often a point is read before it counts as incomplete in this store.
+const TRIES_PER_POINT: usize = 3;
 /// Manifests uploaded between two checks of the claim.
 const POINTS_A_STEP: usize = 1000;
 /// Points adopted per call: a few hundred kilobytes in one log entry.
@@ -325,20 +328,15 @@ impl Copier<'_> {
             if !counts || manifest.writer.cluster == self.engine.claim.cluster && !only_here.contains(ids) {
                 continue;
             }
-            let packs = match needed.by(&manifest).await {
-                Ok(packs) => Some(packs),
-                // The point is incomplete in this store.
-                Err(error) if error.is_lost() => None,
-                Err(error) => return Err(error.into()),
-            };
-            let mut is_whole = packs.is_some();
-            // ◆ This store's listing may have omitted a pack that the main store lacks. So the main store is asked for each one.
-            for pack in packs.into_iter().flatten() {
-                let copied = ours.pack(target, pack).await?;
-                if matches!(copied, CopyOutcome::Put(_)) || lacks.packs.length(pack).is_some() {
-                    writers.insert(pack.writer);
+            let mut is_whole = false;
+            // ◆ One wrong answer of this store must not publish the point as a damaged one.
+            for _ in 0..TRIES_PER_POINT {
+                is_whole = give_back_packs(&manifest, &mut needed, (&ours, target), lacks, &mut writers).await?;
+                if is_whole {
+                    break;
                 }
-                is_whole &= matches!(copied, CopyOutcome::Put(_) | CopyOutcome::There);
+                // Reset the cache, because the next try and other points may need the same packs.
+                needed = self.needed(&self.there);
             }
             let is_unknown = !logged.points.contains_key(point);
             if is_whole || is_unknown {
@@ -346,10 +344,6 @@ impl Copier<'_> {
                 ours.object(target, &name, None).await?;
                 unknown.extend(is_unknown.then_some(name));
                 incomplete.extend((!is_whole).then_some(*point));
-            }
-            if !is_whole {
-                // Reset the cache, because other points may need the same packs.
-                needed = self.needed(&self.there);
             }
         }
         for segment in lacks
@@ -604,4 +598,29 @@ impl Copier<'_> {
         }
         Ok(false)
     }
+}
+
+/// Copies a point's packs to the main store, and adds the writers of those that it lacked. Returns whether it has all of them now.
+async fn give_back_packs(
+    manifest: &Manifest,
+    needed: &mut NeededPacks,
+    (ours, main): (&Sources<'_>, &dyn Backend),
+    lacks: &MissingObjects,
+    writers: &mut BTreeSet<Writer>,
+) -> Result<bool, WorkerError> {
+    let packs = match needed.by(manifest).await {
+        Ok(packs) => packs,
+        Err(error) if error.is_lost() => return Ok(false),
+        Err(error) => return Err(error.into()),
+    };
+    let mut is_whole = true;
+    // ◆ The replica's listing may have omitted a pack that the main store lacks. So the main store is asked for each one.
+    for pack in packs {
+        let copied = ours.pack(main, pack).await?;
+        if matches!(copied, CopyOutcome::Put(_)) || lacks.packs.length(pack).is_some() {
+            writers.insert(pack.writer);
+        }
+        is_whole &= matches!(copied, CopyOutcome::Put(_) | CopyOutcome::There);
+    }
+    Ok(is_whole)
 }
