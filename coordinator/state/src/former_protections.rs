@@ -117,7 +117,8 @@ impl State {
         }
     }
 
-    /// Each attempt of a takeover writes the next claim. A failed one withdraws it, but a lost one leaves it behind.
+    /// Each attempt of a takeover writes the next claim.
+    /// A worker withdraws it before it reports a failure, but a silent one leaves it behind.
     pub(crate) fn note_abandoned_claim(&mut self, vault: VaultId) {
         self.former_vaults
             .change(&vault, |Tagged(row)| row.claim = row.claim.saturating_add(1));

@@ -196,6 +196,9 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let (_, attempt) = self.attempt(id, epoch)?;
         Self::check_speaker(actor, attempt)?;
+        if let Some(job) = self.jobs.get(&id).filter(|job| job.spec.work == Work::Claim) {
+            self.note_abandoned_claim(job.spec.vault);
+        }
         let failure = Failure {
             kind: failure::Kind::Lost,
             message: String::from("the worker was not heard of in time"),
@@ -243,7 +246,7 @@ impl State {
         if let (Work::Store(StoreJob { store, task }), Some(failure)) = (&work, failure) {
             self.note_store_failed((vault, *store, *task), id, failure);
         }
-        if work == Work::Claim && failure.is_none_or(|failure| failure.kind == failure::Kind::Lost) {
+        if work == Work::Claim && failure.is_none() {
             self.note_abandoned_claim(vault);
         }
         let failed = failure.cloned();

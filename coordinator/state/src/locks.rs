@@ -302,12 +302,35 @@ impl State {
     ///
     /// A store that needs a resync may have been rolled back, too.
     pub(super) fn doubt_locks(&mut self, vault: VaultId, store: u16) {
-        self.demand_whole_round(vault, store);
+        let since = (self.clock.applied, self.clock.now);
         let known = self.locks_of(vault).find(|(number, ..)| *number == store);
-        if let Some(url) = known.map(|(_, url, _)| url.to_owned()) {
-            self.change_locks(vault, url, |row| row.last.header_until = Time::default());
-            self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        let Some(url) = known.map(|(_, url, _)| url.to_owned()) else {
+            return;
+        };
+        self.change_locks(vault, url, |row| {
+            row.last.header_until = Time::default();
+            // Point locks outlast their store's policy.
+            if row.policy.is_some() || row.since.0 != 0 {
+                row.restart(since);
+            }
+        });
+        self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        // A running attempt may still lock the header, and then fail.
+        if let Some(until) = self.longest_running_lock(vault, store) {
+            self.disown_doubted_locks(vault, store, until);
         }
+    }
+
+    fn longest_running_lock(&self, vault: VaultId, store: u16) -> Option<Time> {
+        let sessions = self.sessions.values().filter(|session| session.vault == vault);
+        let dates = sessions.filter_map(|session| match self.jobs.get(&session.job)?.spec.work {
+            Work::Locks(LocksJob {
+                store: locked,
+                task: LockTask::Lock(_, until),
+            }) if locked == store => Some(until),
+            _ => None,
+        });
+        dates.max()
     }
 
     /// Notes that a job has locked the vault's header along with a point.
@@ -339,8 +362,21 @@ impl State {
                     let known = locks.entry(String::new()).or_default();
                     *known = until.max(*known);
                 });
+                if self.has_damage_tables() {
+                    self.publish_protections(vault);
+                }
             }
         }
+    }
+
+    /// ◆ A lock without a store is one that the owner has disowned. The catalogue names the stores that still have it.
+    pub(super) fn inherit_point_lock(&mut self, vault: VaultId, point: PointId, url: &str, until: Time) {
+        self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        if url.is_empty() && self.has_damage_tables() {
+            self.point_locks
+                .change(&point, |locks| locks.retain(|_, known| *known > until));
+        }
+        self.lock_point(point, url.to_owned(), until);
     }
 
     /// Notes that a store leaves its vault. If it was the only locked one, its lock stays pending until a user decides.
@@ -415,6 +451,14 @@ impl State {
                 .filter(|_| store.is_none())
                 .for_each(|row| row.restart(since));
         });
+        if store.is_none() && self.has_damage_tables() && self.locks.contains(&vault) {
+            // ◆ The stores may be rolled back or seeded anew before a failback.
+            self.locks.change(&vault, |rows| {
+                rows.values_mut()
+                    .for_each(|row| row.last.header_until = Time::default());
+            });
+            self.change_protections(vault, |row| row.has_inherited_point_locks = true);
+        }
     }
 
     pub(super) fn set_lock(

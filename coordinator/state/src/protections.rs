@@ -268,10 +268,7 @@ impl State {
                 Carried::CopyItem(item, link) => self.set_copy_link(*item, Some(*link)),
                 Carried::StorageClass(url, class) => self.inherit_storage_class(vault, url, *class),
                 Carried::SuspectMark(item, signal) => _ = self.signals.insert(*item, Signal::clone(signal)),
-                Carried::PointLock(point, url, until) => {
-                    self.change_protections(vault, |row| row.has_inherited_point_locks = true);
-                    self.lock_point(*point, url.clone(), *until);
-                }
+                Carried::PointLock(point, url, until) => self.inherit_point_lock(vault, *point, url, *until),
                 Carried::KeepUntil(point, until) => self.change_point(*point, |row| row.keep_until = Some(*until)),
             }
         }

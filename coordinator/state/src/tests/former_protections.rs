@@ -128,11 +128,27 @@ fn a_persons_hold_outlasts_an_automatic_one_and_the_catalogues_reason_counts() {
 fn a_failed_takeover_loses_no_former_protection() {
     let (mut bench, worker) = protected(DAMAGE_FORM);
     let leased = remove_and_adopt(&mut bench, worker);
-    bench.fails(leased, failure::Kind::Lost);
+    let expiry = Command::ExpireLease {
+        job: leased.job,
+        epoch: leased.epoch,
+        retry_at: None,
+    };
+    bench.by(Actor::Cluster, expiry);
     // The lost attempt has left claim 2 behind.
     let leased = remove_and_adopt(&mut bench, worker);
     bench.completes(leased, Outcome::Claimed(claim(3)));
     assert_eq!(has_protections(&bench), [true; 3]);
+}
+
+#[test]
+fn a_withdrawn_claim_does_not_hide_another_owner() {
+    let (mut bench, worker) = protected(DAMAGE_FORM);
+    let leased = remove_and_adopt(&mut bench, worker);
+    // A stopping worker reports this after it has withdrawn its claim. So claim 2 is another cluster's.
+    bench.fails(leased, failure::Kind::Lost);
+    let leased = remove_and_adopt(&mut bench, worker);
+    bench.completes(leased, Outcome::Claimed(claim(3)));
+    assert_eq!(has_protections(&bench), [true, true, false]);
 }
 
 #[test]

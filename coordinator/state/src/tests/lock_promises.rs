@@ -7,6 +7,7 @@ use super::*;
 use crate::conditions::StoreFinding;
 use crate::damage::DAMAGE_FORM;
 use crate::locks::{Extension, LockResult, LockTask, StoreLocks};
+use crate::protections::Carried;
 use crate::work::LocksJob;
 
 const NEXT_YEAR: Time = Time(START + 365 * DAY);
@@ -132,4 +133,64 @@ fn a_round_that_has_read_the_header_before_a_point_lock_does_not_withdraw_it() {
     lock_point(&mut bench, worker, 1);
     report_header(&mut bench, round, Time(START + 30 * DAY));
     assert_eq!(promise(&bench, 1), Some(NEXT_YEAR));
+}
+
+#[test]
+fn a_lock_that_runs_during_a_rollback_confirms_nothing_and_is_repeated() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    let leased = start(&mut bench, worker, LockTask::Lock(point_id(2), NEXT_YEAR));
+    roll_back(&mut bench, worker);
+    report_header(&mut bench, leased, NEXT_YEAR);
+    let round = start(&mut bench, worker, LockTask::Round(0));
+    report_header(&mut bench, round, NEXT_YEAR);
+    assert_eq!([1, 2].map(|number| promise(&bench, number)), [None; 2]);
+    let again = bench.lease(leased.job, worker);
+    report_header(&mut bench, again, NEXT_YEAR);
+    assert_eq!(promise(&bench, 2), Some(NEXT_YEAR));
+}
+
+#[test]
+fn a_failed_lock_does_not_hide_that_a_round_has_found_a_shorter_one() {
+    let (mut bench, worker) = locked();
+    roll_back(&mut bench, worker);
+    lock_point(&mut bench, worker, 1);
+    bench.pass(HOUR);
+    let round = start(&mut bench, worker, LockTask::Round(0));
+    let failing = start(&mut bench, worker, LockTask::Lock(point_id(2), NEXT_YEAR));
+    bench.fails(failing, failure::Kind::Retry);
+    report_header(&mut bench, round, Time(START + 30 * DAY));
+    assert_eq!(promise(&bench, 1), None);
+}
+
+#[test]
+fn a_round_from_before_a_rollback_confirms_no_point_lock_that_has_outlasted_the_policy() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    bench.state.set_lock(VAULT, 0, None).unwrap();
+    let earlier = start(&mut bench, worker, LockTask::Round(0));
+    roll_back(&mut bench, worker);
+    report_header(&mut bench, earlier, NEXT_YEAR);
+    assert_eq!(promise(&bench, 1), None);
+}
+
+#[test]
+fn a_site_that_has_been_the_standby_doubts_its_own_point_locks() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    bench.state.forget_writer_rows(VAULT);
+    assert_eq!(promise(&bench, 1), None);
+    let round = start(&mut bench, worker, LockTask::Round(0));
+    report_header(&mut bench, round, NEXT_YEAR);
+    assert_eq!(promise(&bench, 1), Some(NEXT_YEAR));
+}
+
+#[test]
+fn a_lock_that_the_owner_has_disowned_loses_its_promise_with_the_catalogue() {
+    let (mut bench, worker) = locked();
+    lock_point(&mut bench, worker, 1);
+    let disowned = Carried::PointLock(point_id(1), String::new(), NEXT_YEAR);
+    bench.state.inherit(VAULT, &[disowned]).unwrap();
+    assert_ne!(promise(&bench, 1), Some(NEXT_YEAR));
+    assert!(bench.state.check_not_locked(point_id(1)).is_err());
 }

@@ -16,6 +16,7 @@ use crate::State;
 use crate::audit::{point_name, store_name};
 use crate::command::Outcome;
 use crate::locks::{Extension, LOCKS_FORM, LockTask};
+use crate::rows::JobState;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LocksJob {
@@ -33,11 +34,12 @@ fn has_key_job(state: &State, done: &Completed<'_>) -> bool {
         .any(|job| job.spec.vault == done.vault && matches!(job.spec.work, Work::Keys(_)))
 }
 
-/// Whether a job that locks a point in this store has ended during this attempt.
+/// Whether a job has locked a point in this store during this attempt.
 fn has_locked_point(state: &State, done: &Completed<'_>, store: u16) -> bool {
     let mut jobs = state
         .ended_since(done.started)
-        .filter_map(|(_, job)| state.jobs.get(&job));
+        .filter_map(|(_, job)| state.jobs.get(&job))
+        .filter(|job| matches!(job.state, JobState::Done { .. }));
     jobs.any(|job| match &job.spec.work {
         Work::Locks(work) => {
             job.spec.vault == done.vault && work.store == store && matches!(work.task, LockTask::Lock(..))
@@ -171,7 +173,14 @@ impl JobKind for LocksJob {
             return Err(Completed::mismatch());
         };
         let url = state.store_url(done.vault, self.store)?.to_owned();
+        let has_doubts = state.has_damage_tables() && state.doubts_point_locks(done.vault);
+        let row = state.store_locks(done.vault, self.store);
+        let precedes_doubt = has_doubts && row.is_some_and(|row| done.session.0 < row.since.0);
         if let LockTask::Lock(point, until) = self.task {
+            // ◆ A rollback may have taken the locks that this attempt has set.
+            if precedes_doubt {
+                return Ok(AttemptEnding::Again(*counts));
+            }
             state.disown_doubted_locks(done.vault, self.store, until);
             state.note_header_lock(done.vault, &url, until);
             state.lock_point(point, url, until);
@@ -183,7 +192,6 @@ impl JobKind for LocksJob {
                 || state.precedes_eviction(done.vault, done.session)
                 || result.foreign == 1 && result.first_foreign.starts_with("keys/") && has_key_job(state, done);
             let pending = state.pending_lock(done.vault, &url);
-            let has_doubts = state.has_damage_tables() && state.doubts_point_locks(done.vault);
             let has_raced = state.has_damage_tables() && has_locked_point(state, done, self.store);
             state.change_locks(done.vault, url, |row| {
                 let before = std::mem::replace(&mut row.last, result.clone());
@@ -191,7 +199,7 @@ impl JobKind for LocksJob {
                 if has_raced {
                     row.last.header_until = row.last.header_until.max(before.header_until);
                 }
-                if has_doubts && done.session.0 < row.since.0 {
+                if precedes_doubt {
                     row.last.header_until = row.last.header_until.min(before.header_until);
                 }
                 if is_overtaken || result.foreign == 0 && (is_behind || !result.is_keyed) {
