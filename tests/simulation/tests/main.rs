@@ -41,6 +41,9 @@ mod real_system {
         40240, 41381, 50210, 61017, 62183, 63426, 64099, 65041, 65063, 65067, 66133, 66962, 67601,
     ];
 
+    /// The same for the seeds of `make soak`.
+    const MENDED_AFTER_SOAK: [u64; 1] = [53_016_434_366_000_004];
+
     #[derive(Clone, Copy)]
     enum Build {
         /// The gate's own.
@@ -171,7 +174,7 @@ mod real_system {
     #[test]
     #[ignore = "long tier"]
     fn long_stories_that_have_found_faults_pass() {
-        for seed in MENDED {
+        for seed in MENDED.into_iter().chain(MENDED_AFTER_SOAK) {
             Build::Optimised.assert_passes(&seed.to_string());
         }
     }

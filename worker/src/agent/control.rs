@@ -92,9 +92,11 @@ impl LeaseControl {
         let lists = self.lists.check(&self.vault, self.claim.cluster, session);
         let lost = async { Ok(self.lost_witness().await) };
         let ((), (), (), lost) = try_join4(catalogues, lists, self.check_claim(), lost).await?;
-        self.check_stores().await?;
+        let lost_pack = self.check_stores().await?;
         Box::pin(self.leave_stores_without_keys()).await?;
-        if let Some(object) = lost {
+        // The pack stays lost until the store gets a newer one, so it is reported once.
+        let lost_pack = lost_pack.filter(|_| holds(Rule::Witness) && !self.distrusts_index.load(Ordering::Relaxed));
+        if let Some(object) = lost.or(lost_pack.map(names::pack)) {
             self.distrusts_index.store(true, Ordering::Relaxed);
             // ◆ This attempt's point will be the next witness, so the log must know first.
             let told = self.reports.send(&self.reports.url, Finding::RolledBack(object)).await;
@@ -144,10 +146,13 @@ impl LeaseControl {
 
     /// ◆ Checks that each store still has its newest known pack. A store that was rolled back lacks more than that pack, so nothing in it counts
     /// as complete. The next attempt then writes to the other stores.
-    async fn check_stores(&self) -> Result<(), ControlError> {
+    ///
+    /// ◆ If no other store is in sync, the attempt goes on, and this returns the lost pack. The index then names other lost packs, too.
+    async fn check_stores(&self) -> Result<Option<PackId>, ControlError> {
         let Some(copies) = self.vault.copies().filter(|_| holds(Rule::Newest)) else {
-            return Ok(());
+            return Ok(None);
         };
+        let mut lost = None;
         for (store, pack) in set_back(copies, &self.newest).await {
             let Some(member) = copies.member(store) else { continue };
             let there = self.vault.in_store(Arc::clone(&member.backend));
@@ -165,11 +170,14 @@ impl LeaseControl {
             match told.await.result {
                 Ok(()) => return Err(error),
                 // No other store is in sync, so this one is the best available.
-                Err(CallError::Refused { why, .. }) => tracing::error!(%error, why, "going on with this store"),
+                Err(CallError::Refused { why, .. }) => {
+                    tracing::error!(%error, why, "going on with this store");
+                    lost = Some(pack);
+                }
                 Err(error) => return Err(ControlError::Unanswered(error.to_string())),
             }
         }
-        Ok(())
+        Ok(lost)
     }
 
     /// ◆ After a change of keys that has missed a store, that store could not open what this attempt encrypts. A copy job brings keys and data.

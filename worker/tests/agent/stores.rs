@@ -115,6 +115,25 @@ async fn a_store_that_was_set_back_is_found_before_anything_relies_on_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_that_goes_on_with_a_rolled_back_store_reuses_no_lost_pack() {
+    let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
+    cluster.with_copy("second", false).await;
+    let disk = cluster.disk("web.img", 1, SIZE);
+    cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
+    let packs = cluster.names("packs");
+    let last = packs[0].strip_prefix(&format!("{}/", cluster.path("store").display()));
+    let last = tresor_storage::vault::names::parse_pack(last.unwrap());
+    cluster.fake.change_store(0, |store| store.last = last);
+    packs.iter().for_each(|pack| std::fs::remove_file(pack).unwrap());
+
+    // No other store is in sync.
+    cluster.fake.trouble("doubt_store", Trouble::Refused);
+    let point = cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
+    cluster.check(point, &noise(1, SIZE)).await;
+    worker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_one_store_is_mended_from_the_other() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);

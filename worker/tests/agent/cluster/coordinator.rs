@@ -52,6 +52,8 @@ pub(crate) enum Trouble {
     Lost,
     /// It is done, and its answer is lost.
     AnswerLost,
+    /// The cluster refuses it.
+    Refused,
 }
 
 /// A job as the log has it.
@@ -499,6 +501,11 @@ impl Fake {
         match at.and_then(|at| state.troubles.remove(at)) {
             Some((_, Trouble::Lost)) => Err(unanswered()),
             Some((_, Trouble::AnswerLost)) => Ok(false),
+            Some((_, Trouble::Refused)) => Err(CallError::Refused {
+                kind: Kind::Invalid,
+                why: format!("the test refuses {call}"),
+                hint: String::new(),
+            }),
             None => Ok(true),
         }
     }
