@@ -442,6 +442,11 @@ impl Host {
         other.there().insert(name.to_owned(), moved);
     }
 
+    /// Gives a machine this `<metadata>`, as its manager would.
+    pub async fn set_metadata(&self, name: &str, metadata: Element) {
+        self.by_name(name).await.metadata = Some(metadata);
+    }
+
     /// Powers a machine off in order, which writes its bitmaps.
     pub async fn power_off(&self, name: &str) {
         self.by_name(name).await.power_off().await;

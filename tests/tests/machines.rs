@@ -9,6 +9,7 @@ mod at_once;
 mod excluded;
 mod harm;
 mod hooks;
+mod managed;
 mod moves;
 mod records;
 mod rounds;

@@ -54,6 +54,8 @@ pub mod level;
 pub mod lineage;
 pub mod lock;
 pub mod login_throttle;
+#[doc(hidden)]
+pub mod manager;
 pub mod pauses;
 pub mod provider;
 #[doc(hidden)]

@@ -163,6 +163,9 @@ fn row(machine: &v1::Machine, ask: &RequestContext) -> Row {
     if !machine.worker.is_empty() {
         about = format!("on {}, {about}", machine.worker);
     }
+    if let Some(managed) = tresor_vocabulary::manager::describe(&machine.metadata) {
+        about = format!("{managed}, {about}");
+    }
     if !machine.restored_from.is_empty() {
         about = format!("{about}, restored from {}", machine.restored_from);
     }

@@ -11,6 +11,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListMachinesRequest};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::manager;
 use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::values::{MachineStanding, WorkerFaultKind};
 use tresor_worker::live::hypervisor::Hypervisor as _;
@@ -221,7 +222,10 @@ fn table(machines: &[MachineOutput]) -> String {
             None => machine.standing.clone(),
         };
         table.row([
-            machine.machine.clone(),
+            match manager::describe(&machine.metadata) {
+                Some(managed) => format!("{} ({})", machine.machine, human::plain(&managed)),
+                None => machine.machine.clone(),
+            },
             machine.provider.clone().or(machine.worker.clone()).unwrap_or_default(),
             machine.state.clone().unwrap_or_default(),
             human::count(machine.disks.into()),

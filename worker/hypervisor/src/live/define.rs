@@ -26,6 +26,7 @@ use super::encryption::NewSecrets;
 use super::excluded::{self, ExcludedDisk};
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::instant_restore::InstantRestore;
+use super::manager::{self, Manager};
 use super::secrets::VmSecrets;
 use super::xml::{Element, Node};
 use super::{LiveError, MachineConfig};
@@ -115,7 +116,9 @@ pub async fn look_keeping(
 ) -> Result<Vec<String>, WorkerError> {
     let (before, domain, mut notes) = definition(reader, point).await?;
     let machine = identity(&domain, target, MachineId::random());
-    if check_room(config, machine, &target.name, replaces).await? {
+    let room = check_room(config, machine, &target.name, replaces).await?;
+    notes.extend(room.warnings);
+    if room.has_old_vm {
         notes.push(format!("VM {} gets the definition that the point has", target.name));
     }
     tpm_secret(
@@ -172,7 +175,9 @@ impl VmRestore {
             super::origin::mark(&mut before, point.item);
         }
         let machine = identity(&domain, target, fresh);
-        if check_room(&config, machine, &target.name, replaces).await? {
+        let room = check_room(&config, machine, &target.name, replaces).await?;
+        notes.extend(room.warnings);
+        if room.has_old_vm {
             notes.extend(
                 old_state(config.hypervisor.as_ref(), machine)
                     .await
@@ -295,6 +300,7 @@ impl VmRestore {
                 disk.set("type", "network");
             }
         }
+        manager::mark_unmanaged(&mut definition);
         if let Some(now) = now {
             now.stand(&mut definition);
         }
@@ -381,17 +387,30 @@ fn has_disk(devices: &[Element], name: &str) -> bool {
         .any(|device| device.name == "disk" && target(device) == name)
 }
 
-/// Refuses a name or UUID that another VM on this host has. The old VM may be replaced if it is off and has no saved memory.
-/// Returns whether the old VM exists.
-async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<bool, LiveError> {
+/// What a host that can take a restored VM has already.
+struct Room {
+    has_old_vm: bool,
+    warnings: Vec<String>,
+}
+
+/// Refuses a name or UUID that another VM on this host has, and a host whose manager tolerates no other VM.
+/// The old VM may be replaced if it is off, and has neither saved memory nor a manager.
+async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<Room, LiveError> {
     let hypervisor = config.hypervisor.as_ref();
-    let mut is_there = false;
+    let mut has_old_vm = false;
+    let mut managers: BTreeMap<&str, &Manager> = BTreeMap::new();
     for other in hypervisor.machines().await? {
-        let known = match hypervisor.domain(other).await {
-            Ok(definition) => Domain::of(&definition)?,
+        let definition = match hypervisor.domain(other).await {
+            Ok(definition) => definition,
             Err(HypervisorError::Gone { .. }) => continue,
             Err(error) => return Err(error.into()),
         };
+        let known = Domain::of(&definition)?;
+        match manager::of(&definition, &known) {
+            Some(manager) if other == machine => return Err(manager.refusal(&known)),
+            Some(manager) => _ = managers.insert(manager.name, manager),
+            None => {}
+        }
         if known.name != name && other != machine {
             continue;
         }
@@ -403,9 +422,11 @@ async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, repl
         if hypervisor.saved().await?.contains(&machine) {
             return Err(LiveError::Saved(known.name));
         }
-        is_there = true;
+        has_old_vm = true;
     }
-    Ok(is_there)
+    let warnings = managers.into_values().map(Manager::admit_other);
+    let warnings = warnings.collect::<Result<_, _>>()?;
+    Ok(Room { has_old_vm, warnings })
 }
 
 /// Warnings about the snapshots and checkpoints that libvirt keeps when a VM is redefined.

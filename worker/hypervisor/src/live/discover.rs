@@ -9,6 +9,7 @@ use tresor_proto::v1::vm_copy::Activity;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
+use tresor_vocabulary::manager::{MANAGER_KEY, NAME_KEY};
 use tresor_worker_lease::port::machine::DiscoveredVm;
 use tresor_worker_lease::port::{CallError, Coordinator, Life};
 
@@ -19,7 +20,7 @@ use super::hypervisor::{Hypervisor, HypervisorError, PauseReason, VmRunState};
 use super::plan::left_out;
 use super::secrets::VmSecrets;
 use super::xml::Element;
-use super::{Bitmaps, LiveError, bitmaps, janitor, name, origin, storage_id};
+use super::{Bitmaps, LiveError, bitmaps, janitor, manager, name, origin, storage_id};
 
 /// Minimum pause between scans.
 const EVERY: Duration = Duration::from_secs(30);
@@ -227,6 +228,11 @@ pub(super) async fn see(
         marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
     }
     let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
+    let mut metadata = metadata(&definition);
+    if let Some(manager) = manager::of(&definition, &domain) {
+        metadata.insert(MANAGER_KEY.to_owned(), manager.name.to_owned());
+        metadata.extend(manager.name_of(&definition).map(|name| (NAME_KEY.to_owned(), name)));
+    }
     let seen = DiscoveredVm {
         machine,
         copy: copy_in_state(hypervisor, &definition, &domain, &state).await?,
@@ -235,7 +241,7 @@ pub(super) async fn see(
         bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
         disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
         disk_names: super::excluded::names(&domain),
-        metadata: metadata(&definition),
+        metadata,
         marked_by: marks.map(|(item, _)| item).collect(),
         name: domain.name.clone(),
         missing_secret: None,

@@ -36,7 +36,7 @@ pub enum LiveError {
     /// The guard did not start, refused its orders, or exited.
     #[error("{0}")]
     Guard(String),
-    /// An error of a provider or an offer.
+    /// An error of a provider or an offer, or a refusal to disturb the manager of a VM or host.
     #[error("{message}")]
     Provider { kind: Kind, message: String, hint: String },
     /// The hook failed, and the item requires it.

@@ -24,6 +24,7 @@
 //! storage_id        proves that two hosts share a VM's disks
 //! io_threads        tries whether a QEMU survives the backup of a disk with an I/O thread
 //! origin            marks a restored VM with its source item
+//! manager           recognises the VMs of Nova and other platforms, which no restore may redefine
 //! bitmaps, traces   add and read bitmaps, and remove them
 //! job, off, source  back up a running VM or one that is off, and read a disk's export
 //! snapshot          the ports for disks that providers supply
@@ -65,6 +66,7 @@ pub mod job;
 pub mod leftovers;
 pub mod libvirt_xml;
 mod losses;
+mod manager;
 pub mod name;
 mod nodes;
 pub mod offline_backup;
