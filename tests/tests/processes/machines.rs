@@ -122,6 +122,11 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
     let own = host.virsh(&["domblklist", "web-2"]);
     assert!(own.contains("web-2/vda") && own.contains("web-2/vdb"), "{own}");
 
+    // The node of one command learns the VM's host only from its worker's first report.
+    host.virsh(&["destroy", "web"]);
+    host.json(RESTORING, &["restore", "web", "--in-place"]);
+    assert!(host.virsh(&["domblklist", "web"]).contains(&format!("{IMAGES}/web.")));
+
     let left = std::fs::read_dir(host.path(SCRATCH)).unwrap().count();
     assert_eq!(left, 0, "scratch files are left");
     let held = host.held.take();

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use tresor_proto::v1;
 use tresor_tests::random::{Random, Replay, seeds};
 use tresor_worker::live::hypervisor::{Hypervisor as _, VmAction};
+use tresor_worker::live::xml::Element;
 
 use super::protections::{change_keys, give_standby_its_slot};
 use super::site::{VM, why_halted};
@@ -21,6 +22,7 @@ enum Event {
     TwoPersonRule,
     DeletedVm,
     MissingBridge,
+    ManagedVm,
     /// The standby's store takes no more packs.
     FailingCopies,
 }
@@ -54,6 +56,10 @@ async fn cause(world: &World, event: Event) {
             a.host.manage(a.host.id(OTHER), VmAction::Undefine).await.unwrap();
         }
         Event::MissingBridge => b.host.lacks_bridge.store(true, Ordering::Relaxed),
+        Event::ManagedVm => {
+            let metadata = Element::parse("<metadata><kubevirt xmlns='http://kubevirt.io'/></metadata>");
+            a.host.set_metadata(OTHER, metadata.unwrap()).await;
+        }
         Event::FailingCopies => a.block(B, "put packs/", false),
     }
 }
@@ -95,6 +101,12 @@ async fn neither_a_full_quota_nor_a_new_key_nor_the_two_person_rule_halts_a_move
 async fn a_fault_since_the_last_report_halts_a_move_before_any_shutdown() {
     let why = moves_after(&[Event::MissingBridge]).await.unwrap_err();
     assert!(why.contains("site b reports: kvm: db: the host has no bridge"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_managed_vm_halts_a_move_before_any_shutdown() {
+    let why = moves_after(&[Event::ManagedVm]).await.unwrap_err();
+    assert!(why.contains("KubeVirt manages the VM"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::causes::chain;
 use tresor_worker_hypervisor::live::domain::is_same_disk;
 use tresor_worker_hypervisor::live::hypervisor::VmRunState;
+use tresor_worker_hypervisor::live::manager;
 use tresor_worker_hypervisor::live::offline_backup::check_disk;
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
 
@@ -29,6 +30,13 @@ impl SiteHost<'_> {
                 Err(_) if matches!(self.is_defined(vm).await, Ok(false)) => continue,
                 Err(error) => vec![error.0],
             };
+            // ◆ A release undefines the VM, but its manager defines it again. It would then run at both sites.
+            let definition = hypervisor.domain(vm.uuid).await.ok();
+            if let Some(manager) = definition.as_ref().and_then(manager::name) {
+                lines.push(format!(
+                    "{manager} manages the VM, and could start it again after its release"
+                ));
+            }
             if self.stays_paused(vm).await {
                 lines.push(String::from(
                     "the VM is paused, so its guest cannot shut down; resume it or stop it",

@@ -169,7 +169,7 @@ async fn provided_here(app: &App, node: Option<&Cluster>) -> Result<Vec<v1::Mach
 }
 
 /// Waits until the newly started standalone worker has reported the local VMs.
-async fn wait_for_own(app: &App, cluster: &Cluster) {
+pub(crate) async fn wait_for_own(app: &App, cluster: &Cluster) {
     let Some(hypervisor) = app
         .settings
         .machines

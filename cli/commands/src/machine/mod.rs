@@ -20,6 +20,7 @@ use tresor_worker::provider::session::Session;
 
 pub use clean::{after_unprotect, hook, run as clean};
 pub use discover::run as discover;
+pub(crate) use discover::wait_for_own;
 pub use rule::run as rule;
 
 /// Resolves a VM given as `NAME`, `HOST:NAME` or a UUID.

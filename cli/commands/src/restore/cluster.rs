@@ -20,6 +20,7 @@ use crate::disk_location::{HostScoped, parse_place};
 use crate::hosts::settle_path;
 use crate::job::{Finished, finish};
 use crate::limit::own_rule;
+use crate::machine::wait_for_own;
 use crate::output::some;
 use crate::point::named_point;
 
@@ -129,6 +130,10 @@ async fn request(
         )
     };
     let is_own = args.to.is_none() && (machine.is_none() || !cluster.is_of_home() && is_limited().await?);
+    if is_own && provider.is_empty() {
+        // The cluster finds a VM's host and name in the worker's report.
+        wait_for_own(app, cluster).await;
+    }
     let (host, path) = match (provider.is_empty(), &machine) {
         (true, _) if is_own => (of_machine.or(args.worker.clone()).unwrap_or_default(), String::new()),
         (true, _) => place(cluster, args, of_machine, folder).await?,

@@ -75,6 +75,11 @@ pub(super) fn of(definition: &Element, domain: &Domain) -> Option<&'static Manag
     named_in(definition).filter(|_| !is_restored(definition, domain))
 }
 
+/// The name of a domain's manager, if it has one.
+pub fn name(definition: &Element) -> Option<&'static str> {
+    Some(of(definition, &Domain::of(definition).ok()?)?.name)
+}
+
 /// Keeps a restored copy of a managed VM from passing for the manager's own.
 pub(super) fn mark_unmanaged(definition: &mut Element) {
     if named_in(definition).is_none() {

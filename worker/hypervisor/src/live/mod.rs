@@ -66,7 +66,8 @@ pub mod job;
 pub mod leftovers;
 pub mod libvirt_xml;
 mod losses;
-mod manager;
+#[doc(hidden)]
+pub mod manager;
 pub mod name;
 mod nodes;
 pub mod offline_backup;
