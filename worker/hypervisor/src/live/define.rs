@@ -408,6 +408,8 @@ async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, repl
         let known = Domain::of(&definition)?;
         match manager::of(&definition, &known) {
             Some(manager) if other == machine => return Err(manager.refusal(&known)),
+            // Another name would not help on a host that tolerates no other VM.
+            Some(manager) if known.name == name => _ = manager.admit_other()?,
             Some(manager) => _ = managers.insert(manager.name, manager),
             None => {}
         }

@@ -8,7 +8,7 @@ use std::path::Path;
 use tresor_vocabulary::failure::Kind;
 
 use super::attached::DEFINITION;
-use super::domain::Domain;
+use super::domain::{Domain, DomainDisk};
 use super::plan::left_out;
 use super::xml::{Element, Node};
 use super::{LiveError, origin};
@@ -110,12 +110,15 @@ fn is_restored(definition: &Element, domain: &Domain) -> bool {
         .child("metadata")
         .and_then(|all| all.child(UNMANAGED))
         .is_some();
-    // Earlier versions set no mark, but they saved each definition beside the disks.
-    let mut images = domain.disks.iter().filter(|disk| disk.is_file);
-    let is_beside_definition = |image: &str| Path::new(image).with_file_name(DEFINITION).exists();
-    is_marked
-        || origin::of(definition, domain).is_some()
-        || images.any(|disk| disk.image.as_deref().is_some_and(is_beside_definition))
+    is_marked || origin::of(definition, domain).is_some() || domain.disks.iter().any(is_restored_image)
+}
+
+/// Earlier versions set no mark. But they named each image after its disk, as no manager does, and saved the definition beside it.
+fn is_restored_image(disk: &DomainDisk) -> bool {
+    let image = disk.image.as_deref().filter(|_| disk.is_file).map(Path::new);
+    image.is_some_and(|image| {
+        image.file_stem().is_some_and(|stem| *stem == *disk.target) && image.with_file_name(DEFINITION).exists()
+    })
 }
 
 impl Manager {
@@ -254,6 +257,8 @@ mod tests {
         std::fs::write(folder.path().join(DEFINITION), "").unwrap();
         let of_earlier_version = definition(NOVA, folder.path().join("vda.qcow2").to_str().unwrap());
         assert_eq!([&marked, &clone, &of_earlier_version].map(manager), [None; 3]);
+        let beside_a_dump = definition(NOVA, folder.path().join("disk").to_str().unwrap());
+        assert!(manager(&beside_a_dump).is_some());
 
         let mut plain = definition("", "/vm/disk");
         mark_unmanaged(&mut plain);
