@@ -40,6 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryStep",
         "RecoveryCondition",
         "RecoveryRunMachine",
+        "DevicePlan",
         "RecoveryCommand",
         "FailoverPreview",
         "KeyAccess",

@@ -4,5 +4,7 @@
 
 /// The worker scrubs, reads a surviving copy before another one is given up, and deletes the spares of old keys.
 pub const INTEGRITY: u32 = 1;
+/// The worker rehearses starts, repeats a check only after a change, and rolls VMs back. The same version brought [`INTEGRITY`].
+pub const REHEARSALS: u32 = INTEGRITY;
 /// The level of this version.
 pub const CURRENT: u32 = INTEGRITY;

@@ -124,6 +124,8 @@ pub enum SiteOperation {
     },
     /// Asks the guests for their addresses, and waits for nothing.
     ReadAddresses,
+    /// Fails if an I/O error has paused a VM. Earlier versions take it for [`Self::ReadAddresses`].
+    CheckErrors,
     Hook {
         name: String,
         arguments: Vec<String>,
@@ -160,7 +162,8 @@ impl SiteOperation {
             SiteTask::Discard => Self::Discard { delete_images: force },
             SiteTask::Start => Self::Start { power_on: force },
             SiteTask::Restart => Self::Restart { power_on: force },
-            SiteTask::Check if force => Self::ReadAddresses,
+            SiteTask::Check if force && list.is_empty() => Self::ReadAddresses,
+            SiteTask::Check if force => Self::CheckErrors,
             SiteTask::Check => Self::Check { checks: list },
             SiteTask::Hook => Self::Hook {
                 name: arguments.first().cloned().unwrap_or_default(),
@@ -195,6 +198,7 @@ impl SiteOperation {
             Self::Restart { power_on } => (SiteTask::Restart, power_on, none),
             Self::Check { checks } => (SiteTask::Check, false, checks),
             Self::ReadAddresses => (SiteTask::Check, true, none),
+            Self::CheckErrors => (SiteTask::Check, true, vec![String::from("errors")]),
             Self::Hook {
                 name,
                 arguments,
@@ -217,7 +221,10 @@ impl SiteOperation {
 
     /// Whether a repeated step runs this again after its success, because the result may be out of date.
     pub fn is_repeated(&self) -> bool {
-        matches!(self, Self::Read | Self::Record | Self::ReadAddresses)
+        matches!(
+            self,
+            Self::Read | Self::Record | Self::ReadAddresses | Self::CheckErrors
+        )
     }
 }
 

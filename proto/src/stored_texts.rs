@@ -20,8 +20,12 @@ const SAVED_PREFIX: &str = "saved from a returning store";
 pub const VM_DOWN: &str = "serving, but the VM does not run";
 /// The suffix of a restore's format for `--decrypt`.
 pub const DECRYPT: &str = "+decrypt";
-/// The last suffix of a restore's format for `--allow-damage`.
+/// The next suffix of a restore's format, for `--allow-damage`.
 const ALLOW_DAMAGE: &str = "+damage";
+/// The last suffix, for `--allow-backing`.
+const ALLOW_BACKING: &str = "+backing";
+/// Marks a libvirt pool among the directories of a plan's storage mappings.
+const POOL: &str = "pool:";
 const EVICTED: &str = "the store was full, so chunks may stay in packs of other points: ";
 const LONG_RUN: &str = "In the long run";
 
@@ -151,6 +155,7 @@ pub struct RestoreFormat<'t> {
 
 impl<'t> RestoreFormat<'t> {
     pub fn of(text: &'t str) -> Self {
+        let text = text.strip_suffix(ALLOW_BACKING).unwrap_or(text);
         let rest = text.strip_suffix(ALLOW_DAMAGE);
         let text = rest.unwrap_or(text);
         let name = text.strip_suffix(DECRYPT);
@@ -167,6 +172,46 @@ impl fmt::Display for RestoreFormat<'_> {
         write!(f, "{}{}", self.name, if self.decrypts { DECRYPT } else { "" })?;
         f.write_str(if self.allows_damage { ALLOW_DAMAGE } else { "" })
     }
+}
+
+/// Adds `--allow-backing` to the text of a [`RestoreFormat`].
+pub fn with_backing(format: &str) -> String {
+    format!("{format}{ALLOW_BACKING}")
+}
+
+pub fn allows_backing(format: &str) -> bool {
+    format.ends_with(ALLOW_BACKING)
+}
+
+/// One side of a plan's storage mapping. A plan stores only the text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoragePlace<'t> {
+    Directory(&'t str),
+    /// The name of a libvirt pool.
+    Pool(&'t str),
+}
+
+impl<'t> StoragePlace<'t> {
+    pub fn of(text: &'t str) -> Self {
+        text.strip_prefix(POOL).map_or(Self::Directory(text), Self::Pool)
+    }
+
+    pub fn text(self) -> String {
+        match self {
+            Self::Directory(path) => path.to_owned(),
+            Self::Pool(name) => format!("{POOL}{name}"),
+        }
+    }
+}
+
+/// The name under which a plan stores a network with a port group. libvirt allows no slash in the name of a network.
+pub fn with_portgroup(network: &str, portgroup: &str) -> String {
+    format!("{network}/{portgroup}")
+}
+
+/// Splits that name. The port group is empty if it has none.
+pub fn network_and_portgroup(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((name, ""))
 }
 
 /// The owner and cause of the first secret that a point's notes list as missing.

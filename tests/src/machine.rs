@@ -147,6 +147,7 @@ impl Host {
                     image,
                     bytes: vec![0; *size],
                     guest: None,
+                    is_shared: false,
                 }
             };
             let mut machine = Machine {
@@ -231,6 +232,7 @@ impl Host {
                 bytes: vec![0; size(&image)],
                 image,
                 guest: None,
+                is_shared: false,
             }
         };
         let machine = Machine {
@@ -473,7 +475,22 @@ impl Host {
             image,
             bytes: vec![0; size],
             guest: None,
+            is_shared: false,
         });
+    }
+
+    /// Detaches a disk of a machine that is off. The later disks move up, and so get other targets.
+    pub async fn remove_disk(&self, name: &str, disk: usize) {
+        let mut machine = self.by_name(name).await;
+        machine.disks.remove(disk);
+        for (number, disk) in machine.disks.iter_mut().enumerate() {
+            disk.target = target(number);
+        }
+    }
+
+    /// Marks a disk as one that other VMs write to.
+    pub async fn share_disk(&self, name: &str, disk: usize) {
+        self.by_name(name).await.disks[disk].is_shared = true;
     }
 
     /// Gives a disk of a machine that is off another size. What is behind a smaller one is lost, and its bitmaps do not say so.

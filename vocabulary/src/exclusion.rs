@@ -52,6 +52,25 @@ impl DiskPattern {
         !name.is_empty() && fits(glob, name)
     }
 
+    /// Whether it names one serial number or one image, and no place that another disk can take.
+    pub fn names_one_disk(&self) -> bool {
+        matches!(self, Self::Serial(glob) | Self::Path(glob) if !glob.contains(['*', '?']))
+    }
+
+    /// Whether it also matches the disk at another site.
+    pub fn is_portable(&self) -> bool {
+        !matches!(self, Self::Path(_))
+    }
+
+    /// One sentence for each pattern that matches none of these disks.
+    pub fn unused(patterns: &[Self], disks: &[DiskNames]) -> Vec<String> {
+        patterns
+            .iter()
+            .filter(|pattern| !disks.iter().any(|disk| pattern.matches(disk)))
+            .map(|pattern| format!("the pattern {pattern} excludes no disk of the VM"))
+            .collect()
+    }
+
     /// Parses the patterns of a lease. ◆ One of a newer version excludes nothing.
     pub fn parse_known(texts: &[String]) -> Vec<Self> {
         texts.iter().filter_map(|text| text.parse().ok()).collect()
@@ -71,12 +90,7 @@ impl Exclusion {
         if !disks.is_empty() && targets.len() == disks.len() {
             return Err(AllExcluded);
         }
-        let unused = patterns
-            .iter()
-            .filter(|pattern| !disks.iter().any(|disk| pattern.matches(disk)));
-        let warnings = unused
-            .map(|pattern| format!("the pattern {pattern} excludes no disk of the VM"))
-            .collect();
+        let warnings = DiskPattern::unused(patterns, disks);
         Ok(Self { targets, warnings })
     }
 }

@@ -39,6 +39,8 @@ pub mod build_info;
 pub mod causes;
 pub mod consistency;
 pub mod counts;
+#[doc(hidden)]
+pub mod disk_record;
 pub mod durable;
 pub mod escaped;
 #[doc(hidden)]

@@ -187,6 +187,7 @@ fn a_restore_goes_to_a_host_and_a_verify_with_findings_is_damage() {
     let expected = StartRestoreRequest {
         decrypt: false,
         allow_damage: false,
+        allow_backing: false,
         provider: Default::default(),
         idempotency_key: request.idempotency_key.clone(),
         point: String::from("web@2026-03-10T23:59:59.999999999Z"),

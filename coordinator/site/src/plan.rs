@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tresor_proto::v1;
+use tresor_proto::{stored_texts, v1};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -83,9 +83,11 @@ impl Plan {
     pub fn mappings(&self, site: &str) -> v1::SiteWork {
         let here = self.side(site);
         let network = |network: &Network| {
+            let (name, portgroup) = stored_texts::network_and_portgroup(&network.name);
             Some(v1::HostNetwork {
                 kind: String::from(if network.is_bridge { "bridge" } else { "network" }),
-                name: network.name.clone(),
+                name: name.to_owned(),
+                portgroup: portgroup.to_owned(),
                 vlan: network.vlan.into(),
             })
         };

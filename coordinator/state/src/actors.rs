@@ -28,7 +28,7 @@ impl State {
                     Command::DoubtStore { .. } | Command::NoteCopied { .. } | Command::NoteDeleted { .. } => true,
                     Command::LeaveOut { .. } | Command::Divide { .. } | Command::NoteStore { .. } => true,
                     // This extension goes only with an adoption.
-                    Command::Extended(_, Extension::FoundBy(_)) => true,
+                    Command::Extended(_, Extension::FoundBy(_) | Extension::Disks(_)) => true,
                     _ => false,
                 };
                 if !its_own {

@@ -59,7 +59,7 @@ impl AuditDescription {
             // A scheduled drill gets one entry, which has its result.
             Command::Enqueue(job) if matches!(job.work, Work::Drill(_)) => false,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
-            Command::Extended(_, Extension::FoundBy(_)) => false,
+            Command::Extended(_, Extension::FoundBy(_) | Extension::Disks(_)) => false,
             // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } | Command::Extended(..) => true,
             // Changes to a vault's stores are audited even if the cluster made them.

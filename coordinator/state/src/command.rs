@@ -17,6 +17,7 @@ use super::conditions::CONDITIONS_FORM;
 use super::damage::DAMAGE_FORM;
 use super::drills::DRILLS_FORM;
 use super::entry::Time;
+use super::extensions::Extension;
 use super::hosts::HOSTS_FORM;
 use super::key_slots::{KEYS_FORM, KeyChange};
 use super::left_out::LEFT_OUT_FORM;
@@ -515,7 +516,7 @@ pub enum Command {
         class: Option<tresor_vocabulary::storage_class::StorageClass>,
     },
     /// A command, and one more setting of its object.
-    Extended(Box<Command>, super::extensions::Extension),
+    Extended(Box<Command>, Extension),
     /// A user gives data up, or waives the read that would prove them intact.
     AcceptRisk {
         vault: VaultId,
@@ -572,7 +573,7 @@ impl Command {
                 to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM | DAMAGE_FORM),
             } => *to,
             Self::Observe(Observation::ProtocolLevel(..) | Observation::Unaccounted(..))
-            | Self::Extended(_, crate::extensions::Extension::FoundBy(_))
+            | Self::Extended(_, Extension::FoundBy(_) | Extension::Disks(_))
             | Self::NoteStore {
                 finding: StoreFinding::Corrupt(_) | StoreFinding::RolledBack(_),
                 ..

@@ -14,6 +14,7 @@ use crate::audit::vault_name;
 use crate::backup_copies::CopyRule;
 use crate::command::{Command, PolicySpec};
 use crate::differences::{differences, pairs};
+use crate::disk_records::DiskRecords;
 use crate::entry::Entry;
 use crate::rules::RuleOptions;
 
@@ -29,6 +30,8 @@ pub enum Extension {
     ChannelOwner(Scope),
     /// The session whose job has found the points to adopt. They are in the store that was main when it began.
     FoundBy(SessionId),
+    /// What the backups of a completed attempt have found out about the disks of their VMs.
+    Disks(DiskRecords),
 }
 
 impl Command {
@@ -118,6 +121,17 @@ impl State {
                 }
                 self.decide(index, plain)
             }
+            Extension::Disks(records) => {
+                let Command::Complete(completion) = &plain.command else {
+                    return Err(misplaced());
+                };
+                // The repeated report of an ended job must not replace the record of a later backup.
+                let running = self.jobs.get(&completion.job).filter(|job| job.running().is_some());
+                let items = running.map(|job| job.spec.work.items().to_vec()).unwrap_or_default();
+                let reply = self.decide(index, plain)?;
+                self.note_disk_records(records, &items);
+                Ok(reply)
+            }
         }
     }
 
@@ -153,7 +167,7 @@ impl State {
                     .concat()
             }
             Extension::ChannelOwner(_) => String::from("; for a tenant"),
-            Extension::FoundBy(_) => String::new(),
+            Extension::FoundBy(_) | Extension::Disks(_) => String::new(),
         }
     }
 

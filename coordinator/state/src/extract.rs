@@ -49,6 +49,7 @@ pub enum RowSelector {
     ExcludedDisks(ItemId),
     Damage(VaultId),
     Unaccounted(VaultId),
+    DiskRecord(ItemId),
 }
 
 impl State {
@@ -124,6 +125,7 @@ impl State {
             RowSelector::CopyLink(id) => self.copy_links.stored(65, &id),
             RowSelector::Origin(id) => self.origins.stored(66, &id),
             RowSelector::ExcludedDisks(id) => self.exclusions.stored(69, &id),
+            RowSelector::DiskRecord(id) => self.disk_records.stored(78, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

@@ -132,7 +132,9 @@ impl State {
             Extension::ExcludedDisks(patterns) => self
                 .guard(plain)
                 .or_else(|| self.excludes_more(&plain.command, patterns))?,
-            Extension::Rule(_) | Extension::ChannelOwner(_) | Extension::FoundBy(_) => self.guard(plain)?,
+            Extension::Rule(_) | Extension::ChannelOwner(_) | Extension::FoundBy(_) | Extension::Disks(_) => {
+                self.guard(plain)?
+            }
         };
         Some(guarded(&(values, extension), detail))
     }

@@ -69,6 +69,8 @@ mod dates;
 mod deleted;
 mod differences;
 #[doc(hidden)]
+pub mod disk_records;
+#[doc(hidden)]
 pub mod divisions;
 pub mod drills;
 mod ephemeral;
@@ -325,6 +327,7 @@ pub struct State {
     /// Rows of removed vaults, which wait for a takeover.
     former_points: Table<(VaultId, PointId), Tagged<former_protections::FormerPoint>>,
     former_vaults: Table<VaultId, Tagged<former_protections::FormerVault>>,
+    disk_records: Table<ItemId, Tagged<tresor_vocabulary::disk_record::DiskRecord>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -354,7 +357,7 @@ macro_rules! with_tables {
             (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
             (69, exclusions) (70, rule_options) (71, channel_owners)
             (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels)
-            (76, former_points) (77, former_vaults))
+            (76, former_points) (77, former_vaults) (78, disk_records))
     };
 }
 

@@ -355,6 +355,7 @@ impl State {
             self.locations.remove(&id);
             // ◆ In another VM, the same target is another disk.
             self.exclusions.remove(&id);
+            self.disk_records.remove(&id);
         }
         self.place_anew(id, |state| {
             if let Some(before) = state.machines.remove(&id) {

@@ -89,7 +89,7 @@ impl State {
         self.points.change_all(|point| point.hidden = point.hidden.map(|_| now));
         self.clock.form = self.clock.form.max(FIRST_FORM);
         // Catalogues have different ages, and the log version may come from an older one.
-        if !self.damage.is_empty() || !self.unaccounted.is_empty() {
+        if !self.damage.is_empty() || !self.unaccounted.is_empty() || !self.disk_records.is_empty() {
             self.clock.form = self.clock.form.max(crate::damage::DAMAGE_FORM);
         }
         self.clock.expiry_stopped = Some(FOUNDED_AGAIN);
@@ -233,6 +233,7 @@ impl State {
         self.rule_options
             .change_all(|options| options.offered_policies.retain(known));
         self.exclusions.retain(|id, _| self.machines.contains(id));
+        self.disk_records.retain(|id, _| self.machines.contains(id));
     }
 
     /// Resolves name conflicts between catalogues that were written at different times. The newer object keeps its name.

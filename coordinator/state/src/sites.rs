@@ -71,6 +71,10 @@ impl State {
             if !excluded.is_empty() || copies.is_some() {
                 settings = postcard::to_extend(&(excluded, copies), settings).ok()?;
             }
+            let exempt = self.exempt_exclusions(*id);
+            if !exempt.is_empty() {
+                settings = postcard::to_extend(&exempt, settings).ok()?;
+            }
             Some((
                 *id,
                 Member {
@@ -245,6 +249,23 @@ impl State {
         (item.failures, item.last_failure) = (0, None);
         self.set_item(id, item);
         true
+    }
+
+    /// The patterns of a plan's VM that the plan must accept. A standby has them only in the record of the other site.
+    #[doc(hidden)]
+    pub fn exclusions_to_accept(&self, item: ItemId) -> Vec<DiskPattern> {
+        let of_other_site = || {
+            let vault = Some(self.items.get(&item)?.spec.vault).filter(|vault| self.is_standby(*vault))?;
+            let member = self.sites.get(&vault)?.record.members.get(&item)?;
+            let (_, rest) = postcard::take_from_bytes::<Settings>(&member.settings).ok()?;
+            let later = postcard::take_from_bytes::<(Vec<DiskPattern>, Option<CopyRule>)>(rest);
+            let ((patterns, _), rest) = later.unwrap_or_default();
+            Some((patterns, postcard::from_bytes(rest).unwrap_or_default()))
+        };
+        let own = || (self.excluded_disks(item).to_vec(), self.exempt_exclusions(item));
+        let (mut patterns, exempt) = of_other_site().unwrap_or_else(own);
+        patterns.retain(|pattern| !exempt.contains(pattern));
+        patterns
     }
 
     /// Protects a VM with the settings that it had at the other site.

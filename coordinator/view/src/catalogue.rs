@@ -303,6 +303,7 @@ impl Encoder {
                 RowSelector::SourceChange,
                 RowSelector::CopyLink,
                 RowSelector::ExcludedDisks,
+                RowSelector::DiskRecord,
             ];
             if !rows.iter().all(|row| self.write(state, row(item))) {
                 return;

@@ -15,7 +15,7 @@ use tresor_coordinator_state::rows::Item;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::values::{ConditionKind, ConditionReason as Reason, ConditionState};
 
-pub(crate) use text::message;
+pub(crate) use text::{message, name_in_command};
 pub(crate) use vault::{VaultEvidence, overdue_verifies};
 
 /// One condition of an item.
@@ -74,7 +74,7 @@ impl Conditions {
         let newest = backups.newest;
         Self(ConditionKind::ALL.map(|kind| match kind {
             ConditionKind::Point => Some(point(state, vault, (id, item), backups)),
-            ConditionKind::Source => newest.map(|(_, time)| source(state, id, time)),
+            ConditionKind::Source => newest.map(|(_, time)| source(state, vault, id, time)),
             ConditionKind::Store => newest.map(|newest| vault.store(state, newest)),
             ConditionKind::Key => Some(vault.key(item)),
             ConditionKind::Replica => vault.replica(state, newest?.0),
@@ -128,9 +128,11 @@ fn point(state: &State, vault: &VaultEvidence, (id, item): (ItemId, &Item), back
 }
 
 /// Each backup confirms its source before it reads. Points of released versions count as confirmed.
-fn source(state: &State, id: ItemId, newest: Time) -> Condition {
+fn source(state: &State, vault: &VaultEvidence, id: ItemId, newest: Time) -> Condition {
     if let Some(changed) = state.source_changed_at(id).filter(|changed| *changed > newest) {
         Condition::new(Reason::SourceChanged, changed)
+    } else if vault.incomplete.contains(&id) {
+        Condition::new(Reason::SourceIncomplete, newest)
     } else if state
         .location(id)
         .is_some_and(|location| location.evidence == Evidence::Disputed)

@@ -5,9 +5,11 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, MachineSpec};
 use tresor_coordinator_state::extensions::Extension;
 use tresor_proto::v1;
+use tresor_vocabulary::disk_record::{Consent, DiskRecord, RecordedDisk};
 use tresor_vocabulary::exclusion::{AllExcluded, DiskPattern, Exclusion, PATTERNS_MAX};
 use tresor_vocabulary::ids::ItemId;
 
+use crate::disk_coverage;
 use crate::error::{RequestError, shown};
 
 const FIELD: &str = "exclude_disks";
@@ -46,15 +48,34 @@ pub fn extend(
     Ok(command.extended(Some(Extension::ExcludedDisks(patterns))))
 }
 
-/// What an item's patterns match now.
+/// The disks that an item's next backup would leave out by consent, and the warnings about its disks.
 pub fn of_item(state: &State, presence: &Presence, item: ItemId) -> Exclusion {
-    let Some(machine) = state.machines().get(&item) else {
-        return Exclusion::default();
-    };
-    applied(presence, &machine.spec, state.excluded_disks(item)).unwrap_or_else(|error| Exclusion {
-        targets: Vec::new(),
-        warnings: vec![error.to_string()],
-    })
+    let patterns = state.excluded_disks(item);
+    let seen = state
+        .machines()
+        .get(&item)
+        .and_then(|row| presence.machines().place(row.spec.at.id()?));
+    let seen = seen.map_or(&[][..], |(_, seen)| &seen.disk_names);
+    let none = DiskRecord::default();
+    let record = state.disk_record(item).unwrap_or(&none);
+    // A worker reports only the disks that a backup can read. Without a report, the last backup knows best.
+    let recorded = record.disks.iter().filter(|disk| disk.is_unreadable || seen.is_empty());
+    let disks = Vec::from_iter(seen.iter().map(RecordedDisk::of).chain(recorded.cloned()));
+    let mut exclusion = Exclusion::default();
+    match record.next(disks, patterns) {
+        Ok(next) if next.disks.is_empty() => {}
+        Ok(next) => {
+            let excluded = next.disks.iter().filter(|disk| disk.consent == Consent::Given);
+            exclusion.targets = excluded.map(|disk| disk.target.clone()).collect();
+            exclusion.warnings = next.unused_patterns();
+        }
+        Err(error) => exclusion.warnings.push(error.to_string()),
+    }
+    let findings = disk_coverage::findings(state, item).into_iter();
+    exclusion
+        .warnings
+        .extend(findings.map(|finding| finding.text(state, item)));
+    exclusion
 }
 
 /// Without a report about the VM's disks, only its backups can check the patterns.

@@ -28,6 +28,7 @@ pub mod compliance;
 pub mod conditions;
 pub mod config;
 pub mod convert;
+mod disk_coverage;
 pub mod drills;
 pub mod error;
 #[doc(hidden)]

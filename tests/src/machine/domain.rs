@@ -20,6 +20,8 @@ pub(super) struct Disk {
     pub(super) bytes: Vec<u8>,
     /// The guest's way to it, while the machine runs.
     pub(super) guest: Option<NbdClient>,
+    /// Its definition says that other VMs write to it.
+    pub(super) is_shared: bool,
 }
 
 #[derive(Debug)]
@@ -187,8 +189,12 @@ impl Machine {
             if matches!(self.trouble, Some(Trouble::IoThread { .. })) {
                 driver.set("iothread", "1");
             }
+            let mut element = Element::new("disk");
+            if disk.is_shared {
+                element = element.holding(Element::new("shareable"));
+            }
             devices.holding(
-                Element::new("disk")
+                element
                     .with("type", "file")
                     .with("device", "disk")
                     .holding(driver)

@@ -100,6 +100,9 @@ closed_set! {
         CopyAtRisk = "copy at risk",
         /// The policy came from another site or a recovery, and this cluster lacks its target vault.
         CopyTargetMissing = "copy target missing",
+
+        /// The VM has a writable disk that no point has, and that nobody has excluded.
+        SourceIncomplete = "source incomplete",
     }
 }
 
@@ -124,7 +127,7 @@ impl ConditionReason {
             }
             Self::PointSuspect => (Point, Unknown),
             Self::SourceConfirmed => (Source, True),
-            Self::SourceChanged => (Source, False),
+            Self::SourceChanged | Self::SourceIncomplete => (Source, False),
             Self::SourceDisputed => (Source, Unknown),
             Self::StoreHasPoint => (Store, True),
             Self::StoreLost | Self::StoreTakenOver | Self::StoreExpires => (Store, False),

@@ -149,6 +149,17 @@ impl RestoreWay {
 }
 
 closed_set! {
+    /// What a restore or a failover does with a device of a VM.
+    DeviceFate {
+        Same = "same",
+        /// The guest has the device, and the host backs it with something else.
+        Mapped = "mapped",
+        /// The guest lacks the device, its data or its connection.
+        Dropped = "dropped",
+    }
+}
+
+closed_set! {
     /// The type of a file in a guest's file system.
     FileKind {
         File = "file",

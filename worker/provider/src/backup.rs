@@ -16,12 +16,14 @@ use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 use tresor_vocabulary::consistency::Consistency;
-use tresor_vocabulary::exclusion::{DiskNames, DiskPattern, Exclusion};
+use tresor_vocabulary::disk_record::{DiskRecord, RecordedDisk};
+use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, PointId, is_name};
 use tresor_vocabulary::provider::{mark, split};
 use tresor_vocabulary::{durable, trusted_program};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::attached::VmAttachments;
+use tresor_worker_hypervisor::live::disk_identity;
 use tresor_worker_hypervisor::live::excluded::{self, ExcludedDisk};
 use tresor_worker_hypervisor::live::job::{LiveDisk, LiveJob};
 use tresor_worker_hypervisor::live::plan::LeftOut;
@@ -85,7 +87,17 @@ impl BackupSpec {
 
 /// Opens the disks of a provider's machine, or of a platform's offer.
 pub async fn begin(host: &LiveConfig, spec: BackupSpec) -> std::result::Result<LiveJob, LiveError> {
-    let (offer, mut job) = Box::pin(OpenOffer::open(host, spec)).await?;
+    begin_after(host, spec, &DiskRecord::default()).await
+}
+
+/// As [`begin`], for a machine whose last point had these disks.
+#[doc(hidden)]
+pub async fn begin_after(
+    host: &LiveConfig,
+    spec: BackupSpec,
+    last: &DiskRecord,
+) -> std::result::Result<LiveJob, LiveError> {
+    let (offer, mut job) = Box::pin(OpenOffer::open(host, spec, last)).await?;
     let offer = Arc::new(offer);
     tokio::spawn(watch(Arc::downgrade(&offer)));
     job.snapshots.push(offer);
@@ -147,20 +159,22 @@ async fn read_file(path: PathBuf, max: usize) -> Result<Bytes> {
 fn take_excluded(
     disks: &mut Vec<DiskOffer>,
     patterns: &[DiskPattern],
-    warnings: &mut Vec<String>,
-) -> Result<Vec<ExcludedDisk>> {
-    let names = disks.iter().map(|disk| DiskNames {
+    last: &DiskRecord,
+) -> Result<(Vec<ExcludedDisk>, DiskRecord)> {
+    let offered = disks.iter().map(|disk| RecordedDisk {
         target: disk.name.clone(),
         serial: disk.serial.clone(),
-        path: disk.identity.clone(),
+        image: disk.identity.clone(),
+        size: disk.size,
+        ..RecordedDisk::default()
     });
-    let exclusion =
-        Exclusion::of(patterns, &Vec::from_iter(names)).map_err(|error| ProviderError::invalid(error.to_string()))?;
-    warnings.extend(exclusion.warnings);
+    let record = last.next(offered.collect(), patterns);
+    let record = record.map_err(|error| ProviderError::invalid(error.to_string()))?;
+    let targets = record.excluded();
     let matched = disks
         .iter()
         .enumerate()
-        .filter(|(_, disk)| exclusion.targets.contains(&disk.name));
+        .filter(|(_, disk)| targets.contains(&disk.name));
     let excluded = matched
         .map(|(position, disk)| ExcludedDisk {
             name: disk.name.clone(),
@@ -169,8 +183,8 @@ fn take_excluded(
             sector_size: disk.sector,
         })
         .collect();
-    disks.retain(|disk| !exclusion.targets.contains(&disk.name));
-    Ok(excluded)
+    disks.retain(|disk| !targets.contains(&disk.name));
+    Ok((excluded, record))
 }
 
 pub(crate) struct OpenOffer {
@@ -182,7 +196,7 @@ pub(crate) struct OpenOffer {
 }
 
 impl OpenOffer {
-    pub(crate) async fn open(host: &LiveConfig, mut spec: BackupSpec) -> Result<(Self, LiveJob)> {
+    pub(crate) async fn open(host: &LiveConfig, mut spec: BackupSpec, last: &DiskRecord) -> Result<(Self, LiveJob)> {
         let machine = spec.machine().to_owned();
         // A token means nothing to another provider.
         if let Some((_, record)) = spec.parent.as_mut().filter(|(_, record)| record.machine != machine) {
@@ -206,7 +220,7 @@ impl OpenOffer {
             is_released: AtomicBool::new(false),
             disks: Vec::new(),
         };
-        match Box::pin(open.job(&folder)).await {
+        match Box::pin(open.job(&folder, last)).await {
             Ok(job) => Ok((open, job)),
             Err(error) => {
                 let error = open.holder.check_alive().err().unwrap_or(error);
@@ -263,7 +277,7 @@ impl OpenOffer {
         ))
     }
 
-    async fn job(&mut self, folder: &Path) -> Result<LiveJob> {
+    async fn job(&mut self, folder: &Path, last: &DiskRecord) -> Result<LiveJob> {
         let (mut offer, mut warnings) = self.offer(folder).await?;
         warnings.extend(offer.warning);
         if !(1..=DISKS_MAX).contains(&offer.disks.len()) {
@@ -275,7 +289,8 @@ impl OpenOffer {
             return Err(ProviderError::invalid("the disks are not from one instant")
                 .with_hint("protect the item with a --hook that freezes the guest, or with --allow-live"));
         }
-        let excluded = take_excluded(&mut offer.disks, &self.spec.work.excluded_disks, &mut warnings)?;
+        let (excluded, identities) = take_excluded(&mut offer.disks, &self.spec.work.excluded_disks, last)?;
+        warnings.extend(identities.unused_patterns());
         let mut job = LiveJob::without_job(Vec::new(), VmAttachments::default(), &offer.reason);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         (job.is_live, job.warnings) = (!offer.one_moment, warnings);
@@ -290,6 +305,7 @@ impl OpenOffer {
             .map(|disk| (disk.name.clone(), LeftOut::Excluded))
             .collect();
         job.attached.files.extend(excluded::attachment(&excluded));
+        job.attached.files.push(disk_identity::attachment(&identities));
         let mut room = FILES_MAX;
         for path in offer.files {
             let name = format!("{FILES}{}", path.file_name().unwrap_or_default().display());

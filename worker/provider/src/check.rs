@@ -196,7 +196,7 @@ impl Check<'_> {
     }
 
     async fn open(&self, spec: BackupSpec) -> Result<(OpenOffer, LiveJob)> {
-        Box::pin(OpenOffer::open(self.host, spec)).await
+        Box::pin(OpenOffer::open(self.host, spec, &Default::default())).await
     }
 
     /// Changes each disk at its start, at its end, and at a place that only this disk has.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tresor_proto::v1;
 use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::disk_record::DiskRecord;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_worker_host::blocking::lock;
@@ -149,6 +150,7 @@ impl GroupCommit {
             counts += waiting.made.counts;
             report.disks.extend(waiting.report.disks);
             report.warnings.extend(waiting.report.warnings);
+            report.disk_records.extend(waiting.report.disk_records);
             report.live |= waiting.report.live;
             made.push(waiting.made);
         }
@@ -198,6 +200,7 @@ pub(super) struct MachineControl {
     pub(super) warnings: Vec<String>,
     /// Anything other than disks that the point lacks, one sentence each.
     pub(super) lacks: Vec<String>,
+    pub(super) disk_record: DiskRecord,
     /// Bytes read to check the dirty bitmap.
     pub(super) bytes_sampled: u64,
     pub(super) checked: Vec<BitmapCheck>,
@@ -264,6 +267,8 @@ impl Control for MachineControl {
             disk.name.insert_str(0, &self.prefix);
         }
         report.warnings.extend(self.warnings.iter().chain(&self.lacks).cloned());
+        let record = serde_json::json!(self.disk_record).to_string();
+        report.disk_records.insert(self.item.to_string(), record);
         let waiting = PendingPoint {
             made: VmBackupResult {
                 item: self.item,

@@ -22,13 +22,13 @@ pub fn unaccepted(state: &State, plan: &Plan, items: impl IntoIterator<Item = It
     let text = LazyCell::new(|| toml::from_str::<PlanText>(&plan.text).unwrap_or_default());
     let mut found = Vec::new();
     for id in items {
-        for pattern in state.excluded_disks(id) {
+        for pattern in &state.exclusions_to_accept(id) {
             let name = state.items().get(&id).map_or("", |item| &item.spec.name);
             let accepted = text
                 .excluded_disks
                 .get(name)
                 .map(|texts| DiskPattern::parse_known(texts));
-            if matches!(pattern, DiskPattern::Path(_)) {
+            if !pattern.is_portable() {
                 found.push((id, format!("{name} excludes {pattern}, but its paths differ at the other site; exclude the disk by target or serial")));
             } else if !accepted.unwrap_or_default().contains(pattern) {
                 let setting = format!("excluded_disks.{name:?} = [{:?}]", pattern.to_string());

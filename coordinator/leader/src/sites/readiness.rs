@@ -133,14 +133,14 @@ impl SiteView<'_> {
                     "the vault has reached its quota, so replication has stopped; `tresor vault quota` raises it",
                 ));
             }
-            let unaccepted = super::exclusions::unaccepted(state, plan, site.record.members.keys().copied());
-            problems.extend(unaccepted.into_iter().map(|(_, problem)| problem));
             if members(state, self.vault, plan).len() > MEMBERS_MAX {
                 problems.push(format!(
                     "the plan names more than {MEMBERS_MAX} VMs, so it takes no new ones"
                 ));
             }
         }
+        let unaccepted = super::exclusions::unaccepted(state, plan, site.record.members.keys().copied());
+        problems.extend(unaccepted.into_iter().map(|(_, problem)| problem));
         PlanCondition::new(
             PlanConditionKind::Points,
             times.first().map(|(time, _)| *time),

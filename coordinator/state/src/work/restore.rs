@@ -21,6 +21,7 @@ use super::{
 };
 use crate::State;
 use crate::audit::point_name;
+use crate::damage::DAMAGE_FORM;
 use crate::key_slots::KEYS_FORM;
 use crate::machines::PROVIDERS_FORM;
 use crate::observations::OBSERVATIONS_FORM;
@@ -225,7 +226,9 @@ impl RestoreTarget {
     /// An older leader would take the suffix for a format.
     fn log_version(&self, otherwise: u16) -> u16 {
         let format = RestoreFormat::of(&self.format);
-        if format.allows_damage {
+        if stored_texts::allows_backing(&self.format) {
+            DAMAGE_FORM
+        } else if format.allows_damage {
             OBSERVATIONS_FORM
         } else if format.decrypts {
             KEYS_FORM
@@ -247,6 +250,8 @@ impl RestoreTarget {
             format: format.name.to_owned(),
             decrypt: format.decrypts,
             allow_damage: format.allows_damage,
+            allow_backing: stored_texts::allows_backing(&self.format),
+            rollback: None,
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,

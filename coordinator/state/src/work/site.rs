@@ -115,7 +115,7 @@ impl JobKind for SiteJob {
                 manifest: manifest.into(),
                 old_addresses: known.old_addresses,
                 addresses: known.addresses,
-                exclude_disks: DiskPattern::texts(state.excluded_disks(*item)),
+                exclude_disks: DiskPattern::texts(&state.bound_exclusions(*item)),
             }
         };
         let mut stores = state.regions(vault);
@@ -144,6 +144,7 @@ impl JobKind for SiteJob {
                 None => site.record.stamp.claim,
             },
             nonce: self.nonce,
+            recheck: site.recheck,
             lab: self.lab,
             unconfirmed: site.run.as_ref().is_some_and(|run| {
                 run.is_unconfirmed(&self.host, state.now()) || is_unwanted_retry(state, run, grant.session.job)

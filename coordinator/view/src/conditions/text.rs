@@ -3,11 +3,13 @@
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
+use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::shell;
 use tresor_vocabulary::values::{ConditionKind, ConditionReason as Reason};
 
 use super::Condition;
 use crate::convert;
+use crate::disk_coverage::{self, Finding};
 use crate::fields::{span_text, time_text};
 
 pub(crate) fn message(state: &State, item: &Item, condition: Condition) -> v1::Condition {
@@ -43,6 +45,7 @@ fn why(vault: &str, condition: Condition) -> String {
         Reason::PointSuspect => "ransomware may have encrypted the newest point".into(),
         Reason::SourceConfirmed => "the newest point has the item's disks".into(),
         Reason::SourceChanged => "the item got other disks or another VM after its newest point".into(),
+        Reason::SourceIncomplete => "the VM has a writable disk that its newest point lacks".into(),
         Reason::SourceDisputed => "two hosts may have the VM's current disks".into(),
         Reason::StoreHasPoint => format!("{store} has the newest point"),
         Reason::StoreLost => format!("{store} no longer has the vault"),
@@ -90,17 +93,41 @@ fn why(vault: &str, condition: Condition) -> String {
     }
 }
 
+/// An item as a command names it.
+pub(crate) fn name_in_command(state: &State, item: &Item) -> String {
+    let name = shell::word(&item.spec.name);
+    let mut namesakes = state
+        .items_named(&item.spec.name)
+        .filter(|id| state.source_of(*id).is_none());
+    match namesakes.nth(1) {
+        Some(_) => format!("{name} --vault {}", convert::vault_name(state, item.spec.vault)),
+        None => name.to_string(),
+    }
+}
+
+/// The cure for the disks that an item's newest point lacks.
+fn cure_lacking_disks(state: &State, item: &Item) -> String {
+    let is_this = |id: &ItemId| state.items().get(id) == Some(item);
+    let id = state.items_named(&item.spec.name).find(is_this);
+    let findings = id.map(|id| disk_coverage::findings(state, id)).unwrap_or_default();
+    let unreadable = Vec::from_iter(findings.into_iter().filter_map(|finding| match finding {
+        Finding::Lacking(disk) if disk.is_unreadable => Some(disk),
+        _ => None,
+    }));
+    match id.filter(|_| !unreadable.is_empty()) {
+        Some(id) => format!(
+            "Protect {} as an item, or run: {}",
+            Vec::from_iter(unreadable.iter().map(|disk| disk.label())).join(", "),
+            disk_coverage::exclude_command(state, id, &unreadable)
+        ),
+        None => format!("Run: tresor backup --item {}", name_in_command(state, item)),
+    }
+}
+
 fn cure(state: &State, item: &Item, condition: Condition) -> String {
     let id = item.spec.vault;
     let vault = convert::vault_name(state, id);
-    let name = match state
-        .items_named(&item.spec.name)
-        .filter(|id| state.source_of(*id).is_none())
-        .nth(1)
-    {
-        Some(_) => format!("{} --vault {vault}", shell::word(&item.spec.name)),
-        None => shell::word(&item.spec.name).to_string(),
-    };
+    let name = name_in_command(state, item);
     let store = condition
         .store
         .or_else(|| Some(state.stores().get(&id)?.main))
@@ -156,6 +183,7 @@ fn cure(state: &State, item: &Item, condition: Condition) -> String {
         Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::SourceChanged => {
             format!("Run: tresor backup --item {name}")
         }
+        Reason::SourceIncomplete => cure_lacking_disks(state, item),
         Reason::BackupFailed => format!("Solve the error, then run: tresor backup --item {name}"),
         Reason::QuotaReached => format!("Keep fewer points, or ask an admin to run: tresor vault quota {vault} 10TiB"),
         Reason::PointSuspect => format!("Check the guest. If the change is yours, run: tresor item accept {name}"),

@@ -1,6 +1,6 @@
 //! Collects the evidence that all items of a vault share: about its stores, its key, its locks and its recovery plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::sites::exclusions;
@@ -43,6 +43,8 @@ pub(crate) struct VaultEvidence {
     pub(super) lock: Option<Condition>,
     /// For each VM of the vault's recovery plan.
     pub(super) plan: BTreeMap<ItemId, Condition>,
+    /// The VMs whose newest point lacks a disk without consent.
+    pub(super) incomplete: BTreeSet<ItemId>,
 }
 
 /// The stores whose scheduled verify has waited for too long.
@@ -90,6 +92,7 @@ impl VaultEvidence {
             is_over_quota: state.quota(id).is_some_and(|(quota, used)| used >= quota),
             lock: lock_condition(state, id, now),
             plan: plan_conditions(state, id, now).unwrap_or_default(),
+            incomplete: crate::disk_coverage::incomplete_items(state, id),
         }
     }
 

@@ -125,6 +125,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
             .and_then(|point| crate::intruder::suspect_point(state, point))
             .unwrap_or_default(),
         drill: drills::of_job(state, id, job),
+        safety_point: String::new(),
     }
 }
 

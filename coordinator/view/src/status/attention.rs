@@ -15,6 +15,7 @@ use tresor_vocabulary::{failure, human};
 
 use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
+use crate::disk_coverage::{self, Finding};
 use crate::error::shown;
 use crate::policy::span_in_words;
 
@@ -87,6 +88,7 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Cluster, &|said| workers(seen, items, said));
     tell(WarningTopic::Host, &|said| hosts_away(seen, items, said));
     tell(WarningTopic::Cluster, &|said| machines(seen, said));
+    tell(WarningTopic::Cluster, &|said| disks(seen, said));
     tell(WarningTopic::Cluster, &|said| unfinished::sentences(seen, said));
     tell(WarningTopic::Wait, &|said| waiting(seen, said));
     tell(WarningTopic::Cluster, &|said| policies(seen, said));
@@ -245,6 +247,19 @@ fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
             "The clock of the leader jumped {direction} by {}. Nothing expires until a person has checked the clock, and runs: tresor cluster confirm-clock",
             span_in_words(step.saturating_abs())
         ));
+    }
+}
+
+/// An unsafe item has its own cause, so its disks are left out here.
+fn disks(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let mut found = disk_coverage::all_findings(seen.state, |_| true);
+    found.retain(|(_, finding)| !matches!(finding, Finding::Lacking(_)));
+    for (item, finding) in found.iter().take(NAMED_MAX) {
+        let name = convert::item_name(seen.state, *item);
+        said.push(format!("Item {name}: {}", finding.text(seen.state, *item)));
+    }
+    if found.len() > NAMED_MAX {
+        said.push(format!("More disks of VMs need a look: {}.", found.len() - NAMED_MAX));
     }
 }
 

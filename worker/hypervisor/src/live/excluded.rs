@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tresor_storage::FormatError;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::disk_record::{Consent, RecordedDisk, STAND_IN};
 use tresor_vocabulary::exclusion::{AllExcluded, DiskNames, DiskPattern, Exclusion};
 use tresor_vocabulary::human;
 use tresor_worker_disk::sink::{self, SinkError, SinkSpec};
@@ -26,7 +27,7 @@ use super::domain::{Domain, DomainDisk, is_same_disk};
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::plan::{LeftOut, left_out};
 use super::xml::Element;
-use super::{LiveConfig, LiveError, vm_inspection};
+use super::{LiveConfig, LiveError, disk_identity, vm_inspection};
 
 const ATTACHMENT: &str = "excluded-disks.json";
 /// The size of the empty disk if the hypervisor could not tell that of the original.
@@ -54,7 +55,7 @@ impl ExcludedDisk {
 
     /// Creates the empty disk under a name that no file in `folder` has.
     pub async fn create_empty(&self, folder: &Path) -> Result<PathBuf, SinkError> {
-        let mut paths = (1..).map(|number: u64| folder.join(format!("empty-{number}.qcow2")));
+        let mut paths = (1..).map(|number: u64| folder.join(format!("{STAND_IN}{number}.qcow2")));
         let path = paths
             .find(|path| path.symlink_metadata().is_err())
             .expect("a directory is finite");
@@ -83,13 +84,17 @@ pub fn names(domain: &Domain) -> Vec<DiskNames> {
     candidates(domain).map(names_of).collect()
 }
 
-/// Marks the disks that the patterns match, and returns the warnings about the other patterns.
+/// Marks the disks that the patterns match, and returns the warnings about the other patterns. A backup uses [`disk_identity::judge`] instead.
 pub fn mark(domain: &mut Domain, patterns: &[DiskPattern]) -> Result<Vec<String>, AllExcluded> {
     let exclusion = Exclusion::of(patterns, &names(domain))?;
     for disk in &mut domain.disks {
         disk.is_excluded = exclusion.targets.contains(&disk.target);
     }
-    Ok(exclusion.warnings)
+    let writable = disk_identity::writable(domain);
+    Ok(DiskPattern::unused(
+        patterns,
+        &Vec::from_iter(writable.iter().map(RecordedDisk::names)),
+    ))
 }
 
 /// Describes the marked disks of a VM.
@@ -203,7 +208,15 @@ pub async fn spare(
         .map_or_else(|| Ok(then.clone()), Domain::of)
         .map_err(LiveError::from)?;
     let recorded = read(reader, point).await?;
-    let is_matched = |disk: &DomainDisk| restore.patterns.iter().any(|pattern| pattern.matches(&names_of(disk)));
+    let identities = disk_identity::of_point(reader, point, Some(&then)).await;
+    // The point has a disk that only has the name of an excluded one, and the restore must write it.
+    let mut unconfirmed = identities.under(restore.patterns).collect::<Vec<_>>();
+    unconfirmed.retain(|(_, consent)| *consent == Consent::Unconfirmed);
+    let is_matched = |disk: &DomainDisk| {
+        let is_unconfirmed = |(known, _): &(&RecordedDisk, _)| known.names() == names_of(disk);
+        restore.patterns.iter().any(|pattern| pattern.matches(&names_of(disk)))
+            && !unconfirmed.iter().any(is_unconfirmed)
+    };
     let is_excluded =
         |disk: &&DomainDisk| recorded.iter().any(|recorded| recorded.name == disk.target) || is_matched(disk);
     let redefines = definition.is_some() && restore.machine.is_some_and(|machine| machine.same_identity);

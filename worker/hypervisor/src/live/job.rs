@@ -16,6 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument as _;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::disk_record::DiskRecord;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 use tresor_worker_disk::source::{DiskSource, NbdSource};
 use tresor_worker_host::blocking::blocking;
@@ -27,6 +28,7 @@ use super::attached::VmAttachments;
 use super::bitmap_cleanup::{self, BitmapSelector};
 use super::consistency::{QuiesceMethod, QuiesceOutcome, claim, outcome, stood_still};
 use super::disk_checks::{refuse_io_threads, warnings};
+use super::disk_identity;
 use super::domain::{Domain, DomainDisk};
 use super::encrypted_scratch::{self, EncryptedScratch};
 use super::guard::client::Guard;
@@ -81,6 +83,7 @@ pub struct PreparedVmBackup {
     about: VmBackupContext,
     guard: Guard,
     plan: Plan,
+    record: DiskRecord,
     warnings: Vec<String>,
     domain: Domain,
     running: Element,
@@ -94,6 +97,12 @@ pub struct PreparedVmBackup {
 
 impl PreparedVmBackup {
     pub async fn new(config: &MachineConfig, wanted: VmBackupSpec<'_>) -> Result<Self, LiveError> {
+        Self::after(config, wanted, &DiskRecord::default()).await
+    }
+
+    /// As [`Self::new`], for a VM whose last point had these disks.
+    #[doc(hidden)]
+    pub async fn after(config: &MachineConfig, wanted: VmBackupSpec<'_>, last: &DiskRecord) -> Result<Self, LiveError> {
         let VmBackupSpec {
             machine, work, item, ..
         } = wanted;
@@ -111,7 +120,8 @@ impl PreparedVmBackup {
         if look.state == VmRunState::Off {
             return Err(LiveError::Ended(EarlyEndReason::Off));
         }
-        let unmatched = super::excluded::mark(&mut look.now.domain, &work.excluded_disks)?;
+        let record = disk_identity::judge(hypervisor, &mut look.now.domain, &work.excluded_disks, last).await?;
+        let unmatched = record.unused_patterns();
         unmatched.iter().for_each(|warning| tracing::warn!("{warning}"));
         let plan = plan(&look.now, look.before.as_ref());
         let domain = look.now.domain;
@@ -173,6 +183,7 @@ impl PreparedVmBackup {
             about,
             guard,
             plan,
+            record,
             warnings,
             domain,
             running: look.definition,
@@ -262,6 +273,7 @@ impl PreparedVmBackup {
         let (consistency, less) = claim(&held);
         let mut attached =
             VmAttachments::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
+        attached.files.push(disk_identity::attachment(&self.record));
         if consistency != Consistency::Crash && self.running.at("devices/interface").is_some() {
             attached.add_addresses(&self.about.config, self.domain.machine).await;
         }

@@ -21,6 +21,7 @@
 //!
 //! hypervisor        the port; virsh implements it for libvirt, and bare for QEMU alone
 //! look, discover    inspect one VM, and list all VMs
+//! disk_identity     records the disks in each point, so that an exclusion follows its disk
 //! storage_id        proves that two hosts share a VM's disks
 //! io_threads        tries whether a QEMU survives the backup of a disk with an I/O thread
 //! origin            marks a restored VM with its source item
@@ -50,6 +51,8 @@ pub mod define;
 pub mod definition;
 pub mod discover;
 mod disk_checks;
+#[doc(hidden)]
+pub mod disk_identity;
 pub mod domain;
 mod encrypted_scratch;
 pub mod encryption;

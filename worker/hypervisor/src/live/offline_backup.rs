@@ -16,11 +16,13 @@ use tresor_worker_disk::source::{
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_host::extent::Extent;
 
+use tresor_vocabulary::disk_record::DiskRecord;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
 use super::attached::{STAMPS, VmAttachments};
 use super::bitmap_cleanup::{self, Cleanup};
+use super::disk_identity;
 use super::domain::{Domain, DomainDisk};
 use super::hypervisor::VmRunState;
 use super::job::{LiveDisk, LiveJob, TrackedChanges, VmBackupContext, VmBackupSpec};
@@ -43,6 +45,17 @@ pub async fn open(
     wanted: VmBackupSpec<'_>,
     network: &dyn NetworkDisks,
 ) -> Result<LiveJob, LiveError> {
+    open_after(config, wanted, network, &DiskRecord::default()).await
+}
+
+/// As [`open`], for a VM whose last point had these disks.
+#[doc(hidden)]
+pub async fn open_after(
+    config: &MachineConfig,
+    wanted: VmBackupSpec<'_>,
+    network: &dyn NetworkDisks,
+    last: &DiskRecord,
+) -> Result<LiveJob, LiveError> {
     let (hypervisor, machine) = (config.hypervisor.as_ref(), wanted.machine);
     let mut cleanup = Cleanup::default();
     cleanup.checkpoints(hypervisor, machine).await?;
@@ -54,7 +67,8 @@ pub async fn open(
         false => hypervisor.domain(machine).await?,
     };
     let mut domain = Domain::of(&definition)?;
-    let warnings = super::excluded::mark(&mut domain, &wanted.work.excluded_disks)?;
+    let identities = disk_identity::judge(hypervisor, &mut domain, &wanted.work.excluded_disks, last).await?;
+    let warnings = identities.unused_patterns();
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let now = CurrentVmState {
         item: wanted.item,
@@ -134,6 +148,7 @@ pub async fn open(
     }
     let mut attached = VmAttachments::read(config, &now.domain, &definition, &plan.left_out).await;
     attached.add(STAMPS, stamps);
+    attached.files.push(disk_identity::attachment(&identities));
     let less = match is_saved {
         true => "the VM was saved, and the point does not have its memory",
         false => "the VM was off, and nothing tells how it had ended",

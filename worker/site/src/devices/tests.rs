@@ -26,7 +26,12 @@ fn vm(devices: &str) -> Element {
 fn arrive(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arrival<'_>)) -> (Element, Vec<String>) {
     let network = |kind: &str, name: &str, vlan| {
         let (kind, name) = (kind.into(), name.into());
-        Some(HostNetwork { kind, name, vlan })
+        Some(HostNetwork {
+            kind,
+            name,
+            vlan,
+            portgroup: String::new(),
+        })
     };
     let (mut here, mut there, is_a) = (network("bridge", "br0", 10), network("network", "shop", 0), site == "a");
     if !is_a {

@@ -26,7 +26,9 @@ use tresor_worker_hypervisor::live::plan::FullReadReason;
 use tresor_worker_hypervisor::live::snapshot::Snapshot;
 use tresor_worker_hypervisor::live::source::IncrementalRanges;
 use tresor_worker_hypervisor::live::vm_inspection::{Parent, definition, past};
-use tresor_worker_hypervisor::live::{LiveConfig, LiveError, MachineConfig, offline_backup, source, trust};
+use tresor_worker_hypervisor::live::{
+    LiveConfig, LiveError, MachineConfig, disk_identity, offline_backup, source, trust,
+};
 use tresor_worker_peers::slots::Routed;
 use tresor_worker_pipeline::backup::{
     self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments,
@@ -48,7 +50,8 @@ use tresor_storage::vault::VaultReader;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
+use tresor_vocabulary::disk_record::DiskRecord;
+use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 
 use self::turn::{CLEANUP_MAX, SLICE_BYTES_MAX, Turn};
 use super::{AttemptSuccess, backup as of_files};
@@ -79,6 +82,8 @@ struct Machine {
     past: Option<CarriedChanges>,
     /// The stamps of the image files in the parent point.
     stamps: String,
+    /// The VM's disks at its last backup.
+    last_disks: DiskRecord,
     harmed: Vec<PointId>,
     routed: Option<Routed>,
     index: Arc<dyn ChunkIndex>,
@@ -181,12 +186,12 @@ impl Machine {
             let index = vault.to_rely_on(index);
             let reader = VaultReader::new(Arc::clone(&vault.vault), Some(Arc::clone(&index)));
             let reader = Arc::new(reader.led_by(Arc::clone(moves)));
-            let (before, past) = match &parent {
-                Some(parent) => match tresor_worker_site::started_from(job.vaults.worker(), work.item, parent.point) {
-                    // A failover gave the VM new images, and a bitmap that starts at this point.
-                    Some(domain) => (Some(domain), None),
-                    None => (definition(&reader, parent).await, past(&reader, parent).await),
-                },
+            // A failover gave the VM new images, and a bitmap that starts at this point.
+            let started =
+                |parent: &Manifest| tresor_worker_site::started_from(job.vaults.worker(), work.item, parent.point);
+            let started = parent.as_ref().and_then(started);
+            let (recorded, past) = match parent.as_ref().filter(|_| started.is_none()) {
+                Some(parent) => (definition(&reader, parent).await, past(&reader, parent).await),
                 None => (None, None),
             };
             let mut stamps = String::new();
@@ -195,14 +200,16 @@ impl Machine {
             {
                 stamps = String::from_utf8_lossy(&file).into_owned();
             }
+            let last_disks = last_disks(job, &reader, work.item, (parent.as_ref(), recorded.as_ref())).await;
             Ok(Self {
+                last_disks,
                 work: work.clone(),
                 how: how.clone(),
                 host,
                 qemu,
                 point: PointId::random(),
                 parent,
-                before,
+                before: started.or(recorded),
                 past,
                 stamps,
                 harmed,
@@ -239,14 +246,15 @@ impl Machine {
 
     async fn prepare(&self) -> Result<PreparedVmBackup, LiveError> {
         let (id, config) = self.qemu().ok_or(LiveError::Off)?;
-        PreparedVmBackup::new(config, self.wanted(*id)).await
+        PreparedVmBackup::after(config, self.wanted(*id), &self.last_disks).await
     }
 
     /// Opens the disks of a VM that does not run here.
     async fn open(&self) -> Result<LiveJob, LiveError> {
         let (host, item, point) = (&self.host, self.work.item, self.point);
         if let Some((id, config)) = &self.qemu {
-            return offline_backup::open(config, self.wanted(*id), &RbdDisks { host, item, point }).await;
+            let network = RbdDisks { host, item, point };
+            return offline_backup::open_after(config, self.wanted(*id), &network, &self.last_disks).await;
         }
         let mut spec = BackupSpec {
             work: self.how.clone(),
@@ -260,7 +268,7 @@ impl Machine {
             let file = attachments::read(&self.reader, parent, RECORD).await.ok().flatten();
             spec.parent = Some((parent.point, Record::parse(&file.unwrap_or_default())));
         }
-        tresor_worker_provider::backup::begin(host, spec).await
+        tresor_worker_provider::backup::begin_after(host, spec, &self.last_disks).await
     }
 
     fn failure(&self, job: &Job, error: &JobError) -> Failure {
@@ -281,6 +289,29 @@ impl Machine {
         let mut before = self.work.disks.iter();
         let before = before.find(|before| before.path == disk.image && has(&before.name))?;
         (!has(&disk.name)).then(|| before.name.clone())
+    }
+}
+
+/// The record of the parent point. ◆ The log's copy replaces one that is lost, or else a pattern would take any disk of its name.
+async fn last_disks(
+    job: &Job,
+    reader: &VaultReader,
+    item: ItemId,
+    (parent, definition): (Option<&Manifest>, Option<&Domain>),
+) -> DiskRecord {
+    let logged = job
+        .lease
+        .vault
+        .integrity
+        .as_ref()
+        .and_then(|told| told.disk_records.get(&item.to_string()));
+    let logged = logged.and_then(|text| serde_json::from_str(text).ok());
+    let Some(parent) = parent else {
+        return logged.unwrap_or_default();
+    };
+    match disk_identity::stored(reader, parent).await.or(logged) {
+        Some(record) => record,
+        None => disk_identity::derived(reader, parent, definition).await,
     }
 }
 
@@ -457,6 +488,10 @@ impl GroupBackupContext<'_> {
                 true => format!("{}/", work.item_name),
                 false => String::new(),
             };
+            let mut files = live.attached.files.clone();
+            let disk_record = disk_identity::take_unless_needed(&mut files);
+            let changes = disk_record.changes_since(&machine.last_disks);
+            changes.iter().for_each(|change| tracing::warn!("{change}"));
             let control = MachineControl {
                 together: Arc::clone(&self.together),
                 item: work.item,
@@ -469,7 +504,8 @@ impl GroupBackupContext<'_> {
                 read,
                 left_out: live.left_out.clone(),
                 warnings: live.warnings.clone(),
-                lacks: live.attached.lacks.clone(),
+                lacks: [live.attached.lacks.clone(), changes].concat(),
+                disk_record,
                 bytes_sampled,
                 checked,
                 nodes: Arc::clone(&machine.reader) as _,
@@ -485,7 +521,6 @@ impl GroupBackupContext<'_> {
                 damage: Arc::clone(&self.vault.damage),
                 grain_cache: Some(job.vaults.grain_cache()),
             };
-            let mut files = live.attached.files.clone();
             // A short point leaves the guest agent alone, so it keeps the addresses that its parent has.
             if let Some(parent) = machine
                 .parent

@@ -50,6 +50,8 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
     {
         (told.newest_item, told.newest_point) = (item.0.to_vec().into(), id.0.to_vec().into());
     }
+    let record = |item: &ItemId| Some((item.to_string(), serde_json::to_string(state.disk_record(*item)?).ok()?));
+    told.disk_records.extend(work.items().iter().filter_map(record));
     match work {
         Work::Store(StoreJob {
             task: StoreTask::FullCheck,

@@ -9,11 +9,13 @@ use tresor_coordinator_leader::retries;
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
+use tresor_coordinator_state::disk_records::DiskRecords;
 use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
 use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::locks::LockResult;
 use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::signal::Sample;
+use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_state::work::{StoreJob, SweepJob};
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::counts::Counts;
@@ -25,6 +27,8 @@ use super::{ASKED, AgentService, own_attempt, report_parsing, stores};
 
 /// Points that one entry of the log adopts.
 const ADOPT_AN_ENTRY: usize = 500;
+/// Bounds the record of one VM's disks. A hundred disks with long paths fit.
+const DISK_RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// What a job may report from a vault's manifests.
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +92,19 @@ fn take_samples(outcome: &mut Outcome) -> Vec<(PointId, Sample)> {
         .collect()
 }
 
+/// The reported records that the log does not have yet. They commit with their points, so no verdict sees a point without its record.
+fn new_disk_records(state: &State, reported: impl IntoIterator<Item = (String, String)>) -> Option<Extension> {
+    let parse = |(item, text): (String, String)| {
+        let record = serde_json::from_str(&text)
+            .ok()
+            .filter(|_| text.len() <= DISK_RECORD_BYTES_MAX)?;
+        Some((item.parse().ok()?, Tagged(record)))
+    };
+    let mut records = Vec::from_iter(reported.into_iter().filter_map(parse));
+    records.retain(|(item, record)| state.is_new_disk_record(*item, record));
+    (!records.is_empty()).then_some(Extension::Disks(DiskRecords(records)))
+}
+
 impl AgentService {
     pub(super) async fn report_drill(
         &self,
@@ -131,7 +148,8 @@ impl AgentService {
             let lease = report_parsing::lease_id(request.id.as_ref())?;
             self.record_site_findings(worker, lease, found).await?;
         }
-        let report = request.report.clone();
+        let mut report = request.report.clone();
+        let disk_records = report.as_mut().map(|report| std::mem::take(&mut report.disk_records));
         let placed = request.placed.as_ref().map(stores::placed).transpose()?;
         let (mut completion, harmed) = report_parsing::completion(request)?;
         let lease = (completion.job, completion.epoch);
@@ -188,7 +206,11 @@ impl AgentService {
             self.services.known().note_report(lease.0, lease.1, report);
         }
         let key = report_key("complete", worker, lease, &content);
-        self.end(worker, key, completion).await?;
+        let disks = self
+            .services
+            .handle
+            .read(|state| new_disk_records(state, disk_records?));
+        self.end(worker, key, completion, disks).await?;
         if let Some(backup) = backup {
             self.note_backup_done(backup);
         }
@@ -235,10 +257,16 @@ impl AgentService {
 
     /// Completes an attempt. While a coordinator has an older version, the log may reject the damage locations, so this retries without them.
     /// A takeover never completes without the vault's pack list.
-    async fn end(&self, worker: WorkerId, key: IdempotencyKey, completion: Completion) -> Result<(), NodeError> {
+    async fn end(
+        &self,
+        worker: WorkerId,
+        key: IdempotencyKey,
+        completion: Completion,
+        disks: Option<Extension>,
+    ) -> Result<(), NodeError> {
         let handle = &self.services.handle;
         let by = Actor::Worker(worker);
-        let command = Command::Complete(completion.clone());
+        let command = Command::Complete(completion.clone()).extended(disks);
         let form = command.form();
         let refusal = match handle.change(by.clone(), Some(key), command).await {
             // Fall back only if the log version is too old. Any other rejection comes after the log has the new version.
